@@ -18,6 +18,7 @@ mod listener;
 mod methods;
 mod observe;
 mod pipeline;
+mod reflection;
 mod server;
 mod slow;
 #[cfg(test)]
