@@ -4,11 +4,24 @@ use std::io;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinHandle;
 
 /// Does `work` at once when its turn comes.
 pub(crate) fn spawn_blocking<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> JoinHandle<R> {
     tokio::spawn(async { work() })
+}
+
+/// Has `work` send all its messages while everything else stands still, so any number of them may wait.
+pub(crate) fn produce<T: Send + 'static>(
+    name: &str,
+    _waiting_max: usize,
+    work: impl FnOnce(mpsc::Sender<T>) + Send + 'static,
+) -> io::Result<mpsc::Receiver<T>> {
+    let (sender, receiver) = mpsc::channel(Semaphore::MAX_PERMITS);
+    // If it panicked, that was reported then.
+    let _ = std::thread::Builder::new().name(name.into()).spawn(move || work(sender))?.join();
+    Ok(receiver)
 }
 
 /// How long the next write to the disk of the running machine takes. The simulation says it.

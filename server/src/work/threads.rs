@@ -4,6 +4,19 @@ use std::io;
 use std::thread::JoinHandle;
 
 use tokio::runtime::{Builder, Runtime};
+use tokio::sync::mpsc;
+
+/// Starts a thread without a runtime, and returns what `work` sends from there. It blocks while `waiting_max` messages
+/// wait.
+pub(crate) fn produce<T: Send + 'static>(
+    name: &str,
+    waiting_max: usize,
+    work: impl FnOnce(mpsc::Sender<T>) + Send + 'static,
+) -> io::Result<mpsc::Receiver<T>> {
+    let (sender, receiver) = mpsc::channel(waiting_max);
+    std::thread::Builder::new().name(name.into()).spawn(move || work(sender))?;
+    Ok(receiver)
+}
 
 /// A thread that may outlive the runtime of the node.
 pub(crate) struct Thread(JoinHandle<()>);

@@ -323,6 +323,9 @@ impl StateMachine for KvStateMachine {
         let _applying = self.applying.lock();
         let apply = |store: &mut Store| {
             let effects = store.apply(entry);
+            // Reads the whole store, so only a simulation can afford it for each entry.
+            #[cfg(simulation)]
+            assert_eq!(store.validate(), Ok(()), "after entry {}", entry.position.index);
             let checked = (store.checked() == Some(entry.position.index)).then(|| Arc::new(store.clone()));
             (effects, store.state().clone(), store.due(), store.bytes(), store.access().state(), checked)
         };
