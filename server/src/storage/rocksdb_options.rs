@@ -11,6 +11,21 @@ const INFO_LOGS_MAX: usize = 2;
 /// larger only if the list itself is. RocksDB would let it grow to 1 GiB, and each snapshot has a copy.
 const MANIFEST_BYTES_MAX: usize = 1 << 20;
 
+/// What all other options are set on.
+#[cfg(not(simulation))]
+pub(super) fn defaults() -> Options {
+    Options::default()
+}
+
+/// The size of a snapshot must not depend on merges by other threads, nor on the name of the machine. Only a crash
+/// closes a store that is not flushed. And a node starts every second, so that has to be cheap.
+#[cfg(simulation)]
+pub(super) fn defaults() -> Options {
+    let simulated = "disable_auto_compactions=true; db_host_id=simulated; avoid_flush_during_shutdown=true; \
+                     allow_fallocate=false; max_file_opening_threads=1";
+    Options::default().get_options_from_string(simulated).expect("RocksDB knows these options")
+}
+
 /// Bounds the files that RocksDB writes about itself: `LOG`, which is for people, and `MANIFEST`.
 pub(super) fn bound_log_and_manifest(options: &mut Options) {
     options.set_log_level(LogLevel::Warn);
