@@ -69,8 +69,10 @@ pub(crate) struct Topology {
     term: Term,
     /// Until when hints to a leader of `term` are ignored, after that leader itself denied leading.
     denied_until: Option<Instant>,
-    /// Cluster id and epoch of the first answer; answers with others are refused.
-    identity: Option<(u64, u64)>,
+    /// The first cluster id that was answered; answers with another one are refused.
+    cluster_id: Option<u64>,
+    /// The same for the restore epoch, which only a node with data knows.
+    epoch: Option<u64>,
     /// Set while every node that answers refuses this client.
     refusal: Option<Refusal>,
     leader_changes: u64,
@@ -116,7 +118,8 @@ impl Topology {
             leader: None,
             term: Term(0),
             denied_until: None,
-            identity: None,
+            cluster_id: None,
+            epoch: None,
             refusal: None,
             leader_changes: 0,
             forwarder: None,
@@ -130,9 +133,9 @@ impl Topology {
         self.leader.as_ref().map(|(leader, _)| leader)
     }
 
-    /// The restore epoch of the cluster; 0 before the first answer.
+    /// The restore epoch of the cluster; 0 before the first answer of a node with data.
     pub(crate) fn epoch(&self) -> Epoch {
-        Epoch(self.identity.map_or(0, |(_, epoch)| epoch))
+        Epoch(self.epoch.unwrap_or(0))
     }
 
     /// How often a leader of a newer term took the place of one known before.
@@ -341,7 +344,8 @@ impl Topology {
     /// The route to a node; `connection` is the existing one, if any.
     pub(crate) fn route_to(&mut self, address: &Address, connection: Option<Arc<Connection>>) -> Route {
         let node = self.nodes.entry(address.clone()).or_default();
-        let identity = self.identity.zip(node.id).map(|((cluster_id, epoch), id)| (cluster_id, epoch, id.get()));
+        let identity = self.cluster_id.zip(self.epoch).zip(node.id);
+        let identity = identity.map(|((cluster_id, epoch), id)| (cluster_id, epoch, id.get()));
         let stats = Arc::clone(&node.stats);
         Route { address: address.clone(), connection, stats, identity, leads: self.leads_at(address) }
     }
@@ -369,18 +373,7 @@ impl Topology {
         header: &v1::ResponseHeader,
         latency: Duration,
     ) -> Result<(), WrongCluster> {
-        // 0 means that the node belongs to no cluster yet, so there is nothing to compare.
-        if header.cluster_id != 0 {
-            let answered = (header.cluster_id, header.epoch);
-            let (cluster_id, epoch) = *self.identity.get_or_insert(answered);
-            if (cluster_id, epoch) != answered {
-                return Err(WrongCluster(format!(
-                    "the node belongs to cluster {:016x}, restore epoch {}; this client talks to cluster \
-                     {cluster_id:016x}, restore epoch {epoch}",
-                    header.cluster_id, header.epoch
-                )));
-            }
-        }
+        self.identify(header)?;
         let node = self.nodes.entry(address.clone()).or_default();
         let id = if header.node_id == 0 { node.id } else { Some(NodeId(header.node_id)) };
         if node.id != id || node.avoid_until.is_some() || self.refusal.is_some() {
@@ -393,6 +386,30 @@ impl Topology {
         node.problem.clear();
         node.stats.record_latency(latency);
         node.stats.set_healthy(true);
+        Ok(())
+    }
+
+    /// Compares the cluster that a header names with the one that is known, as far as the node itself knows it: not at
+    /// all before it has joined, and without the epoch until its data has arrived.
+    fn identify(&mut self, header: &v1::ResponseHeader) -> Result<(), WrongCluster> {
+        if header.cluster_id == 0 {
+            return Ok(());
+        }
+        let cluster_id = *self.cluster_id.get_or_insert(header.cluster_id);
+        let epoch = Some(header.epoch).filter(|epoch| *epoch != 0 || header.revision != 0);
+        if cluster_id != header.cluster_id || epoch.zip(self.epoch).is_some_and(|(answered, known)| answered != known) {
+            return Err(WrongCluster(format!(
+                "the node belongs to cluster {:016x}, restore epoch {}; this client talks to cluster \
+                 {cluster_id:016x}, restore epoch {}",
+                header.cluster_id,
+                header.epoch,
+                self.epoch()
+            )));
+        }
+        if self.epoch.is_none() && epoch.is_some() {
+            self.epoch = epoch;
+            self.routes.clear();
+        }
         Ok(())
     }
 

@@ -280,6 +280,19 @@ fn a_change_of_cluster_or_epoch_is_refused() {
 }
 
 #[test]
+fn a_new_member_of_a_restored_cluster_is_not_taken_for_another_cluster() {
+    let mut f = Fixture::three_members();
+    let (n1, n2) = (address("n1:9081"), address("n2:9081"));
+    let without_data = |cluster_id| v1::ResponseHeader { revision: 0, ..header(cluster_id, 0, 2) };
+    assert_eq!(f.topology.answered(&n2, &without_data(7), Duration::ZERO), Ok(()));
+    assert_eq!(f.topology.answered(&n1, &header(7, 5, 1), Duration::ZERO), Ok(()), "the new one answered first");
+    assert_eq!(f.topology.answered(&n2, &without_data(7), Duration::ZERO), Ok(()));
+    assert_eq!(f.topology.epoch(), Epoch(5));
+    assert!(f.topology.answered(&n2, &without_data(8), Duration::ZERO).is_err());
+    assert!(f.topology.answered(&n2, &header(7, 0, 2), Duration::ZERO).is_err(), "it has data of before the restore");
+}
+
+#[test]
 fn a_foreign_leader_takes_its_term_with_it() {
     let mut f = Fixture::three_members();
     assert!(f.topology.hint(leader(2, 1000), f.now));
