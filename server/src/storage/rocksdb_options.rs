@@ -21,9 +21,10 @@ pub(super) fn defaults() -> Options {
 /// closes a store that is not flushed. And a node starts every second, so that has to be cheap.
 #[cfg(simulation)]
 pub(super) fn defaults() -> Options {
-    let simulated = "disable_auto_compactions=true; db_host_id=simulated; avoid_flush_during_shutdown=true; \
-                     allow_fallocate=false; max_file_opening_threads=1";
-    Options::default().get_options_from_string(simulated).expect("RocksDB knows these options")
+    const SIMULATED: &str = "disable_auto_compactions=true; db_host_id=simulated; avoid_flush_during_shutdown=true; \
+                             allow_fallocate=false; max_file_opening_threads=1";
+    static PARSED: std::sync::OnceLock<Options> = std::sync::OnceLock::new();
+    PARSED.get_or_init(|| Options::default().get_options_from_string(SIMULATED).expect("RocksDB knows them")).clone()
 }
 
 /// Bounds the files that RocksDB writes about itself: `LOG`, which is for people, and `MANIFEST`.

@@ -68,12 +68,20 @@ pub(crate) fn enter(host: usize) {
     HOST.set(host);
 }
 
+/// Runs code as that of a machine.
+pub(crate) fn on<T>(id: u32, code: impl FnOnce() -> T) -> T {
+    let before = HOST.replace(id as usize);
+    let result = code();
+    HOST.set(before);
+    result
+}
+
 /// Changes the clocks of a machine.
-pub(crate) fn disturb(host: usize, change: impl FnOnce(&mut ClockError)) {
+pub(crate) fn disturb(id: u32, change: impl FnOnce(&mut ClockError)) {
     ERRORS.with(|errors| {
-        let mut error = errors[host].get();
+        let mut error = errors[id as usize].get();
         change(&mut error);
-        errors[host].set(error);
+        errors[id as usize].set(error);
     });
 }
 

@@ -35,11 +35,22 @@ pub(crate) fn slow_down(host: u32, time_max: Option<Duration>) {
 #[derive(Clone, Default)]
 pub(crate) struct Disk(Arc<Mutex<Content>>);
 
+/// Whether a disk works.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Condition {
+    #[default]
+    Sound,
+    /// Every write fails, and leaves nothing.
+    Full,
+    /// Reads, writes and syncs fail now and then. What could not be synced may have reached the disk or not.
+    Broken,
+}
+
 #[derive(Default)]
 struct Content {
     /// How often it was mounted. Only the last process may use it.
     mounts: u64,
-    is_full: bool,
+    condition: Condition,
     written: MemoryStorageEngine,
     synced: MemoryStorageEngine,
     unsynced: Vec<StorageOperation>,
@@ -80,26 +91,59 @@ impl Disk {
         lost
     }
 
-    /// A new, empty disk.
-    pub(crate) fn replace(&self) {
-        let mut content = self.0.lock();
-        *content = Content { mounts: content.mounts + 1, ..Content::default() };
+    /// What an image of the disk contains, after its process has ended.
+    pub(crate) fn image(&self) -> MemoryStorageEngine {
+        self.0.lock().written.fork()
     }
 
-    /// Whether writes fail from now on.
-    pub(crate) fn fill(&self, is_full: bool) {
-        self.0.lock().is_full = is_full;
+    /// Another disk, with the content of an image.
+    pub(crate) fn replace(&self, image: &MemoryStorageEngine) {
+        let mut content = self.0.lock();
+        let (written, synced) = (image.fork(), image.fork());
+        *content = Content { mounts: content.mounts + 1, written, synced, ..Content::default() };
+    }
+
+    /// Another disk, with a copy of a log.
+    pub(crate) fn load(&self, log: &dyn StorageEngine) {
+        let StorageState { identity, vote, committed, purged, .. } = log.state().expect("the log can be read");
+        let records = log.read(LogIndex(0), LogIndex(u64::MAX), usize::MAX).expect("the log can be read");
+        let mut operations = Vec::from_iter(identity.map(StorageOperation::SaveIdentity));
+        operations.extend(vote.map(StorageOperation::SaveVote));
+        operations.extend(purged.map(StorageOperation::PurgeTo));
+        operations.extend(records.into_iter().map(StorageOperation::Append));
+        operations.extend(committed.map(StorageOperation::SaveCommitted));
+        let image = MemoryStorageEngine::new();
+        image.write(&operations, Durability::Fsync).expect("it is a log");
+        self.replace(&image);
+    }
+
+    /// What has been written at least so durably.
+    pub(crate) fn state(&self, durability: Durability) -> StorageState {
+        let content = self.0.lock();
+        let engine = if durability == Durability::Fsync { &content.synced } else { &content.written };
+        engine.state().expect("memory can be read")
+    }
+
+    /// The disk is in this condition from now on.
+    pub(crate) fn turn(&self, condition: Condition) {
+        self.0.lock().condition = condition;
     }
 }
 
 impl Content {
     fn sync(&mut self) -> Result<(), StorageError> {
         self.refuse_if_full()?;
+        self.fail_if_broken("sync")?;
         self.synced.write(&std::mem::take(&mut self.unsynced), Durability::Fsync)
     }
 
     fn refuse_if_full(&self) -> Result<(), StorageError> {
-        if self.is_full { Err(failure("write to", "the disk is full")) } else { Ok(()) }
+        if self.condition == Condition::Full { Err(failure("write to", "the disk is full")) } else { Ok(()) }
+    }
+
+    fn fail_if_broken(&self, action: &'static str) -> Result<(), StorageError> {
+        let fails = self.condition == Condition::Broken && fastrand::u8(..4) == 0;
+        if fails { Err(failure(action, "input/output error")) } else { Ok(()) }
     }
 }
 
@@ -120,12 +164,13 @@ impl StorageEngine for Mounted {
     }
 
     fn read(&self, start: LogIndex, end: LogIndex, bytes_max: usize) -> Result<Vec<LogRecord>, StorageError> {
-        self.with(|content| content.written.read(start, end, bytes_max))
+        self.with(|content| content.fail_if_broken("read").and_then(|()| content.written.read(start, end, bytes_max)))
     }
 
     fn write(&self, operations: &[StorageOperation], durability: Durability) -> Result<(), StorageError> {
         self.with(|content| {
             content.refuse_if_full()?;
+            content.fail_if_broken("write to")?;
             content.written.write(operations, durability)?;
             content.unsynced.extend_from_slice(operations);
             if durability == Durability::Fsync { content.sync() } else { Ok(()) }

@@ -1,11 +1,13 @@
 //! A whole cluster and its clients in one thread, in virtual time, decided by a seed: see `tests/simulation/README.md`.
 //!
 //! ```text
-//! seeds      tries one seed after the other, each in a process of its own
-//! run        simulates one seed, and judges what the clients saw
-//! nemesis    what goes wrong
-//! cluster    the machines, and what must hold for them at every step
-//! disk  clock  trace      what stands in for a machine
+//! seeds                tries one seed after the other, each in a process of its own
+//! run                  simulates one seed, step by step
+//! nemesis  operator    what goes wrong, and what an operator does meanwhile
+//! cluster  invariants  all machines, and what must hold for them at every step
+//! machine  disk        one of them
+//! settings  released   how a run begins
+//! clock  trace         the time of a run, and what has happened in it
 //! ```
 #![cfg_attr(
     simulation,
@@ -19,13 +21,28 @@ mod cluster;
 #[cfg(simulation)]
 mod disk;
 #[cfg(simulation)]
+mod invariants;
+#[cfg(simulation)]
+mod machine;
+#[cfg(simulation)]
 mod nemesis;
+#[cfg(simulation)]
+mod operator;
+#[cfg(simulation)]
+mod released;
 #[cfg(simulation)]
 mod run;
 #[cfg(simulation)]
 mod seeds;
 #[cfg(simulation)]
+mod settings;
+#[cfg(simulation)]
 mod trace;
+
+/// As in the server.
+#[cfg(simulation)]
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 #[cfg(simulation)]
 fn main() -> std::process::ExitCode {

@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitCode, Stdio};
+use std::process::{Command, ExitCode, Output};
 use std::sync::atomic::Ordering;
 use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
+use parking_lot::Mutex;
 
-use crate::run::{STEPS, Seen, simulate};
+use crate::run::{STEPS, simulate};
 use crate::trace;
 
 /// Simulates a cluster and its clients. A seed decides everything that happens.
@@ -50,11 +51,9 @@ fn one(seed: u64, arguments: &Arguments) -> ExitCode {
     let file = arguments.trace.as_ref().map(|path| std::fs::File::create(path).expect("the trace can be written"));
     trace::start(place.display().to_string(), file);
     let verdict = run(seed, arguments.seconds, &place);
-    for node in 1.. {
-        // The histories of clients, and the picture of a violation, stay.
-        if std::fs::remove_dir_all(place.join(crate::cluster::name(node))).is_err() {
-            break;
-        }
+    // The folders of the nodes go. The history of the clients, and the picture of a violation, are files.
+    for entry in std::fs::read_dir(&place).into_iter().flatten().flatten() {
+        let _ = std::fs::remove_dir_all(entry.path());
     }
     match verdict {
         Ok(()) => {
@@ -106,13 +105,11 @@ fn run(seed: u64, seconds: u64, place: &Path) -> Result<(), String> {
             }
         }
     };
-    let Seen { history, mut happened, simulated, hash } = seen;
     println!("seed {seed}, {:.1} s", start.elapsed().as_secs_f64());
-    println!("{TRACE}{hash:016x}");
-    happened.insert("simulated second", simulated.as_secs() as usize);
-    println!("{HAPPENED}{}", list(&happened));
+    println!("{TRACE}{:016x}", trace::hash());
+    println!("{HAPPENED}{}", list(&trace::happened()));
     let program = std::env::current_exe().map_err(|error| error.to_string())?;
-    history.judge(place, &program.with_file_name("d-engine-judge"))
+    seen.iter().try_for_each(|history| history.judge(place, &program.with_file_name("d-engine-judge")))
 }
 
 /// Begins the line with the hash of everything that has happened in a run.
@@ -120,7 +117,7 @@ const TRACE: &str = "  trace: ";
 /// Begins the line that says how often what has happened.
 const HAPPENED: &str = "  happened: ";
 
-fn list<Name: std::fmt::Display>(happened: &BTreeMap<Name, usize>) -> String {
+fn list<Name: std::fmt::Display>(happened: &BTreeMap<Name, u64>) -> String {
     happened.iter().map(|(what, times)| format!("{what} {times}")).collect::<Vec<_>>().join(", ")
 }
 
@@ -130,59 +127,61 @@ fn line<'a>(said: &'a str, begin: &str) -> &'a str {
 }
 
 /// Adds what has happened in a run, by what it has printed.
-fn add(total: &mut BTreeMap<String, usize>, said: &str) {
+fn add(total: &mut BTreeMap<String, u64>, said: &str) {
     for (what, times) in line(said, HAPPENED).split(", ").filter_map(|one| one.rsplit_once(' ')) {
-        *total.entry(what.to_owned()).or_default() += times.parse::<usize>().unwrap_or(0);
+        *total.entry(what.to_owned()).or_default() += times.parse::<u64>().unwrap_or(0);
     }
 }
 
 /// As many at a time as there are processors.
 fn many(arguments: &Arguments) -> ExitCode {
     let first = arguments.from.unwrap_or_else(|| fastrand::u64(..1_000_000_000));
-    let end = Instant::now() + Duration::from_secs_f64(arguments.minutes * 60.0);
-    let at_a_time = thread::available_parallelism().map_or(1, usize::from);
+    let (start, time) = (Instant::now(), Duration::from_secs_f64(arguments.minutes * 60.0));
     println!("seeds from {first} on, {} simulated seconds each, for {} min", arguments.seconds, arguments.minutes);
     // The first seed runs twice: a failure is worth little if it cannot be repeated.
-    let mut seeds = std::iter::once(first).chain(first..);
+    let seeds = Mutex::new(std::iter::once(first).chain(first..));
+    let (ended, runs) = mpsc::sync_channel(0);
+    thread::scope(|scope| {
+        for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
+            let (ended, next) = (ended.clone(), || seeds.lock().next().filter(|_| start.elapsed() < time));
+            scope.spawn(move || {
+                std::iter::from_fn(next).try_for_each(|seed| ended.send((seed, run_apart(seed, arguments.seconds))))
+            });
+        }
+        drop(ended);
+        report(runs, first, start)
+    })
+}
+
+/// Counts what has happened in the runs, up to the first one that fails.
+fn report(runs: mpsc::Receiver<(u64, Output)>, first: u64, start: Instant) -> ExitCode {
     let (mut first_trace, mut passed, mut happened) = (None, 0, BTreeMap::new());
-    let mut running: Vec<(u64, Child)> = Vec::new();
-    loop {
-        while running.len() < at_a_time
-            && Instant::now() < end
-            && let Some(seed) = seeds.next()
-        {
-            running.push((seed, start(seed, arguments.seconds)));
-        }
-        if running.is_empty() {
-            break;
-        }
-        let (seed, child) = running.remove(0);
-        let ended = child.wait_with_output().expect("a run can be waited for");
+    for (seed, ended) in runs {
         let said = String::from_utf8_lossy(&ended.stdout);
-        let differs = seed == first
-            && first_trace.replace(line(&said, TRACE).to_owned()).is_some_and(|trace| trace != line(&said, TRACE));
+        let trace = line(&said, TRACE);
+        let repeated = if seed == first { first_trace.replace(trace.to_owned()) } else { None };
+        let differs = repeated.as_ref().is_some_and(|repeated| repeated != trace);
         if differs {
             println!("seed {seed} had another trace when it was run again: compare the files of --trace");
         }
         if differs || !ended.status.success() {
             println!("{}{said}", String::from_utf8_lossy(&ended.stderr));
-            println!("{passed} seeds passed, seed {seed} failed");
-            for (_, mut other) in running {
-                let _ = other.kill();
-                let _ = other.wait();
-            }
+            println!("{passed} seeds passed, and seed {seed} failed after {} s", start.elapsed().as_secs());
             return ExitCode::FAILURE;
         }
-        passed += 1;
-        add(&mut happened, &said);
+        if repeated.is_none() {
+            passed += 1;
+            add(&mut happened, &said);
+        }
     }
     println!("{passed} seeds passed: {}", list(&happened));
     ExitCode::SUCCESS
 }
 
-fn start(seed: u64, seconds: u64) -> Child {
+/// Runs a seed in a process of its own: tokio numbers its runtimes for the whole process, and seeds them by that.
+fn run_apart(seed: u64, seconds: u64) -> Output {
     // This very program, also if another build has replaced its file.
     let mut command = Command::new("/proc/self/exe");
     command.args(["--seed", &seed.to_string(), "--seconds", &seconds.to_string()]);
-    command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("a run can be started")
+    command.output().expect("a run can be started")
 }

@@ -27,7 +27,7 @@ use d_engine_tests::wait;
 use fastrand::Rng;
 use tokio::sync::watch;
 
-const VOLUME: Volume = Volume { workers: 8, tenants: 10, contenders: 5, pace: PACE };
+const VOLUME: Volume = Volume { workers: 8, tenants: 10, contenders: 5, watches_percent: 100, pace: PACE };
 /// Small enough to be filled quickly.
 const DISK_MEBIBYTES: u32 = 256;
 /// History is compacted while it is read, and the log so often that a node which was down for a moment needs a

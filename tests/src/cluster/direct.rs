@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use d_engine_client::KeyRange;
+use d_engine_proto::etcdserverpb as etcd;
 use d_engine_proto::net::connector;
 use d_engine_proto::v1::{
     self, Consistency, GetRequest, GetResponse, PutRequest, PutResponse, RangeRequest, ReadOptions, StatusRequest,
@@ -119,6 +120,12 @@ impl DirectNode {
     #[must_use]
     pub fn kv(&self) -> KvClient<Channel> {
         KvClient::new(self.channel.clone())
+    }
+
+    /// The stubs of the store in etcd's API.
+    #[must_use]
+    pub fn etcd(&self) -> etcd::kv_client::KvClient<Channel> {
+        etcd::kv_client::KvClient::new(self.channel.clone())
     }
 
     /// The stubs of leases.

@@ -17,7 +17,7 @@ use crate::judge::once;
 use crate::load::contenders::{self, Contenders};
 use crate::load::tenants::{self, Tenants};
 use crate::load::watchers::{Findings, Watchers};
-use crate::load::workload::{CALL_TIMEOUT, Keys, Work, Worker};
+use crate::load::workload::{Keys, Work, Worker};
 use crate::wait;
 
 /// How many clients of each kind there are.
@@ -29,6 +29,8 @@ pub struct Volume {
     pub tenants: usize,
     /// Clients that want the same lock.
     pub contenders: usize,
+    /// How many of some twenty kinds of watches and caches there are, in percent.
+    pub watches_percent: u8,
     /// The pause between two operations of a worker.
     pub pace: Duration,
 }
@@ -69,7 +71,7 @@ impl Episode {
     pub async fn start(endpoints: &Endpoints, volume: Volume, number: usize, end: Instant, mut rng: Rng) -> Self {
         let prefix = format!("episode-{number}");
         let keys = Arc::new(Keys::new(&prefix));
-        let watchers = Watchers::start(endpoints, &prefix, &keys.used()[0], &mut rng).await;
+        let watchers = Watchers::start(endpoints, &prefix, &keys.used()[0], volume.watches_percent, &mut rng).await;
         let tenants = Tenants::start(endpoints, volume.tenants, &format!("lives-{number}"), end, &mut rng);
         let contenders = Contenders::start(endpoints, volume.contenders, &format!("lock-{number}"), end, &mut rng);
         let start = Instant::now();
@@ -81,13 +83,7 @@ impl Episode {
     }
 
     fn worker(&mut self, number: usize) -> Worker {
-        // One in three reaches a single member, which forwards to the leader what only the leader can do.
-        let client = match number % 3 {
-            1 => self.endpoints.client_of_one(number / 3 % self.endpoints.clients.len(), CALL_TIMEOUT),
-            _ => self.endpoints.client(CALL_TIMEOUT),
-        };
-        let nodes = self.endpoints.nodes.iter().map(|node| node.direct(CALL_TIMEOUT)).collect();
-        Worker::new(number, client, nodes, Arc::clone(&self.keys), self.rng.fork(), self.start)
+        Worker::new(number, self.endpoints.clone(), Arc::clone(&self.keys), self.rng.fork(), self.start)
     }
 
     /// Waits for the end, and reads everything. All nodes must be up by now.

@@ -274,11 +274,14 @@ pub struct Findings {
 }
 
 impl Watchers {
-    /// Starts to watch the cluster, with some watches only for the keys below `prefix` or for `key`.
+    /// Starts to watch the cluster, with some watches only for the keys below `prefix` or for `key`. Each kind of watch
+    /// and cache is there with a chance of `percent`.
     ///
     /// # Panics
     /// When the store cannot be read.
-    pub async fn start(endpoints: &Endpoints, prefix: &str, key: &str, rng: &mut Rng) -> Self {
+    pub async fn start(endpoints: &Endpoints, prefix: &str, key: &str, percent: u8, rng: &mut Rng) -> Self {
+        let mut dice = rng.fork();
+        let mut is_drawn = || dice.u8(..100) < percent;
         let build = || endpoints.client(wait::PATIENCE);
         let chronicle = Chronicle::start(build()).await;
         let (first, goals) = (chronicle.base.0 + 1, chronicle.goal.subscribe());
@@ -295,7 +298,7 @@ impl Watchers {
             ("keys of puts from the future", View { no_deletes: true, keys_only: true, ..below() }, first + 500, true),
             ("keys that do not exist", View::of(KeyRange::prefix("nowhere/")), first, false),
         ];
-        for (name, view, from, restless) in ours {
+        for (name, view, from, restless) in ours.into_iter().filter(|_| is_drawn()) {
             let rng = restless.then(|| rng.fork());
             tasks.spawn(by_client(build(), Watched::new(name, view, from), rng, goals.clone()));
         }
@@ -307,13 +310,13 @@ impl Watchers {
                 ("range from the future", View { keys_only: true, ..View::of(half.clone()) }, first + 300),
                 ("keys that do not exist", View::of(KeyRange::prefix("nowhere/")), first),
             ];
-            for (name, view, from) in at_this {
+            for (name, view, from) in at_this.into_iter().filter(|_| is_drawn()) {
                 let name = format!("{name}, at node {}", node.id);
                 tasks.spawn(at_node(node.direct(ATTEMPT), Watched::new(name, view, from), goals.clone()));
             }
         }
         let mut caches = Vec::new();
-        for range in [KeyRange::prefix(prefix), KeyRange::all()] {
+        for range in [KeyRange::prefix(prefix), KeyRange::all()].into_iter().filter(|_| is_drawn()) {
             caches.push((range.clone(), build().cache(range).await.expect("a cache")));
         }
         Self { chronicle, tasks, caches }

@@ -12,6 +12,7 @@ use d_engine_proto::{Revision, v1};
 use fastrand::Rng;
 
 use crate::cluster::direct::DirectNode;
+use crate::cluster::endpoints::Endpoints;
 use crate::judge::history::{Answer, Operation, Outcome, Recorder};
 
 /// Groups of keys in use at one time.
@@ -26,6 +27,8 @@ pub const CALL_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How far past its deadline a call may end, as a machine with full and slow disks wakes tasks late. A call that hangs
 /// would take far longer.
 pub const DEADLINE_MARGIN: Duration = Duration::from_secs(3);
+/// The longest time that an impatient client waits for an answer.
+const IMPATIENCE: Duration = Duration::from_millis(100);
 /// The usual pause between the operations of one client.
 pub const PACE: Duration = Duration::from_millis(3);
 
@@ -82,6 +85,7 @@ impl Keys {
 /// One client of the load.
 #[derive(Debug)]
 pub struct Worker {
+    endpoints: Endpoints,
     client: Client,
     nodes: Vec<DirectNode>,
     keys: Arc<Keys>,
@@ -109,17 +113,11 @@ pub struct Work {
 impl Worker {
     /// Worker `number` of a load: `rng` determines its operations, and its times count from `start`.
     #[must_use]
-    pub fn new(
-        number: usize,
-        client: Client,
-        nodes: Vec<DirectNode>,
-        keys: Arc<Keys>,
-        rng: Rng,
-        start: Instant,
-    ) -> Self {
+    pub fn new(number: usize, endpoints: Endpoints, keys: Arc<Keys>, rng: Rng, start: Instant) -> Self {
         Self {
-            client,
-            nodes,
+            client: connect(&endpoints, number),
+            nodes: endpoints.nodes.iter().map(|node| node.direct(CALL_TIMEOUT)).collect(),
+            endpoints,
             keys,
             rng,
             recorder: Recorder::new(number, start),
@@ -157,7 +155,8 @@ impl Worker {
     async fn one(&mut self) {
         let (key, other) = self.keys.pair(&mut self.rng);
         match self.rng.u8(..100) {
-            0..22 => self.put(key).await,
+            0..20 => self.put(key).await,
+            20..22 => self.put_impatiently(key).await,
             22..40 => self.get("get", key, Consistency::Linearizable).await,
             40..58 => self.get("lease", key, Consistency::Lease).await,
             58..64 => self.direct("follower", key, v1::Consistency::Linearizable).await,
@@ -180,6 +179,21 @@ impl Worker {
         operation.write.insert(key.clone(), Some(value.clone()));
         let result = self.client.put(&key, &value).await.map(|put| Answer::at(put.header.revision.get()));
         self.end(operation, result.map_err(outcome));
+    }
+
+    /// If the answer is not there soon, the client goes away, as when its program is killed. Another one takes its
+    /// place.
+    async fn put_impatiently(&mut self, key: String) {
+        let (value, patience) = (self.value(), IMPATIENCE.mul_f64(self.rng.f64()));
+        let mut operation = self.recorder.begin("put");
+        operation.write.insert(key.clone(), Some(value.clone()));
+        match tokio::time::timeout(patience, self.client.put(&key, &value)).await {
+            Ok(result) => self.end(operation, result.map(|put| Answer::at(put.header.revision.get())).map_err(outcome)),
+            Err(_) => {
+                self.end(operation, Err(Outcome::Unknown));
+                self.client = connect(&self.endpoints, self.number);
+            }
+        }
     }
 
     async fn delete(&mut self, key: String) {
@@ -277,6 +291,15 @@ impl Worker {
             self.seen = shown.map(|(key, value)| (key.clone(), value.clone()));
         }
         self.recorder.end(operation, result);
+    }
+}
+
+/// The client of a worker. One in three reaches a single member, which forwards to the leader what only the leader can
+/// do.
+fn connect(endpoints: &Endpoints, number: usize) -> Client {
+    match number % 3 {
+        1 => endpoints.client_of_one(number / 3 % endpoints.clients.len(), CALL_TIMEOUT),
+        _ => endpoints.client(CALL_TIMEOUT),
     }
 }
 
