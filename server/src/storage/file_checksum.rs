@@ -14,8 +14,8 @@ use rustix::fs::{XattrFlags, fsetxattr, getxattr};
 /// The attribute: the length as `u64` and the CRC-32C as `u32`, both little-endian.
 const ATTRIBUTE: &str = "user.d-engine.crc32c";
 const ATTRIBUTE_BYTES: usize = 12;
-/// Bytes that are read at once.
-const PIECE_BYTES: usize = 1 << 20;
+/// Bytes that are read at once. So many are zeroed for each file, and most files are small.
+const PIECE_BYTES: usize = 64 << 10;
 
 /// Reads `file` from its position to its end, and extends length and checksum by that. After an error, they cover what
 /// was read before it.

@@ -24,7 +24,12 @@ pub(super) fn defaults() -> Options {
     const SIMULATED: &str = "disable_auto_compactions=true; db_host_id=simulated; avoid_flush_during_shutdown=true; \
                              allow_fallocate=false; max_file_opening_threads=1";
     static PARSED: std::sync::OnceLock<Options> = std::sync::OnceLock::new();
-    PARSED.get_or_init(|| Options::default().get_options_from_string(SIMULATED).expect("RocksDB knows them")).clone()
+    let parse = || {
+        let mut options = Options::default().get_options_from_string(SIMULATED).expect("RocksDB knows them");
+        options.set_info_logger(rocksdb::InfoLogger::new_callback_logger(LogLevel::Fatal, |_, _| {}));
+        options
+    };
+    PARSED.get_or_init(parse).clone()
 }
 
 /// Bounds the files that RocksDB writes about itself: `LOG`, which is for people, and `MANIFEST`.

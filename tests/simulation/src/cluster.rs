@@ -101,7 +101,7 @@ impl Cluster {
     /// As [`crash`](Self::crash), and returns once the node is gone.
     pub(crate) async fn crash_and_wait(&self, id: u32) {
         self.crash(id);
-        wait::pass(2 * self.settings.step()).await;
+        wait::pass(2 * self.settings.step).await;
     }
 
     pub(crate) fn start(&self, id: u32) {

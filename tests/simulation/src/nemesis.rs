@@ -103,14 +103,13 @@ impl Hit<'_> {
         }
         // Not the next one, whose link may be the one that fails.
         let (id, end) = (self.after(2), clock::elapsed() + self.lasting);
-        loop {
-            wait::pass(Duration::from_millis(fastrand::u64(20..400))).await;
-            if clock::elapsed() >= end {
-                break;
-            }
+        // Often so late that a node without a leader campaigns already.
+        wait::pass(self.lasting.mul_f64(fastrand::f64())).await;
+        while clock::elapsed() < end {
             turmoil::hold(name(self.victim), name(id));
             self.cluster.crash(id);
             self.cluster.start(id);
+            wait::pass(Duration::from_millis(fastrand::u64(20..600))).await;
         }
         turmoil::release(name(self.victim), name(id));
     }

@@ -77,6 +77,10 @@ impl<'a> Operator<'a> {
     }
 
     async fn write_as_etcd(&mut self) {
+        // In an empty store, it would use up a revision without a change, which the judge of watches takes for a loss.
+        if self.client.put("before etcd", "").await.is_err() {
+            return;
+        }
         let node = self.cluster.endpoints().nodes[self.cluster.any() as usize - 1].direct(OPERATOR_TIMEOUT);
         // A simple put would be the same command as that of our own clients.
         let delete = etcd::DeleteRangeRequest { key: "gone".into(), ..etcd::DeleteRangeRequest::default() };

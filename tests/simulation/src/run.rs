@@ -34,7 +34,7 @@ pub(crate) fn simulate(seed: u64, duration: Duration, place: &Path) -> Result<Ve
     }
     let mut sim = turmoil::Builder::new()
         .rng_seed(seed)
-        .tick_duration(settings.step())
+        .tick_duration(settings.step)
         .min_message_latency(Duration::ZERO)
         .max_message_latency(LATENCY_MAX)
         .tcp_capacity(1 << 16)
@@ -55,6 +55,14 @@ pub(crate) fn simulate(seed: u64, duration: Duration, place: &Path) -> Result<Ve
         result.set(work.await?);
         Ok(())
     });
+    let ended = step_to_the_end(&mut sim, &cluster);
+    trace::count_times("simulated second", sim.elapsed().as_secs());
+    // What the nodes log when they are dropped would hide the last events.
+    trace::end();
+    ended.map(|()| seen.take())
+}
+
+fn step_to_the_end(sim: &mut Sim<'_>, cluster: &Cluster) -> Result<(), String> {
     let mut deaf = None;
     loop {
         clock::set_elapsed(sim.elapsed());
@@ -65,14 +73,13 @@ pub(crate) fn simulate(seed: u64, duration: Duration, place: &Path) -> Result<Ve
         }
         cluster.invariants.borrow_mut().check(&cluster.machines)?;
         if is_over {
-            trace::count_times("simulated second", sim.elapsed().as_secs());
-            return Ok(seen.take());
+            return Ok(());
         }
         for order in cluster.orders.take() {
-            carry_out(order, &mut sim, &cluster, &mut deaf);
+            carry_out(order, sim, cluster, &mut deaf);
         }
         if let Some((speaker, listener)) = deaf {
-            deliver(&sim, listener, speaker);
+            deliver(sim, listener, speaker);
         }
     }
 }

@@ -11,8 +11,6 @@ use d_engine_tests::load::episode::Volume;
 use crate::released::{RELEASES, Release};
 
 const PORT: u16 = 9081;
-/// The longest [step](Settings::step).
-const STEP_MAX: Duration = Duration::from_millis(4);
 
 /// How much the clients do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +34,8 @@ pub(crate) struct Settings {
     /// How many times shorter faults, and the pauses between them, are than on real processes. Short ones meet the end
     /// of the one before; only long ones outlast the timeouts of clients.
     pub(crate) haste: u32,
+    /// How far time advances at once. A step takes CPU time even if nothing happens in it.
+    pub(crate) step: Duration,
     load: Load,
     /// Logs are synced later, so the power may not fail.
     pub(crate) syncs_later: bool,
@@ -48,17 +48,19 @@ impl Settings {
     pub(crate) fn draw() -> Self {
         let one_in = |number: u8| fastrand::u8(..number) == 0;
         let nodes = if one_in(4) { 5 } else { 3 };
+        // The others take several times as long as a quiet run.
+        let load = match fastrand::u8(..20) {
+            0 => Load::Busy,
+            1 => Load::Writing,
+            _ => Load::Quiet,
+        };
         Self {
             nodes,
             upgrades: fastrand::choice(RELEASES).filter(|_| nodes == 3 && one_in(3)),
             has_disaster: one_in(4),
-            haste: fastrand::u32(1..=3),
-            // The quiet runs take as much CPU time as all others together.
-            load: match fastrand::u8(..16) {
-                0 => Load::Busy,
-                1..3 => Load::Writing,
-                _ => Load::Quiet,
-            },
+            haste: if one_in(2) { 1 } else { fastrand::u32(2..=3) },
+            step: Duration::from_millis(if load == Load::Quiet { fastrand::u64(5..=10) } else { fastrand::u64(2..=5) }),
+            load,
             syncs_later: one_in(4),
             lease: Duration::from_millis(fastrand::u64(100..500)),
             has_snapshots: one_in(2),
@@ -72,7 +74,7 @@ impl Settings {
     }
 
     pub(crate) fn volume(self) -> Volume {
-        let quiet = Volume { workers: 2, tenants: 0, contenders: 0, watches_percent: 10, pace: Duration::from_secs(1) };
+        let quiet = Volume { workers: 2, tenants: 0, contenders: 0, watches_percent: 10, pace: Duration::from_secs(2) };
         match self.load {
             Load::Quiet => quiet,
             Load::Writing => Volume { workers: 4, pace: Duration::from_millis(40), ..quiet },
@@ -80,11 +82,6 @@ impl Settings {
                 Volume { workers: 3, tenants: 1, contenders: 2, watches_percent: 30, pace: Duration::from_millis(40) }
             }
         }
-    }
-
-    /// How far time advances at once. A step takes CPU time even if nothing happens in it.
-    pub(crate) fn step(self) -> Duration {
-        if self.load == Load::Quiet { STEP_MAX } else { STEP_MAX / 2 }
     }
 
     /// The configuration of a node. One that `joins` asks to be added if it has no data.

@@ -314,8 +314,11 @@ pub async fn promote(client: &Client, id: u32) {
 /// Removes a member in the same way.
 pub async fn remove(client: &Client, id: u32) {
     wait::until("the member to be removed", wait::PATIENCE, || async {
-        let _ = client.remove_member(NodeId(id)).await;
-        client.members().await.ok()?.members.iter().all(|member| member.id.get() != id).then_some(())
+        match client.remove_member(NodeId(id)).await {
+            Ok(_) => Some(()),
+            // Only the leader can tell: another node may be behind, or have lost its data.
+            Err(error) => error.message().contains("is not a member").then_some(()),
+        }
     })
     .await;
 }

@@ -285,6 +285,11 @@ impl Watchers {
         let build = || endpoints.client(wait::PATIENCE);
         let chronicle = Chronicle::start(build()).await;
         let (first, goals) = (chronicle.base.0 + 1, chronicle.goal.subscribe());
+        // A watch "from now" begins where its node is, which must be within the chronicle.
+        for node in endpoints.nodes.iter().map(|node| node.direct(ATTEMPT)) {
+            let read = || async { node.get(key, v1::Consistency::Eventual, first - 1).await.ok() };
+            wait::until("every node to catch up", wait::PATIENCE, read).await;
+        }
         let everything = View { previous: true, ..View::of(KeyRange::all()) };
         let below = || View::of(KeyRange::prefix(prefix));
         let one = || View::of(KeyRange::key(key));

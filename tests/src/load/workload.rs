@@ -28,7 +28,7 @@ pub const CALL_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// would take far longer.
 pub const DEADLINE_MARGIN: Duration = Duration::from_secs(3);
 /// The longest time that an impatient client waits for an answer.
-const IMPATIENCE: Duration = Duration::from_millis(100);
+const IMPATIENCE: Duration = Duration::from_millis(10);
 /// The usual pause between the operations of one client.
 pub const PACE: Duration = Duration::from_millis(3);
 
@@ -155,8 +155,8 @@ impl Worker {
     async fn one(&mut self) {
         let (key, other) = self.keys.pair(&mut self.rng);
         match self.rng.u8(..100) {
-            0..20 => self.put(key).await,
-            20..22 => self.put_impatiently(key).await,
+            0..19 => self.put(key).await,
+            19..22 => self.put_impatiently(key).await,
             22..40 => self.get("get", key, Consistency::Linearizable).await,
             40..58 => self.get("lease", key, Consistency::Lease).await,
             58..64 => self.direct("follower", key, v1::Consistency::Linearizable).await,
