@@ -8,8 +8,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use d_engine_client::Client;
-use d_engine_proto::v1::TransferLeadershipRequest;
 use d_engine_proto::v1::cluster_client::ClusterClient;
+use d_engine_proto::v1::{Consistency, TransferLeadershipRequest};
 use d_engine_tests::cluster::network::{self, PrivateNetwork};
 use d_engine_tests::cluster::process::d_engine;
 use d_engine_tests::cluster::{Cluster, Shape, http};
@@ -28,8 +28,6 @@ const SOON: Duration = Duration::from_secs(60);
 const A_WHILE: Duration = Duration::from_secs(8 * 60);
 const DAYS: Duration = Duration::from_secs(40 * 60 * 60);
 
-/// The time between the pauses of a node that imitates a slow disk: enough for a few writes.
-const BREATH: Duration = Duration::from_millis(10);
 /// How long a write to a slow disk takes.
 const SLOW: Duration = Duration::from_millis(100);
 
@@ -322,57 +320,53 @@ async fn trouble_that_a_cluster_survives_is_seen_too() {
     recording.fires(&rules(), SOON, &[], &["DEngineNodeRestarts"]);
 }
 
-/// How many writes to its log a node has made, and how many of them took at most 51 ms.
-async fn writes(cluster: &Cluster, node: u32) -> (f64, f64) {
-    let metric = async |name: &str| {
-        let series = format!("d_engine_log_write_duration_seconds_{name}");
-        wait::until("the metrics", wait::PATIENCE, || cluster.node(node).metric(&series)).await
-    };
-    (metric("count").await, metric("bucket{le=\"0.0512\"}").await)
+/// Whether members can have disks of their own here. If not, says that the test of `what` is not run.
+fn has_disks(what: &str) -> bool {
+    // Bypasses the output capture of the test runner, since a test that was not run must be seen.
+    let say = |reason| drop(writeln!(std::io::stderr(), "{what}: not run: no disks here ({reason})"));
+    disk::available().map_err(say).is_ok()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_slow_disk_is_seen() {
-    let mut cluster = Cluster::start(3).await;
-    let client = client(cluster.addresses());
+/// Three members with disks of their own, and the id of a follower.
+async fn with_disks() -> (Cluster, u32) {
+    let network = Some(PrivateNetwork::lay(3));
+    let cluster = Cluster::start_with(Shape { network, disks: Some(256), ..Shape::default() }).await;
     let follower = cluster.leader(&[]).await % 3 + 1;
-    let mut recording = Recording::every(OFTEN);
-    recording.scrape(&cluster).await;
-    let writing = tokio::spawn(async move {
-        loop {
-            client.put("key", "value").await.unwrap();
-        }
-    });
-    let before = writes(&cluster, follower).await;
-    // To a process, a pause in the middle of a write looks like a slow disk. Not every pause meets a write, so there are
-    // more until enough of the writes were slow.
-    for _ in 0..1000 {
-        let process = cluster.node_mut(follower).process();
-        process.pause();
-        wait::pass(SLOW).await;
-        process.resume();
-        wait::pass(BREATH).await;
-        let (all, quick) = writes(&cluster, follower).await;
-        let (all, quick) = (all - before.0, quick - before.1);
-        if all >= 100.0 && quick < 0.97 * all {
-            break;
-        }
+    (cluster, follower)
+}
+
+#[test]
+fn a_slow_disk_is_seen() {
+    if !has_disks("a slow disk") {
+        return;
     }
-    writing.abort();
-    recording.scrape(&cluster).await;
-    recording.fires(&rules(), A_WHILE, &["d_engine_log_write_duration_seconds"], &["DEngineSlowDisk"]);
+    network::inside(|| async {
+        let (mut cluster, follower) = with_disks().await;
+        let (client, slow) = (client(cluster.addresses()), cluster.node(follower).direct(wait::PATIENCE));
+        let mut recording = Recording::every(OFTEN);
+        recording.scrape(&cluster).await;
+        for number in 0..100 {
+            let disk = (number % 10 == 0).then(|| cluster.disk_mut(follower).unwrap().stand_still());
+            let revision = client.put("key", "value").await.unwrap().header.revision;
+            if let Some(disk) = disk {
+                wait::pass(SLOW).await;
+                drop(disk);
+            }
+            // So that each put is a write of its own there.
+            slow.get("key", Consistency::Eventual, revision.get()).await.unwrap();
+        }
+        recording.scrape(&cluster).await;
+        recording.fires(&rules(), A_WHILE, &["d_engine_log_write_duration_seconds"], &["DEngineSlowDisk"]);
+    });
 }
 
 #[test]
 fn a_disk_that_stands_still_is_seen() {
-    if let Err(reason) = disk::available() {
-        // Bypasses the output capture of the test runner, since a test that was not run must be seen.
-        return drop(writeln!(std::io::stderr(), "a disk that stands still: not run: no disks here ({reason})"));
+    if !has_disks("a disk that stands still") {
+        return;
     }
     network::inside(|| async {
-        let network = Some(PrivateNetwork::lay(3));
-        let mut cluster = Cluster::start_with(Shape { network, disks: Some(256), ..Shape::default() }).await;
-        let follower = cluster.leader(&[]).await % 3 + 1;
+        let (mut cluster, follower) = with_disks().await;
         let mut recording = Recording::every(OFTEN);
         recording.scrape(&cluster).await;
         let disk = cluster.disk_mut(follower).unwrap().stand_still();
