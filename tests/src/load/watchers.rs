@@ -242,7 +242,8 @@ impl Chronicle {
         let (base_revision, base) = (self.base.0, std::mem::take(&mut self.base.1));
         let truth =
             Truth::new(base_revision, base, changes).map_err(|wrong| format!("watch of everything: {wrong}"))?;
-        if truth.last() != last {
+        // It may have gone further, if a lease has ended or another load writes.
+        if truth.last() < last {
             return Err(format!("the watch of everything ends at {} instead of {last}", truth.last()));
         }
         truth.check_state(last, &KeyRange::all(), &end).map_err(|wrong| format!("watch and read differ: {wrong}"))?;
