@@ -156,7 +156,7 @@ fn shipped_programs_are_built_without_maven() {
     };
     assert!(asks_for_maven("demo"));
     assert!(!asks_for_maven("install"));
-    for target in ["install", "install-lead", "figures"] {
+    for target in ["build", "install-lead", "figures"] {
         let steps = Command::new("make").args(["--dry-run", target]).current_dir(root()).output().unwrap();
         let steps = String::from_utf8_lossy(&steps.stdout).into_owned();
         assert!(steps.contains("scripts/setup install") && !steps.contains("scripts/setup demo"), "{target}: {steps}");
