@@ -78,7 +78,8 @@ fn command(seed: u64, seconds: u64) -> String {
 /// Where the source is kept, its state is part of what a seed means.
 fn commit() -> String {
     let described = Command::new("git").args(["describe", "--always", "--dirty"]).output();
-    described.map_or_else(|_| "unknown".to_owned(), |said| String::from_utf8_lossy(&said.stdout).trim().to_owned())
+    let described = described.ok().filter(|said| said.status.success());
+    described.map_or_else(|| "unknown".to_owned(), |said| String::from_utf8_lossy(&said.stdout).trim().to_owned())
 }
 
 fn run(seed: u64, seconds: u64, place: &Path) -> Result<(), String> {

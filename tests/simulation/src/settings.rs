@@ -58,7 +58,7 @@ impl Settings {
             nodes,
             upgrades: fastrand::choice(RELEASES).filter(|_| nodes == 3 && one_in(3)),
             has_disaster: one_in(4),
-            haste: if one_in(2) { 1 } else { fastrand::u32(2..=3) },
+            haste: fastrand::u32(1..=3),
             step: Duration::from_millis(if load == Load::Quiet { fastrand::u64(5..=10) } else { fastrand::u64(2..=5) }),
             load,
             syncs_later: one_in(4),
@@ -97,6 +97,8 @@ impl Settings {
             status: if joins && member == id { MemberStatus::Joining } else { MemberStatus::Active },
         };
         config.cluster.initial_cluster = (1..=self.nodes).map(member).collect();
+        // So few that they do not depend on how many files this process may open.
+        config.network.connections_max = 500;
         config.raft.read_consistency.lease_duration = self.lease;
         if self.has_snapshots {
             let entries = if self.load == Load::Quiet { 20 } else { 200 };
