@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine_client::Client;
+use d_engine_tests::cluster::direct::DirectNode;
 use d_engine_tests::cluster::endpoints::{Endpoints, NodeEndpoint};
 use d_engine_tests::wait;
 
@@ -73,6 +74,11 @@ impl Cluster {
     pub(crate) fn endpoints(&self) -> Endpoints {
         let node = |id| NodeEndpoint { id, address: address(id), starts: Arc::clone(&self.machine(id).starts) };
         Endpoints { clients: self.ids().map(address).collect(), nodes: self.ids().map(node).collect() }
+    }
+
+    /// A new connection to one node.
+    pub(crate) fn direct(&self, id: u32) -> DirectNode {
+        DirectNode::new(&address(id), OPERATOR_TIMEOUT, Arc::clone(&self.machine(id).starts))
     }
 
     /// A new client for an operator.

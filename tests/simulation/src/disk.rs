@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use d_engine_client::LogIndex;
 use d_engine_server::storage::{
-    Durability, LogRecord, MemoryStorageEngine, StorageEngine, StorageError, StorageOperation, StorageState,
+    Durability, LogPosition, LogRecord, MemoryStorageEngine, StorageEngine, StorageError, StorageOperation,
+    StorageState,
 };
 use parking_lot::Mutex;
 
@@ -122,6 +123,14 @@ impl Disk {
         let content = self.0.lock();
         let engine = if durability == Durability::Fsync { &content.synced } else { &content.written };
         engine.state().expect("memory can be read")
+    }
+
+    /// Whether this entry has been written, or purged since.
+    pub(crate) fn holds(&self, entry: LogPosition) -> bool {
+        let log = &self.0.lock().written;
+        let found = log.read(entry.index, LogIndex(entry.index.get() + 1), 0).expect("memory can be read");
+        let purged = log.state().expect("memory can be read").purged;
+        found.iter().any(|record| record.position == entry) || purged >= Some(entry)
     }
 
     /// The disk is in this condition from now on.

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use d_engine_client::NodeId;
+use d_engine_client::{LogIndex, NodeId};
 use d_engine_server::consensus::{Consensus, Membership, Role};
+use d_engine_server::storage::LogPosition;
 
 use crate::machine::Machine;
 use crate::{clock, trace};
@@ -16,12 +17,14 @@ use crate::{clock, trace};
 pub(crate) struct Invariants {
     /// Who led in each term.
     leaders: BTreeMap<u64, u32>,
-    /// The last log entry that any node knew to be committed.
-    committed: u64,
+    /// The index of the last log entry that any node knew to be committed.
+    known: LogIndex,
+    /// The last entry that a leader was seen to commit.
+    committed: Option<LogPosition>,
     /// The members as a leader knew them when it was elected, or last committed an entry.
     members: Membership,
     /// For each data directory, by its incarnation: the last entry that it has ever stored.
-    stored: BTreeMap<u64, u64>,
+    stored: BTreeMap<u64, Option<LogPosition>>,
     /// By how many nanoseconds store time was behind the time of the run, when a leader last had its lease.
     store_time_lag: Option<i128>,
 }
@@ -32,8 +35,8 @@ impl Invariants {
         self.leaders.last_key_value().map(|(_, id)| *id)
     }
 
-    /// The last log entry that any node knew to be committed.
-    pub(crate) fn committed(&self) -> u64 {
+    /// The last entry that a leader was seen to commit.
+    pub(crate) fn committed(&self) -> Option<LogPosition> {
         self.committed
     }
 
@@ -43,24 +46,27 @@ impl Invariants {
             let stored = self.stored.entry(incarnation).or_default();
             *stored = last.max(*stored);
         }
-        let mut committed = self.committed;
+        let mut known = self.known;
         for machine in machines {
             let Some(node) = &*machine.node() else { continue };
             let progress = node.progress();
-            committed = committed.max(progress.committed.get());
+            known = known.max(progress.committed);
             if node.role() != Role::Leader {
                 continue;
             }
             if self.one_leader_in_a_term(node)? {
                 self.members = node.membership();
                 self.a_leader_is_a_member(machine)?;
-                self.a_leader_has_what_was_committed(node)?;
+                self.a_leader_has_what_was_committed(machine, node)?;
             }
-            if progress.committed.get() > self.committed {
-                self.a_majority_has_what_is_committed(node)?;
+            // What no other node has told it, it has committed itself, and so the entry is of its own term.
+            if progress.committed > self.known {
+                let entry = LogPosition { term: node.term(), index: progress.committed };
+                self.a_majority_has(entry, node)?;
+                self.committed = self.committed.max(Some(entry));
             }
         }
-        self.committed = committed;
+        self.known = known;
         for machine in machines {
             let Some(node) = &*machine.node() else { continue };
             // By the clock of its machine.
@@ -88,13 +94,13 @@ impl Invariants {
     }
 
     /// Leadership. A vote may arrive so late that its leader has been replaced before it knows that it was elected.
-    fn a_leader_has_what_was_committed(&self, leader: &Consensus) -> Result<(), String> {
-        let (id, last) = (leader.node_id(), leader.progress().last_log.get());
-        let is_last = self.leaders.last_key_value().is_some_and(|(term, _)| *term == leader.term().get());
-        if is_last && last < self.committed {
-            return Err(format!("n{id} leads with entries up to {last}, and {} was committed", self.committed));
+    fn a_leader_has_what_was_committed(&self, machine: &Machine, leader: &Consensus) -> Result<(), String> {
+        match self.committed {
+            Some(entry) if entry.term < leader.term() && !machine.disk.holds(entry) => {
+                Err(format!("n{} leads without {entry:?}, which was committed", machine.id))
+            }
+            _ => Ok(()),
         }
-        Ok(())
     }
 
     /// Leadership: otherwise, a read by lease could miss a write.
@@ -129,16 +135,15 @@ impl Invariants {
     }
 
     /// Membership. The members may have changed in the same step, after the entry was committed.
-    fn a_majority_has_what_is_committed(&mut self, leader: &Consensus) -> Result<(), String> {
-        let entry = leader.progress().committed.get();
+    fn a_majority_has(&mut self, entry: LogPosition, leader: &Consensus) -> Result<(), String> {
         let before = std::mem::replace(&mut self.members, leader.membership());
         let is_on_a_majority = |members: &Membership| {
             let voters = || members.voters().filter_map(|id| members.get(id));
-            let having = voters().filter(|voter| self.stored.get(&voter.incarnation) >= Some(&entry));
+            let having = voters().filter(|voter| self.stored.get(&voter.incarnation) >= Some(&Some(entry)));
             2 * having.count() > voters().count()
         };
         if !is_on_a_majority(&before) && !is_on_a_majority(&self.members) {
-            return Err(format!("n{} has committed entry {entry}, which no majority has on disk", leader.node_id()));
+            return Err(format!("n{} has committed {entry:?}, which no majority has on disk", leader.node_id()));
         }
         Ok(())
     }

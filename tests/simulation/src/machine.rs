@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use d_engine_server::consensus::Consensus;
 use d_engine_server::node::NodeBuilder;
-use d_engine_server::storage::{Durability, MemoryStorageEngine, SegmentStorageEngine};
+use d_engine_server::storage::{Durability, LogPosition, MemoryStorageEngine, SegmentStorageEngine};
 use tokio::sync::Notify;
 
 use crate::disk::Disk;
@@ -93,10 +93,10 @@ impl Machine {
     }
 
     /// The incarnation of its data directory, and the last entry that is stored there as safely as it is configured.
-    pub(crate) fn stored(&self) -> Option<(u64, u64)> {
+    pub(crate) fn stored(&self) -> Option<(u64, Option<LogPosition>)> {
         let durability = if self.settings.get().syncs_later { Durability::OperatingSystem } else { Durability::Fsync };
         let state = self.disk.state(durability);
-        Some((state.identity?.incarnation, state.last.max(state.purged).map_or(0, |last| last.index.get())))
+        Some((state.identity?.incarnation, state.last.max(state.purged)))
     }
 
     /// From its next start on, the node is configured differently.

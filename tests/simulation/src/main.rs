@@ -4,6 +4,7 @@
 //! seeds                tries one seed after the other, each in a process of its own
 //! run                  simulates one seed, step by step
 //! nemesis  operator    what goes wrong, and what an operator does meanwhile
+//! neighbours           two clients that random ones are no substitute for
 //! cluster  invariants  all machines, and what must hold for them at every step
 //! machine  disk        one of them
 //! settings  released   how a run begins
@@ -24,6 +25,8 @@ mod disk;
 mod invariants;
 #[cfg(simulation)]
 mod machine;
+#[cfg(simulation)]
+mod neighbours;
 #[cfg(simulation)]
 mod nemesis;
 #[cfg(simulation)]

@@ -16,7 +16,7 @@ use d_engine_tests::wait;
 
 use crate::cluster::{Cluster, OPERATOR_TIMEOUT};
 use crate::settings::address;
-use crate::{clock, trace};
+use crate::{clock, neighbours, trace};
 
 /// The formats that a store needs once a client of etcd has written to it, and once it has roles.
 const FORMAT_FOR_ETCD: u32 = 4;
@@ -48,12 +48,13 @@ impl<'a> Operator<'a> {
                 return Ok(());
             }
             wait::pass(pause).await;
-            match fastrand::u8(..4) {
+            match fastrand::u8(..5) {
                 0 => self.save().await?,
-                // A node whose state differs ends, and with it the run.
+                // A node whose state differs ends by itself, which fails the run.
                 1 => drop(self.client.check().await),
                 2 => self.write_as_etcd().await,
-                _ => self.add_role().await,
+                3 => self.add_role().await,
+                _ => neighbours::write(self.cluster).await?,
             }
         }
     }
@@ -81,7 +82,7 @@ impl<'a> Operator<'a> {
         if self.client.put("before etcd", "").await.is_err() {
             return;
         }
-        let node = self.cluster.endpoints().nodes[self.cluster.any() as usize - 1].direct(OPERATOR_TIMEOUT);
+        let node = self.cluster.direct(self.cluster.any());
         // A simple put would be the same command as that of our own clients.
         let delete = etcd::DeleteRangeRequest { key: "gone".into(), ..etcd::DeleteRangeRequest::default() };
         if node.etcd().delete_range(node.timed(delete)).await.is_ok() {
@@ -131,7 +132,7 @@ impl<'a> Operator<'a> {
     }
 
     /// All machines are lost, and a new cluster is made of the last backup, as the manual says. It must have the keys
-    /// as they were in `truth` at the revision of the backup, and must not serve clients of the old one.
+    /// as they were in `truth` at the revision of the backup, and clients of the old one must notice.
     pub(crate) async fn recover(self, truth: &Truth) -> Result<(), String> {
         let cluster = self.cluster;
         while !self.backup.exists() {
@@ -167,10 +168,14 @@ impl<'a> Operator<'a> {
 
         let read = || async { client.range(KeyRange::all()).revision(restored.revision).all().await.ok() };
         let found = state(wait::until("the restored keys", wait::PATIENCE, read).await);
-        // A node that was behind may have had less than the clients ever saw.
-        if restored.revision_before.get() >= truth.first() {
+        // The backup may be of a node that was far behind, or of after the clients' work.
+        if (truth.first()..=truth.last()).contains(&restored.revision_before.get()) {
             let same = truth.check_state(restored.revision_before.get(), &KeyRange::all(), &found);
             same.map_err(|wrong| format!("the restored store: {wrong}"))?;
+        }
+        // Fencing tokens begin with it.
+        if restored.epoch.get() == 0 {
+            return Err("the restored cluster has the epoch of the old one".to_owned());
         }
         match self.client.put("by a client of the old cluster", "").await {
             Err(error) if error.kind() == ErrorKind::WrongCluster => Ok(()),

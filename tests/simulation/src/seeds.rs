@@ -46,8 +46,8 @@ pub(crate) fn main() -> ExitCode {
 }
 
 fn one(seed: u64, arguments: &Arguments) -> ExitCode {
-    let place = PathBuf::from(format!("/dev/shm/d-engine-simulation-{}", std::process::id()));
-    std::fs::create_dir(&place).expect("a folder in memory can be made");
+    let place = tempfile::Builder::new().prefix("d-engine-simulation-").tempdir_in("/dev/shm");
+    let place = place.expect("a folder in memory can be made").keep();
     let file = arguments.trace.as_ref().map(|path| std::fs::File::create(path).expect("the trace can be written"));
     trace::start(place.display().to_string(), file);
     let verdict = run(seed, arguments.seconds, &place);
@@ -64,7 +64,10 @@ fn one(seed: u64, arguments: &Arguments) -> ExitCode {
             println!("the last events of seed {seed}:");
             trace::last().iter().for_each(|line| println!("{line}"));
             println!("seed {seed} fails: {violation}");
-            println!("what clients saw is in {}", place.display());
+            // Only an empty folder is removed.
+            if std::fs::remove_dir(&place).is_err() {
+                println!("what the run has left is in {}", place.display());
+            }
             println!("at commit {}, repeat it with: {}", commit(), command(seed, arguments.seconds));
             ExitCode::FAILURE
         }

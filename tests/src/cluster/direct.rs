@@ -128,6 +128,12 @@ impl DirectNode {
         etcd::kv_client::KvClient::new(self.channel.clone())
     }
 
+    /// The stubs of pipelines.
+    #[must_use]
+    pub fn pipeline(&self) -> v1::pipeline_client::PipelineClient<Channel> {
+        v1::pipeline_client::PipelineClient::new(self.channel.clone())
+    }
+
     /// The stubs of leases.
     #[must_use]
     pub fn lease(&self) -> LeaseClient<Channel> {

@@ -316,7 +316,8 @@ pub async fn remove(client: &Client, id: u32) {
     wait::until("the member to be removed", wait::PATIENCE, || async {
         match client.remove_member(NodeId(id)).await {
             Ok(_) => Some(()),
-            // Only the leader can tell: another node may be behind, or have lost its data.
+            // Only the leader can tell: another node may be behind, or have lost its data. The kind of this error is
+            // that of other refusals, too.
             Err(error) => error.message().contains("is not a member").then_some(()),
         }
     })

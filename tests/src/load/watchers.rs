@@ -228,7 +228,7 @@ impl Chronicle {
         Self { client, base, goal, watching }
     }
 
-    /// Waits until the watch has reached the present, while no client writes, and compares it with the store.
+    /// Waits until the watch has reached the present, and compares it with the store.
     ///
     /// # Errors
     /// The first contradiction, or that it does not get this far.
