@@ -10,7 +10,7 @@ pub struct Header {
     /// Identity of the cluster. The client rejects answers of another cluster.
     pub cluster_id: u64,
     /// Restore epoch of the cluster: 0 at first, raised by each restore from a snapshot. The client rejects answers of
-    /// another epoch.
+    /// another epoch. A member whose data has not arrived yet says 0.
     pub epoch: Epoch,
     /// Revision of the store that the answer reflects; for a write, the write's own.
     pub revision: Revision,

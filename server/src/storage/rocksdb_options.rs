@@ -11,7 +11,7 @@ const INFO_LOGS_MAX: usize = 2;
 /// larger only if the list itself is. RocksDB would let it grow to 1 GiB, and each snapshot has a copy.
 const MANIFEST_BYTES_MAX: usize = 1 << 20;
 
-/// What all other options are set on.
+/// What the options for the history are set on.
 #[cfg(not(simulation))]
 pub(super) fn defaults() -> Options {
     Options::default()
@@ -20,6 +20,7 @@ pub(super) fn defaults() -> Options {
 /// The size of a snapshot must not depend on merges by other threads, nor on the name of the machine. Only a crash
 /// closes a store that is not flushed. And a node starts every second, so that has to be cheap.
 #[cfg(simulation)]
+#[expect(clippy::expect_used, reason = "the text is constant")]
 pub(super) fn defaults() -> Options {
     const SIMULATED: &str = "disable_auto_compactions=true; db_host_id=simulated; avoid_flush_during_shutdown=true; \
                              allow_fallocate=false; max_file_opening_threads=1";

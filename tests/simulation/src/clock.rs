@@ -1,6 +1,6 @@
 //! The clocks and the random numbers of the machines. Two functions of libc are replaced for the whole program. They
 //! answer the thread that simulates from the run, and all other threads, such as those of RocksDB, as usual.
-#![expect(unsafe_code, reason = "functions of libc are replaced")]
+#![expect(unsafe_code, clippy::cast_possible_truncation, reason = "functions of libc are replaced")]
 
 use std::cell::Cell;
 use std::time::Duration;

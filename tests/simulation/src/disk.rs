@@ -28,7 +28,7 @@ pub(crate) fn time() -> Duration {
 
 /// From now on, a write on this machine takes up to so long; `None`: as usual.
 pub(crate) fn slow_down(host: u32, time_max: Option<Duration>) {
-    let milliseconds = time_max.map_or(TIME_MAX_USUAL, |time| time.as_millis() as u64 + 1);
+    let milliseconds = time_max.map_or(TIME_MAX_USUAL, |time| u64::try_from(time.as_millis() + 1).unwrap_or(u64::MAX));
     TIME_MAX.with(|times| times[host as usize].set(milliseconds));
 }
 

@@ -10,10 +10,7 @@
 //! settings  released   how a run begins
 //! clock  trace         the time of a run, and what has happened in it
 //! ```
-#![cfg_attr(
-    simulation,
-    expect(clippy::expect_used, clippy::panic, reason = "a failed step ends the run with a message")
-)]
+#![cfg_attr(simulation, expect(clippy::expect_used, reason = "a failed step ends the run with a message"))]
 
 #[cfg(simulation)]
 mod clock;

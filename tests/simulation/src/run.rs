@@ -108,7 +108,7 @@ async fn episode(
     worked?;
     let history = clients.finish().await;
     operator.judge().await?;
-    history.operations.iter().for_each(|operation| trace::include(operation));
+    history.operations.iter().for_each(trace::include);
     Ok(history)
 }
 

@@ -87,7 +87,7 @@ fn commit() -> String {
 
 fn run(seed: u64, seconds: u64, place: &Path) -> Result<(), String> {
     let (start, directory) = (Instant::now(), place.to_owned());
-    let (done, seen) = mpsc::channel();
+    let (done, seen) = mpsc::sync_channel(1);
     // A thread of its own, whose hash maps are those of the seed.
     let simulation = thread::spawn(move || {
         let _ = done.send(simulate(seed, Duration::from_secs(seconds), &directory));
