@@ -79,6 +79,10 @@ var planted = []struct {
 	{"a value shown with another revision than it was written at", false, `
 {"kind":"put","client":1,"call":1,"return":2,"outcome":"ok","succeeded":true,"write":{"k":"a"},"revision":7}
 {"kind":"get","client":1,"call":3,"return":4,"outcome":"ok","succeeded":true,"observed":{"k":"a"},"revision":9,"mod_revisions":{"k":8}}`},
+	{"a write of unknown outcome that only a comparison of unknown outcome saw", true, `
+{"kind":"put","client":1,"call":1,"return":0,"outcome":"unknown","succeeded":false,"write":{"k":"a"}}
+{"kind":"cas","client":2,"call":2,"return":0,"outcome":"unknown","succeeded":false,"compare":{"k":"a"},"write":{"k":"b"}}
+{"kind":"get","client":3,"call":5,"return":6,"outcome":"ok","succeeded":true,"observed":{"k":"b"}}`},
 	{"an eventual read may be stale", true, `
 {"kind":"put","client":1,"call":1,"return":2,"outcome":"ok","succeeded":true,"write":{"k":"a"},"revision":7}
 {"kind":"eventual","client":2,"call":3,"return":4,"outcome":"ok","succeeded":true,"observed":{"k":null},"revision":6}`},

@@ -165,7 +165,8 @@ func (g *group) number() []porcupine.Operation {
 
 	seen := map[string]bool{}
 	for _, o := range g.operations {
-		if o.Outcome != outcomeOk {
+		// A comparison of unknown outcome may have seen its value, too.
+		if o.Outcome == outcomeNotApplied {
 			continue
 		}
 		for _, of := range []map[string]*string{o.Observed, o.Compare} {
