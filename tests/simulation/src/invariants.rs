@@ -58,9 +58,8 @@ impl Invariants {
                 self.members = node.membership();
                 self.a_leader_is_a_member(machine)?;
                 self.a_leader_has_what_was_committed(machine, node)?;
-            }
-            // What no other node has told it, it has committed itself, and so the entry is of its own term.
-            if progress.committed > self.known {
+            } else if progress.committed > self.known {
+                // Nobody has told it, as may happen in the step of its election. So the entry is of its own term.
                 let entry = LogPosition { term: node.term(), index: progress.committed };
                 self.a_majority_has(entry, node)?;
                 self.committed = self.committed.max(Some(entry));

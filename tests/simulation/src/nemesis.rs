@@ -228,6 +228,8 @@ impl Hit<'_> {
         let without_data = async {
             cluster.crash_and_wait(victim).await;
             cluster.machine(victim).lose_data();
+            // Otherwise it would be added by itself as soon as it is removed.
+            cluster.machine(victim).joins.set(false);
             cluster.start(victim);
             wait::pass(lasting).await;
         };
