@@ -86,7 +86,6 @@ go: ## Builds the library that the client for Go, in go/, is linked with
 	@go/build
 
 packages: setup-test ## Builds and tries the package of every language from what is committed; TO=target/packages
-	@$(CARGO) build --workspace --bin d-engine
 	@scripts/packages $(or $(TO),target/packages)
 
 ## Further tests
