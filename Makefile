@@ -32,11 +32,10 @@ help:
 
 ## Every day
 
-# Chosen from the whole workspace, so that the crates below are built with the features that the tests need, and not
-# again.
+# Chosen from the whole workspace, so that the crates below have the features that the examples need, too.
 demo: setup-demo ## Starts three servers, loads real data, kills a leader, cuts one off, checks every promise
-	@$(CARGO) build --workspace --bin d-engine --bin d-engine-demo --bin d-engine-puppet
-	@$(DEBUG)/d-engine-demo
+	@$(CARGO) build --profile demo --workspace --bin d-engine --bin d-engine-demo --bin d-engine-puppet
+	@$(CARGO_TARGET_DIR)/demo/d-engine-demo
 
 test: setup-test ## Runs every check; changes nothing in the tree
 	@scripts/test
@@ -45,8 +44,8 @@ install: setup-demo ## Installs `d-engine` into /usr/local/bin, or ~/.local/bin 
 	@scripts/install $(PREFIX)
 
 example: setup-demo ## Runs an example that is one program: NAME=quick-start-embedded, ARGS="..."
-	@$(CARGO) build --package d-engine-example-$(NAME)
-	@cd examples/$(NAME) && $(DEBUG)/d-engine-example-$(NAME) $(ARGS)
+	@$(CARGO) build --profile demo --package d-engine-example-$(NAME)
+	@cd examples/$(NAME) && $(CARGO_TARGET_DIR)/demo/d-engine-example-$(NAME) $(ARGS)
 
 setup: setup-test ## Installs what building and testing need and the machine lacks
 

@@ -2,20 +2,20 @@
 
 CACHE_DIR := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/d-engine
 export CARGO_TARGET_DIR ?= $(CACHE_DIR)/target
-BINARIES ?= $(CARGO_TARGET_DIR)/debug
+BINARIES ?= $(CARGO_TARGET_DIR)/demo
 # The tools that `scripts/setup` installs, such as Go, come first. Debian has haproxy in /usr/sbin, which is not in the
 # PATH of ordinary users.
 export PATH := $(CACHE_DIR)/tools/bin:$(PATH):/usr/sbin
 
 # The PROGRAMS that cargo builds. Programs that BINARIES or a variable of their own names elsewhere are used as they
 # are. So are all programs in a copy of an example, which has no sources: that is how the tests run examples.
-built = $(if $(wildcard ../../scripts/cargo),$(filter $(CARGO_TARGET_DIR)/debug/%,$(PROGRAMS)))
+built = $(if $(wildcard ../../scripts/cargo),$(filter $(CARGO_TARGET_DIR)/demo/%,$(PROGRAMS)))
 
 .PHONY: build
 # Always runs cargo, which knows what is out of date.
 build:
 	@$(if $(filter-out $(wildcard $(built)),$(built)),../../scripts/setup demo)
-	@$(if $(built),../../scripts/cargo build --workspace $(foreach program,$(built),--bin $(notdir $(program))))
+	@$(if $(built),../../scripts/cargo build --profile demo --workspace $(foreach program,$(built),--bin $(notdir $(program))))
 	@for program in $(PROGRAMS); do command -v $$program >/dev/null || { echo "there is no program $$program"; exit 1; }; done
 
 # $(call runs,data/pid1): whether that process runs, in this folder: after a restart of the machine, another process may

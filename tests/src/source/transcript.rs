@@ -83,6 +83,7 @@ pub fn run(session: &[Exchange], directory: &Path) -> Vec<String> {
         .current_dir(directory)
         .env("PATH", format!("{}:{path}", binaries.display()))
         .env("D_ENGINE", d_engine())
+        .env("BINARIES", &binaries)
         .env("COLUMNS", "120")
         .env_remove("MAKEFLAGS")
         .env_remove("MAKELEVEL")
