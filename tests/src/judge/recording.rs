@@ -15,6 +15,9 @@ use serde_json::json;
 
 use crate::cluster::{Cluster, http};
 
+/// How often the rules are evaluated over a long time. At every scrape of two days, that takes `promtool` ten seconds.
+const EVALUATIONS: u64 = 40;
+
 /// The series of one scrape of all nodes, with their values.
 type Scrape = BTreeMap<String, f64>;
 
@@ -56,7 +59,8 @@ impl Recording {
         let text = std::fs::read_to_string(rules).expect("the rules can be read");
         let interval = self.interval.as_secs();
         let goes_on = time.as_secs() / interval;
-        let end = (self.scrapes.len() as u64 - 1 + goes_on) * interval;
+        let evaluation_interval = interval * (goes_on / EVALUATIONS).max(1);
+        let end = (self.scrapes.len() as u64 - 1 + goes_on) * interval / evaluation_interval * evaluation_interval;
         let series: BTreeSet<&String> = self.scrapes.iter().flat_map(BTreeMap::keys).collect();
         let used = series.into_iter().filter(|series| {
             let name = series.split('{').next().unwrap_or_default();
@@ -72,7 +76,7 @@ impl Recording {
             alerts.iter().map(|alert| json!({ "labels": format!("{{alertname=\"{alert}\"}}"), "value": 1 })).collect();
         let test = json!({
             "rule_files": [rules],
-            "evaluation_interval": format!("{interval}s"),
+            "evaluation_interval": format!("{evaluation_interval}s"),
             "tests": [{
                 "interval": format!("{interval}s"),
                 "input_series": input,
