@@ -309,13 +309,19 @@ async fn trouble_that_a_cluster_survives_is_seen_too() {
     let follower = cluster.leader(&[]).await % 3 + 1;
     let mut recording = Recording::every(OFTEN);
     recording.scrape(&cluster).await;
-    for _ in 0..3 {
-        cluster.node(follower).until_metric("d_engine_process_uptime_seconds", |value| value >= 1.0).await;
+    let uptime = "d_engine_process_uptime_seconds";
+    let (mut restarts_seen, mut least) = (0, 1.0);
+    while restarts_seen < 3 {
+        cluster.node(follower).until_metric(uptime, |value| value >= least).await;
         recording.scrape(&cluster).await;
         cluster.node_mut(follower).kill();
         cluster.node_mut(follower).start();
         cluster.node_mut(follower).ready().await;
         recording.scrape(&cluster).await;
+        // A restart is seen only if the node had run for longer than it then took to get ready.
+        let ready_after = cluster.node(follower).metric(uptime).await.unwrap();
+        restarts_seen += u32::from(ready_after < least);
+        least = ready_after + 1.0;
     }
     recording.fires(&rules(), SOON, &[], &["DEngineNodeRestarts"]);
 }

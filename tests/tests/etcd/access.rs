@@ -48,12 +48,12 @@ const ROLES: [&str; 4] = ["root", "a", "b", "r"];
 
 fn random_change(random: &mut Rng) -> Change {
     let user = USERS[random.usize(..4)].to_owned();
-    let role = ROLES[random.usize(..4)].to_owned();
-    let key = |random: &mut Rng| Bytes::from(["a", "b", "c", "d"][random.usize(..4)]);
-    let (start, other) = (key(random), key(random));
-    // Releases of etcd differ in whether a range may end before it begins.
-    let other = if other > start { other } else { Bytes::new() };
-    let end = [Bytes::new(), Bytes::from_static(b"\0"), other][random.usize(..3)].clone();
+    let (role, first) = (random.usize(..4), random.usize(..4));
+    let keys = &["a", "b", "c", "d", "e", "f"][first..];
+    // A role has one range for each first key, and `a` the one that it begins with: among several, etcd replaces only
+    // the first one's grant, and keeps both grants of the others.
+    let end = [keys[1], keys[2], "", "\0"][(role + first) % 4];
+    let (role, start, end) = (ROLES[role].to_owned(), Bytes::from(keys[0]), Bytes::from(end));
     match random.u32(..24) {
         0 | 1 => Change::AddUser(user),
         2 => Change::DeleteUser(user),
