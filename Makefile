@@ -24,7 +24,7 @@ RELEASED_D_ENGINE := $(CACHE_DIR)/released/$(RELEASED)/d-engine
 
 .DEFAULT_GOAL := help
 .PHONY: help setup setup-install setup-demo setup-test setup-bench demo test build install example soak simulate guard-update figures bench bench-quick bench-languages
-.PHONY: bench-dns bench-etcd-api bench-programs etcd kubernetes upgrade generate fmt lint install-c install-lead go packages conformance
+.PHONY: bench-dns bench-etcd-api bench-programs etcd kubernetes upgrade generate fmt lint install-c install-lead go packages conformance arm64
 
 # The list has the lines that begin with `##`, and each target with its text after `##`.
 help:
@@ -99,6 +99,11 @@ soak: setup-test ## Runs the fault test for an hour and draws it; DURATION=600, 
 # Without SEED, it tries new seeds until one fails, or for MINUTES.
 simulate: setup-test ## Simulates a cluster that fails all the time, in one thread: SEED=7, SECONDS=100, MINUTES=10
 	@scripts/simulate $(if $(SEED),--seed $(SEED)) $(if $(SECONDS),--seconds $(SECONDS)) $(if $(MINUTES),--minutes $(MINUTES))
+
+# Needs what `scripts/arm64` names. On two cores, it compiles for a quarter of an hour, and runs for 35 minutes.
+arm64: setup-test ## Runs the tests of server, client and clusters on ARM64, under QEMU
+	@scripts/arm64 nextest run $(addprefix --package d-engine-,server client cli tests) --lib \
+		$(addprefix --test ,client unary commands calls cluster embedded faults) $(ARGS)
 
 upgrade: setup-test $(RELEASED_D_ENGINE) ## Upgrades three servers of the last release, or of RELEASED=f600031, to this one while clients work
 	@$(CARGO) build --workspace --bin d-engine
