@@ -23,7 +23,7 @@ RELEASED ?= dd2df5d3
 RELEASED_D_ENGINE := $(CACHE_DIR)/released/$(RELEASED)/d-engine
 
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-install setup-demo setup-test setup-bench demo test build install example soak simulate guard-update figures bench bench-quick bench-languages
+.PHONY: help setup setup-install setup-demo setup-test setup-arm64 setup-bench demo test build install example soak simulate guard-update figures bench bench-quick bench-languages
 .PHONY: bench-dns bench-etcd-api bench-programs etcd kubernetes upgrade generate fmt lint install-c install-lead go packages conformance arm64
 
 # The list has the lines that begin with `##`, and each target with its text after `##`.
@@ -49,7 +49,7 @@ example: setup-demo ## Runs an example that is one program: NAME=quick-start-emb
 
 setup: setup-test ## Installs what building and testing need and the machine lacks
 
-setup-install setup-demo setup-test setup-bench: setup-%:
+setup-install setup-demo setup-test setup-arm64 setup-bench: setup-%:
 	@scripts/setup $*
 
 ## After a change
@@ -84,7 +84,7 @@ install-c: ## Installs the client for C: the header, the library and d_engine.pc
 go: ## Builds the library that the client for Go, in go/, is linked with
 	@go/build
 
-packages: setup-test ## Builds and tries the package of every language from what is committed; TO=target/packages
+packages: setup-arm64 ## Builds and tries the package of every language from what is committed; TO=target/packages
 	@scripts/packages $(or $(TO),target/packages)
 
 ## Further tests
@@ -100,8 +100,8 @@ soak: setup-test ## Runs the fault test for an hour and draws it; DURATION=600, 
 simulate: setup-test ## Simulates a cluster that fails all the time, in one thread: SEED=7, SECONDS=100, MINUTES=10
 	@scripts/simulate $(if $(SEED),--seed $(SEED)) $(if $(SECONDS),--seconds $(SECONDS)) $(if $(MINUTES),--minutes $(MINUTES))
 
-# Needs what `scripts/arm64` names. On two cores, it compiles for a quarter of an hour, and runs for 35 minutes.
-arm64: setup-test ## Runs the tests of server, client and clusters on ARM64, under QEMU
+# On two cores, it compiles for a quarter of an hour, and runs for 40 minutes.
+arm64: setup-arm64 ## Runs the tests of server, client and clusters on ARM64, under QEMU
 	@scripts/arm64 nextest run $(addprefix --package d-engine-,server client cli tests) --lib \
 		$(addprefix --test ,client unary commands calls cluster embedded faults) $(ARGS)
 
