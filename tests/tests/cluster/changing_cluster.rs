@@ -175,8 +175,9 @@ fn names_with_several_addresses_lead_to_the_cluster_also_when_they_change() {
             let seeds = [format!("cluster.test:{PORT}")];
             let client =
                 transport.client().endpoints(seeds.clone()).call_timeout(wait::PATIENCE).connect().await.unwrap();
-            client.put("key", "here").await.unwrap();
-            let mut events = client.watch("key").await.unwrap();
+            let written = client.put("key", "here").await.unwrap().header.revision;
+            // The node that answers may not have that write yet.
+            let mut events = client.watch("key").from(written.next()).await.unwrap();
             let leader = cluster.leader(&[]).await;
             assert!(proxies.iter().all(|proxy| proxy.address().ip() != here(leader) || proxy.connections() > 0));
 

@@ -106,8 +106,9 @@ async fn an_etcd_is_taken_over_while_it_is_written_to() {
 
     // Meanwhile, etcd compacts what the import has to read next.
     import.pause();
-    delete(&client, "key-4").await;
+    // First, or the next change might wait for the import in its socket.
     etcd.restart().await;
+    delete(&client, "key-4").await;
     let revision = put(&client, "key-5", "4", 0).await;
     client.kv.clone().compact(etcd::CompactionRequest { revision, physical: false }).await.unwrap();
     import.resume();
