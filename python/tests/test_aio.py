@@ -470,6 +470,18 @@ def test_a_client_that_is_forgotten_leaves_the_loop(run: Run, d_engine_server: S
     run(work())
 
 
+def test_a_call_right_before_its_client_closes_has_time_to_finish(run: Run, prefix: str) -> None:
+    async def work() -> None:
+        for _ in range(20):
+            client = aio.Client()
+            put = asyncio.create_task(client.put(prefix, ""))
+            await asyncio.sleep(0)
+            assert await client.close(timeout=PATIENCE)
+            assert (await put).revision > 0
+
+    run(work())
+
+
 def test_a_cancelled_call_of_a_closed_client_ends(run: Run) -> None:
     async def work() -> None:
         client = aio.Client()

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use d_engine_client::{Cache, CancellationToken, Client, Revision};
 use d_engine_proto::v1::{answer, operation};
 
+use crate::backlog::Backlog;
 use crate::codes;
 use crate::messages::{ClientRequest, Reply};
 use crate::notices::Notices;
@@ -36,11 +37,20 @@ pub struct Submission {
 pub trait Core: Send + Sync + 'static {
     /// Answers one operation, also if `cancel` cancels it.
     fn call(&self, submission: Submission, cancel: CancellationToken) -> impl Future<Output = Reply> + Send;
+
+    /// Where its queues note the operations that they have not passed on yet.
+    fn backlog(&self) -> Backlog {
+        Backlog::default()
+    }
 }
 
 impl<C: Core> Core for Arc<C> {
     async fn call(&self, submission: Submission, cancel: CancellationToken) -> Reply {
         C::call(self, submission, cancel).await
+    }
+
+    fn backlog(&self) -> Backlog {
+        C::backlog(self)
     }
 }
 
@@ -49,13 +59,14 @@ impl<C: Core> Core for Arc<C> {
 pub struct ClientCore {
     client: Client,
     handles: Arc<Handles>,
+    backlog: Backlog,
 }
 
 impl ClientCore {
     /// Answers operations with `client`; `notices` are those that it reports.
     #[must_use]
     pub fn new(client: Client, notices: Notices) -> Self {
-        Self { client, handles: Arc::new(Handles::new(notices)) }
+        Self { client, handles: Arc::new(Handles::new(notices)), backlog: Backlog::default() }
     }
 
     /// The client itself.
@@ -78,6 +89,7 @@ impl ClientCore {
     /// seconds if that is shorter.
     pub async fn close_within(&self, patience: Duration) -> bool {
         let begun = Instant::now();
+        self.backlog.begun().await;
         self.handles.leave_queues().await;
         let left = |limit: Duration| limit.saturating_sub(begun.elapsed());
         let finished = self.client.close_and_release_within(left(patience), left(RELEASE)).await;
@@ -136,5 +148,9 @@ impl Core for ClientCore {
             call = call.timeout(timeout);
         }
         call.await.unwrap_or_else(|error| answer::Reply::Error(codes::message(&error))).into()
+    }
+
+    fn backlog(&self) -> Backlog {
+        self.backlog.clone()
     }
 }

@@ -17,6 +17,7 @@
 //! - **Fork.** Clients made before a fork belong to the parent. Using them in the child is an error, and the child
 //!   never touches or frees them (`fork_guard`). New clients work there, on a runtime of their own.
 
+mod backlog;
 pub mod codes;
 mod core;
 mod error;
@@ -29,6 +30,7 @@ mod ready;
 mod resources;
 mod runtime;
 
+pub use backlog::Backlog;
 pub use core::{ClientCore, Core, Request, Submission};
 pub use error::BridgeError;
 pub use fork_guard::ForkGuard;

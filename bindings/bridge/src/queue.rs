@@ -5,6 +5,7 @@ use std::future::poll_fn;
 use std::io::{Read, Write};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
@@ -18,6 +19,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
+use crate::backlog::{Backlog, Entry};
 use crate::codes;
 use crate::core::{Core, Request, Submission};
 use crate::error::BridgeError;
@@ -41,6 +43,7 @@ const LENGTH_BYTES: usize = 5;
 #[derive(Debug)]
 pub struct Queue {
     shared: Arc<Shared>,
+    backlog: Backlog,
 }
 
 /// What [`Queue::drain`] returns.
@@ -66,6 +69,8 @@ struct Shared {
 struct State {
     /// Operations and cancellations that the driver has not taken yet.
     inbox: Vec<Accepted>,
+    /// Their entry in the backlog.
+    entry: Option<Entry>,
     /// The encoded answers that wait to be drained, and their number.
     answers: Vec<u8>,
     answered: usize,
@@ -107,9 +112,10 @@ impl Queue {
     pub fn open(core: impl Core) -> Result<Self, BridgeError> {
         let (ready, announce) = ready::pipe().map_err(|error| BridgeError::NoRuntime(error.to_string()))?;
         let shared = Arc::new(Shared { state: Mutex::default(), ready, announce });
+        let backlog = core.backlog();
         // The task polls many calls in one go; yielding in between would only cost another round.
         runtime::spawn(tokio::task::unconstrained(drive(core, Arc::clone(&shared))))?;
-        Ok(Self { shared })
+        Ok(Self { shared, backlog })
     }
 
     /// Starts the operations of an encoded `OperationBatch`. The host chooses their ids, none of them 0 or in flight. A
@@ -149,6 +155,7 @@ impl Queue {
                 Ok(())
             };
             state.inbox.extend(batch);
+            state.entry = state.entry.take().or_else(|| self.backlog.enter());
             (state.driver.take(), taken)
         };
         if let Some(driver) = driver {
@@ -229,6 +236,9 @@ impl Shared {
 /// and one signal.
 async fn drive<C: Core>(core: C, shared: Arc<Shared>) {
     let core = &core;
+    // Calls that `calls` has not polled yet: it may return before it has polled all.
+    let unpolled = &AtomicUsize::new(0);
+    let mut entries = Vec::new();
     let mut calls = FuturesUnordered::new();
     let mut tokens: HashMap<u64, CancellationToken> = HashMap::new();
     let mut inbox = Vec::new();
@@ -254,6 +264,7 @@ async fn drive<C: Core>(core: C, shared: Arc<Shared>) {
                     }
                 }
                 std::mem::swap(&mut state.inbox, &mut inbox);
+                entries.extend(state.entry.take());
                 match &mut state.driver {
                     Some(driver) => driver.clone_from(context.waker()),
                     driver => *driver = Some(context.waker().clone()),
@@ -269,14 +280,21 @@ async fn drive<C: Core>(core: C, shared: Arc<Shared>) {
                 };
                 let token = CancellationToken::new();
                 tokens.insert(id, token.clone());
-                let call = AssertUnwindSafe(async move { core.call(submission, token).await }).catch_unwind();
-                calls.push(call.map(move |reply| (id, reply)));
+                unpolled.fetch_add(1, Ordering::Relaxed);
+                let call = AssertUnwindSafe(async move {
+                    unpolled.fetch_sub(1, Ordering::Relaxed);
+                    core.call(submission, token).await
+                });
+                calls.push(call.catch_unwind().map(move |reply| (id, reply)));
             }
             while let Poll::Ready(Some((id, reply))) = calls.poll_next_unpin(context) {
                 tokens.remove(&id);
                 let reply = reply.unwrap_or_else(|_| panicked());
                 put_answer(&mut answers, id, &reply);
                 answered += 1;
+            }
+            if unpolled.load(Ordering::Relaxed) == 0 {
+                entries.clear();
             }
             if answered == 0 {
                 if closed && calls.is_empty() && shared.state.lock().inbox.is_empty() {

@@ -7,14 +7,17 @@ mod fake_store;
 #[path = "../../../client-rust/tests/support/mod.rs"]
 mod support;
 
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-use d_engine_bridge::messages::{Claim, ClientReply, ClientRequest, Done, Handle, OpenWatch, Reply, Update};
-use d_engine_bridge::{ClientCore, Core, Request, Submission};
+use d_engine_bridge::messages::{Claim, ClientReply, ClientRequest, Done, Handle, OpenWatch, Operation, Reply, Update};
+use d_engine_bridge::{Backlog, ClientCore, Core, Queue, Request, Submission};
 use d_engine_client::{Bytes, CancellationToken, ErrorKind, Revision};
-use d_engine_proto::v1::{self, answer};
+use d_engine_proto::v1::{self, answer, operation};
 use fake_store::{FakeStore, put};
 use futures_util::FutureExt;
+use parking_lot::Mutex;
 use support::{Behaviour, PATIENCE, client, cluster, eventually};
 
 /// Longer than any test.
@@ -176,6 +179,36 @@ async fn a_lock_that_is_forgotten_right_before_its_client_closes_is_released() {
     core.close_within(Duration::ZERO).await;
     assert_eq!(nodes[0].store().lock().leases.len(), 0, "others would wait for its time to live");
     assert_eq!(lost.await, done());
+}
+
+/// A fake of a busy machine, on which the driver of a queue does not run until a permit comes.
+struct Late(Arc<ClientCore>, Mutex<Receiver<()>>);
+
+impl Core for Late {
+    async fn call(&self, submission: Submission, cancel: CancellationToken) -> Reply {
+        self.1.lock().recv().unwrap();
+        self.0.call(submission, cancel).await
+    }
+
+    fn backlog(&self) -> Backlog {
+        self.0.backlog()
+    }
+}
+
+#[tokio::test]
+async fn an_operation_that_is_submitted_right_before_its_client_closes_has_time_to_finish() {
+    let store = FakeStore::new();
+    let nodes = fake_store::nodes(1, &store);
+    let core = Arc::new(ClientCore::from(fake_store::client(&nodes)));
+    let (permit, permits) = channel();
+    let queue = Queue::open(Late(Arc::clone(&core), Mutex::new(permits))).unwrap();
+    let put = operation::Request::Put(v1::PutRequest { key: "key".into(), ..v1::PutRequest::default() });
+    queue.begin([Operation { id: 1, request: Some(put), ..Operation::default() }]).unwrap();
+    let mut closed = Box::pin(core.close_within(PATIENCE));
+    assert_eq!(closed.as_mut().now_or_never(), None);
+    permit.send(()).unwrap();
+    assert!(closed.await, "no call was cut off");
+    assert_eq!(store.list(&v1::KeyRange::default(), store.revision()).len(), 1);
 }
 
 /// Otherwise it would get the lock when nobody can use it any more, and others would wait for its time to live.

@@ -43,6 +43,9 @@ class AsyncCalls:
 
     async def close(self, timeout: Duration) -> bool:
         """Closes the client, as `Calls.close` does."""
+        # For their tasks, the calls of this round of the loop are in flight already.
+        if queue := self._queues.get(asyncio.get_running_loop()):
+            queue.send()
         ended = await asyncio.to_thread(self._client.close, timeout)
         _close(self._queues)
         return ended
@@ -120,9 +123,10 @@ class _Queue:
         """Sends the submitted calls, together with those that other tasks submit in this round of the loop."""
         if not self._sends_soon:
             self._sends_soon = True
-            loop.call_soon(self._send)
+            loop.call_soon(self.send)
 
-    def _send(self) -> None:
+    def send(self) -> None:
+        """Sends the submitted calls now."""
         self._sends_soon = False
         self.native.send(self._answers)
         self._answer()
