@@ -80,9 +80,7 @@ class EndsTest {
         runBlocking<Unit> {
             client.put("key", "1")
             // From now on the server receives requests, and answers none.
-            ProcessHandle.current().descendants().filter { it.info().command().orElse("").endsWith("d-engine") }.forEach {
-                ProcessBuilder("kill", "-STOP", "${it.pid()}").start().waitFor()
-            }
+            ProcessHandle.current().descendants().filter { it.info().command().orElse("").endsWith("d-engine") }.forEach(::pause)
             val outcomes = ConcurrentHashMap<String, Outcome>()
             suspend fun noting(name: String, call: suspend () -> Unit) = try {
                 call()

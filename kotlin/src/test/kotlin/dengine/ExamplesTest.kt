@@ -59,7 +59,7 @@ class ExamplesTest {
             assertEquals("settings/size is now 7", said.readLine())
 
             // While it is stopped, its connection ends, and the history that it needs next is compacted.
-            execute("kill", "-STOP", "${program.pid()}")
+            pause(program.toHandle())
             cluster.kill(0)
             cluster.restart(0)
             val last = runBlocking {

@@ -1,6 +1,7 @@
 package dengine
 
 import dengine.testing.DEngineCluster
+import kotlin.time.Duration.Companion.minutes
 import kotlinx.coroutines.runBlocking
 import org.junit.jupiter.api.Assertions.assertEquals
 import org.junit.jupiter.api.Assertions.assertTrue
@@ -35,7 +36,7 @@ class ProcessTest {
 
 /** Reads more than a small heap can hold, and then a small key. */
 fun main(arguments: Array<String>): Unit = runBlocking {
-    Client(arguments.first()).use { client ->
+    Client(arguments.first()) { callTimeout = 1.minutes }.use { client ->
         try {
             client.watchFromSnapshot(Keys.prefix("large/")).use { println("${it.kvs.size} keys") }
         } catch (error: DEngineException) {
