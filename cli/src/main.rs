@@ -11,6 +11,7 @@ mod change;
 mod check;
 mod compact;
 mod console;
+mod descendants;
 mod failure;
 mod guarded;
 mod history;

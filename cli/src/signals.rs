@@ -2,10 +2,10 @@
 //!
 //! A signal that was ignored when the program started, as `nohup` arranges, stays ignored.
 
-use std::fs::File;
 use std::task::Poll;
 use std::time::Duration;
 
+use d_engine_cli_common::signals::{has_terminal, is_ignored};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::Instant;
 
@@ -48,8 +48,7 @@ pub(crate) struct EndSignals(Vec<(Signal, u8)>);
 impl EndSignals {
     /// Starts to listen. Must be called within a runtime.
     pub(crate) fn listen() -> Result<Self, Failure> {
-        let ignored = ignored();
-        let listened = KINDS.into_iter().filter(|(_, number)| ignored & (1 << (number - 1)) == 0);
+        let listened = KINDS.into_iter().filter(|(kind, _)| !is_ignored(*kind));
         let listened = listened.map(|(kind, number)| Ok((signal(kind)?, number)));
         let listened: std::io::Result<Vec<_>> = listened.collect();
         Ok(Self(listened.map_err(Failure::io("cannot listen for signals"))?))
@@ -93,12 +92,11 @@ pub(crate) enum Hangup {
 impl Hangup {
     /// Starts to listen. From then on SIGHUP no longer ends the program by itself. Must be called within a runtime.
     pub(crate) fn listen() -> std::io::Result<Self> {
-        if ignored() & 1 != 0 {
+        if is_ignored(SignalKind::hangup()) {
             return Ok(Self::Nothing);
         }
         let signal = signal(SignalKind::hangup())?;
-        let has_terminal = File::open("/dev/tty").is_ok();
-        Ok(if has_terminal { Self::End(signal) } else { Self::Reload(signal) })
+        Ok(if has_terminal() { Self::End(signal) } else { Self::Reload(signal) })
     }
 
     /// Ready when the terminal is closed.
@@ -120,13 +118,6 @@ impl Hangup {
             Self::Nothing | Self::End(_) => std::future::pending().await,
         }
     }
-}
-
-/// The ignored signals as a bit mask, in which bit 0 is signal 1; 0 where the system does not say.
-fn ignored() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or_default()
 }
 
 #[cfg(test)]

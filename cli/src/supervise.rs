@@ -4,12 +4,11 @@
 //! d-engine lock ── d-engine supervise ── the command ── what it starts
 //! ```
 //!
-//! `lock` sends it SIGTERM when the command must end, and so does the kernel when `lock` is gone, whatever ended it.
-//! Then this process ends all its descendants: by SIGTERM, and by SIGKILL once the grace period is over. Orphans of the
-//! command become children of this process, so none escapes. If this process itself is killed, `lock` takes its place.
+//! It gets SIGTERM from `lock` when the command must end, and also when `lock` is gone, whatever ended it. Then this
+//! process ends all its descendants: by SIGTERM, and by SIGKILL once the grace period is over. On Linux, orphans of the
+//! command become children of this process, so none escapes, and if this process is killed, `lock` takes its place.
 
 use std::ffi::OsString;
-use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
@@ -20,10 +19,11 @@ use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getppid, kill_proces
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep_until};
 
+use crate::descendants::descendants;
 use crate::failure::Failure;
 use crate::signals::{EndSignals, StopRequest, TERMINATE};
 
-/// How often SIGKILL is repeated: a process may have started another one meanwhile.
+/// How often to look again at what no signal reports, such as a process that was started while others were killed.
 const PACE: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Args)]
@@ -140,41 +140,6 @@ fn signal_descendants(signal: Signal, command: Option<Pid>) {
     }
 }
 
-/// A process, as `/proc` describes it.
-struct Process {
-    parent: i32,
-    /// Its process ids, from the PID namespace of the `/proc` mount down to its own. This process may be in one in
-    /// between.
-    numbers: Vec<i32>,
-}
-
-impl Process {
-    fn read(directory: &Path) -> Option<Self> {
-        let status = std::fs::read(directory.join("status")).ok()?;
-        let status = String::from_utf8_lossy(&status);
-        let numbers = |name| {
-            let line = status.lines().find_map(|line| line.strip_prefix(name))?;
-            line.split_whitespace().map(str::parse).collect::<Result<Vec<_>, _>>().ok()
-        };
-        Some(Self { parent: *numbers("PPid:")?.first()?, numbers: numbers("NSpid:")? })
-    }
-}
-
-/// Returns `None` where there is no `/proc`.
-fn descendants() -> Option<Vec<Pid>> {
-    let this = Process::read(Path::new("/proc/self"))?;
-    let level = this.numbers.len() - 1;
-    let all: Vec<_> =
-        std::fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| Process::read(&entry.path())).collect();
-    let mut family = vec![&this];
-    let mut next = 0;
-    while let Some(parent) = family.get(next).and_then(|process| process.numbers.first()) {
-        family.extend(all.iter().filter(|process| process.parent == *parent));
-        next += 1;
-    }
-    Some(family[1..].iter().filter_map(|process| Pid::from_raw(*process.numbers.get(level)?)).collect())
-}
-
 /// On Linux, makes this process the parent of all orphans among its descendants.
 pub(crate) fn adopt_orphans() -> Result<(), Failure> {
     #[cfg(target_os = "linux")]
@@ -183,10 +148,22 @@ pub(crate) fn adopt_orphans() -> Result<(), Failure> {
     Ok(())
 }
 
-/// On Linux, has the kernel send SIGTERM to this process when its parent is gone.
+/// Has the kernel send SIGTERM to this process when its parent is gone.
+#[cfg(target_os = "linux")]
 fn end_with_parent() -> Result<(), Failure> {
-    #[cfg(target_os = "linux")]
     rustix::process::set_parent_process_death_signal(Some(Signal::TERM))
-        .map_err(|error| Failure::io("cannot ask for a signal at the end of the parent process")(error.into()))?;
+        .map_err(|error| Failure::io("cannot ask for a signal at the end of the parent process")(error.into()))
+}
+
+/// Sends SIGTERM to this process when its parent is gone.
+#[cfg(not(target_os = "linux"))]
+fn end_with_parent() -> Result<(), Failure> {
+    let parent = getppid();
+    tokio::spawn(async move {
+        while getppid() == parent {
+            tokio::time::sleep(PACE).await;
+        }
+        kill_process(rustix::process::getpid(), Signal::TERM)
+    });
     Ok(())
 }

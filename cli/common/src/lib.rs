@@ -1,7 +1,8 @@
-//! What the command line and the console have in common: how they learn the state of a cluster, and the words and
-//! notations in which both show it.
+//! What the command line shares with the console: how they learn the state of a cluster, and the words and notations in
+//! which both show it. With `d-engine-lead`, it shares [`signals`].
 
 pub mod encoding;
 pub mod history;
 pub mod members;
+pub mod signals;
 pub mod units;

@@ -1,0 +1,51 @@
+//! How the program was started: which signals it was told to ignore, and whether it has a terminal.
+
+use std::fs::File;
+use std::process::{Command, Stdio};
+
+use tokio::signal::unix::SignalKind;
+
+/// Whether this process ignores the signal, as `nohup` arranges for SIGHUP. It no longer does once it listens for it.
+///
+/// Where there is no `/proc`, as on macOS, this runs a shell. Without that too, the answer is false.
+pub fn is_ignored(signal: SignalKind) -> bool {
+    let number = signal.as_raw_value();
+    match ignored_mask() {
+        Some(mask) => (mask >> (number - 1)) & 1 == 1,
+        None => is_ignored_by(Command::new("/bin/sh"), number),
+    }
+}
+
+/// Whether there is a terminal whose closing would send SIGHUP.
+pub fn has_terminal() -> bool {
+    File::open("/dev/tty").is_ok()
+}
+
+/// Bit 0 is signal 1.
+fn ignored_mask() -> Option<u64> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
+    u64::from_str_radix(mask.trim(), 16).ok()
+}
+
+/// A shell inherits what is ignored, and POSIX does not let it trap that. Asking `sigaction` would need `unsafe`.
+fn is_ignored_by(mut shell: Command, signal: i32) -> bool {
+    shell.arg("-c").arg(format!("trap 'exit 1' {signal}; kill -{signal} $$; exit 0"));
+    shell.stdin(Stdio::null()).output().is_ok_and(|ended| ended.status.success())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shell_tells_which_signals_are_ignored() {
+        for signal in [SignalKind::hangup(), SignalKind::interrupt(), SignalKind::quit(), SignalKind::terminate()] {
+            let number = signal.as_raw_value();
+            assert_eq!(is_ignored_by(Command::new("/bin/sh"), number), is_ignored(signal), "signal {number}");
+            let mut ignoring = Command::new("/bin/sh");
+            ignoring.arg("-c").arg(format!("trap '' {number}; exec \"$0\" \"$@\"")).arg("/bin/sh");
+            assert!(is_ignored_by(ignoring, number), "signal {number}");
+        }
+    }
+}
