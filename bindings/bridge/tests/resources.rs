@@ -8,7 +8,7 @@ mod fake_store;
 mod support;
 
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, channel};
+use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
 use d_engine_bridge::messages::{Claim, ClientReply, ClientRequest, Done, Handle, OpenWatch, Operation, Reply, Update};
@@ -200,7 +200,7 @@ async fn an_operation_that_is_submitted_right_before_its_client_closes_has_time_
     let store = FakeStore::new();
     let nodes = fake_store::nodes(1, &store);
     let core = Arc::new(ClientCore::from(fake_store::client(&nodes)));
-    let (permit, permits) = channel();
+    let (permit, permits) = sync_channel(1);
     let queue = Queue::open(Late(Arc::clone(&core), Mutex::new(permits))).unwrap();
     let put = operation::Request::Put(v1::PutRequest { key: "key".into(), ..v1::PutRequest::default() });
     queue.begin([Operation { id: 1, request: Some(put), ..Operation::default() }]).unwrap();
