@@ -111,6 +111,9 @@ pub(crate) enum Failure {
     /// The server could not start, or stopped because of a fault.
     #[error("{0}")]
     Server(String),
+    /// The server stopped because its node was removed from the cluster.
+    #[error("{0}")]
+    Removed(String),
     /// The command to run cannot be run.
     #[error("cannot run {program}: {source}")]
     Command {
@@ -173,7 +176,7 @@ impl Failure {
             | Self::Backup(_)
             | Self::Etcd(_)
             | Self::Copy { .. } => 5,
-            Self::Server(_) => 6,
+            Self::Server(_) | Self::Removed(_) => 6,
             Self::Lost { .. } => 7,
             // The codes that shells use.
             Self::Command { source, .. } if source.kind() == std::io::ErrorKind::NotFound => 127,
@@ -209,7 +212,7 @@ impl Failure {
             let message = format!("d-engine: {lines}{hint}");
             match self {
                 // A supervisor waits for the end of a server, whoever reads its log.
-                Self::Server(_) => last_message(&message),
+                Self::Server(_) | Self::Removed(_) => last_message(&message),
                 _ => output::message(&message),
             }
         }

@@ -219,6 +219,9 @@ pub(crate) fn serve(config: &RaftNodeConfig, startup: &Startup, format: OutputFo
                      and `etcdctl member add`, and start this node with the flags that the latter prints"
                 ))
             }
+            NodeError::Consensus(StartError::Refused(MembershipRefused::Removed { .. })) => {
+                Failure::Removed(format!("stopped after a fatal error: {error}"))
+            }
             error => Failure::Server(format!("stopped after a fatal error: {error}")),
         })
     });
