@@ -30,8 +30,10 @@ use crate::client::Client;
 use crate::requests::write;
 use crate::types::{Error, ErrorKind, Header, KeyRange, KeyValue, Outcome};
 
-/// Keys that the joining transaction lists. Its response has to stay small enough for the session to keep it.
+/// Keys that the joining transaction lists.
 const JOIN_KEYS_MAX: u64 = 100;
+/// Upper bound of the encoded size of a listed key's revisions, version and lease.
+const KEY_METADATA_BYTES_MAX: u64 = 64;
 /// Keys that a claimant reads beyond those that it needs, because its own key and later claimants are among them.
 const SPARE_KEYS: u64 = 8;
 /// Holders that an error message names.
@@ -274,7 +276,10 @@ impl Place {
 async fn put_and_list(client: &Client, wish: &Wish, lease: LeaseId) -> Result<(Header, Option<Vec<Bytes>>), Error> {
     let key = wish.queue.key(lease);
     let range = Some(KeyRange::between(KeyRange::key(&key).end(), wish.queue.range().end()).into());
-    let list = v1::RangeRequest { range, limit: JOIN_KEYS_MAX, keys_only: true, ..Default::default() };
+    // The session must be able to keep the response for a retry, also if the name is long.
+    let fitting = limits::SESSION_ANSWER_BYTES_MAX / 2 / (key.len() as u64 + KEY_METADATA_BYTES_MAX);
+    let list =
+        v1::RangeRequest { range, limit: fitting.clamp(1, JOIN_KEYS_MAX), keys_only: true, ..Default::default() };
     let put = v1::PutRequest { key, value: wish.value.clone(), lease: lease.get(), ..Default::default() };
     let then = [Operation::Put(put), Operation::Range(list)].map(|step| v1::TxnOperation { operation: Some(step) });
     let mut request = v1::TxnRequest { then: then.into(), ..Default::default() };
