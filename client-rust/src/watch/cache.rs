@@ -541,7 +541,11 @@ async fn follow(local: &Local, mut watch: WatchStream) -> Error {
         local.set_live(now);
         tokio::select! {
             update = watch.next() => match update {
-                Some(Ok(update)) => local.apply(&update),
+                Some(Ok(update)) => {
+                    // First, so that a caller who waits for this update after a resume finds the cache fresh.
+                    local.set_live(*live.borrow());
+                    local.apply(&update);
+                }
                 Some(Err(error)) => return error,
                 None => return closed(),
             },
