@@ -80,6 +80,9 @@ pub(crate) struct ServerArgs {
     /// With `existing`, nodes without data never bootstrap a new cluster, for example when a volume is not mounted
     #[arg(long, value_name = "new|existing")]
     initial_cluster_state: Option<String>,
+    /// Leadership moves to the healthy voter with the highest priority [default: 0]
+    #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
+    leader_priority: Option<String>,
     /// Data directory
     #[arg(long, value_name = "PATH")]
     data_dir: Option<String>,
@@ -115,6 +118,7 @@ impl ServerArgs {
             ("--advertise-address", "cluster.advertise_address", &self.advertise_address),
             ("--initial-cluster", "cluster.initial_cluster", &members),
             ("--initial-cluster-state", "cluster.initial_cluster_state", &self.initial_cluster_state),
+            ("--leader-priority", "cluster.leader_priority", &self.leader_priority),
             ("--data-dir", "cluster.db_root_dir", &self.data_dir),
             ("--monitoring-address", "monitoring.listen_address", &self.monitoring_address),
             ("--otlp-endpoint", "monitoring.otlp_endpoint", &self.otlp_endpoint),

@@ -5263,6 +5263,21 @@ pub struct Addresses {
     #[prost(string, tag = "3")]
     pub application: ::prost::alloc::string::String,
 }
+/// What a node with a leader priority above 0 reports about itself.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Candidacy {
+    #[prost(uint32, tag = "1")]
+    pub priority: u32,
+    /// Why it should not become the leader now; empty: it is healthy.
+    #[prost(string, tag = "2")]
+    pub obstacle: ::prost::alloc::string::String,
+    /// The last log entry that it has applied.
+    #[prost(uint64, tag = "3")]
+    pub applied_index: u64,
+    /// The members that responded to its last hello.
+    #[prost(uint32, repeated, tag = "4")]
+    pub reachable: ::prost::alloc::vec::Vec<u32>,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HelloRequest {
     #[prost(uint32, tag = "1")]
@@ -5293,6 +5308,9 @@ pub struct HelloResponse {
     pub client_address: ::prost::alloc::string::String,
     #[prost(string, tag = "7")]
     pub application_address: ::prost::alloc::string::String,
+    /// Unset: the responding node has leader priority 0, or is of a release without priorities.
+    #[prost(message, optional, tag = "40")]
+    pub candidacy: ::core::option::Option<Candidacy>,
     /// The incarnation under which the answering node's membership knows the sender; 0: not a member.
     #[prost(fixed64, tag = "8")]
     pub known_incarnation: u64,
@@ -5431,6 +5449,9 @@ pub struct TransferLeaderRequest {
     pub to: u32,
     #[prost(message, optional, tag = "4")]
     pub last_log: ::core::option::Option<LogId>,
+    /// An operator asked for the transfer: the successor ignores leader priorities for a while.
+    #[prost(bool, tag = "40")]
+    pub is_manual: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransferLeaderResponse {}

@@ -39,6 +39,7 @@ keys! {
     "cluster.listen_address" => cluster.listen_address;
     "cluster.advertise_address" => cluster.advertise_address;
     "cluster.application_address" => cluster.application_address;
+    "cluster.leader_priority" => leader_priority;
     "cluster.initial_cluster" => cluster.initial_cluster;
     "cluster.initial_cluster_state" => cluster.initial_cluster_state;
     "cluster.db_root_dir" => cluster.db_root_dir;

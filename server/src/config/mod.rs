@@ -83,6 +83,8 @@ pub struct RaftNodeConfig {
     pub metrics: MetricsConfig,
     /// `cluster.name`, `cluster.advertise_urls` and `cluster.auto_node_id`
     pub member: MemberConfig,
+    /// `cluster.leader_priority`: leadership moves to the healthy voter with the highest priority. The default is 0.
+    pub leader_priority: u32,
     /// The lists of addresses in `[cluster]` and `[monitoring]`
     pub extra_addresses: ExtraAddresses,
     /// `[peer]`
@@ -557,6 +559,7 @@ impl Default for RaftNodeConfig {
             member: MemberConfig::default(),
             extra_addresses: ExtraAddresses::default(),
             peer: PeerConfig::default(),
+            leader_priority: 0,
             tls_policy: TlsPolicy::default(),
             etcd: EtcdConfig::default(),
             retained_revisions: 0,

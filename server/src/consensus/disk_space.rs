@@ -1,5 +1,7 @@
 //! What the engine needs of consensus to keep the disks from filling.
 
+use std::sync::atomic::Ordering;
+
 use d_engine_proto::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
 
@@ -12,6 +14,11 @@ impl Consensus {
     /// disk is full.
     pub(crate) async fn reclaim_log(&self, bytes_min: u64, is_disk_full: bool) -> Result<(), SnapshotError> {
         self.inner.compactor.reclaim(bytes_min, is_disk_full).await
+    }
+
+    /// While its disk is full, this node does not get leadership for its leader priority.
+    pub(crate) fn note_disk_full(&self, is_full: bool) {
+        self.inner.peers.priorities.is_disk_full.store(is_full, Ordering::Relaxed);
     }
 
     /// Bytes of the commands that this process has applied.

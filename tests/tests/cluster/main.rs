@@ -8,6 +8,7 @@ mod changing_cluster;
 mod copies;
 mod foreign_directory;
 mod kubernetes;
+mod leader_priority;
 mod membership;
 mod prometheus;
 mod snapshots;

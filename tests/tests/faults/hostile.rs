@@ -267,7 +267,8 @@ async fn peer_messages_that_lack_something(address: SocketAddr) {
         let request = v1::VoteRequest { route, vote, last_log, leadership_transfer: true };
         peer.vote(request).await.unwrap_err();
         peer.pre_vote(request).await.unwrap_err();
-        let transfer = v1::TransferLeaderRequest { route, from_leader: vote, to: known.node_id, last_log };
+        let transfer =
+            v1::TransferLeaderRequest { route, from_leader: vote, to: known.node_id, last_log, is_manual: false };
         peer.transfer_leader(transfer).await.unwrap_err();
         peer.read_index(v1::ReadIndexRequest { route, vote: None }).await.unwrap_err();
         let append = v1::AppendRequest { route, vote, committed: last_log, ..v1::AppendRequest::default() };

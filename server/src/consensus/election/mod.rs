@@ -4,6 +4,8 @@
 mod hung_disk;
 mod leadership;
 mod liveness;
+mod preference;
+mod priorities;
 mod set_back;
 mod succession;
 mod transfer;
@@ -13,6 +15,8 @@ pub(crate) use hung_disk::HungDisk;
 pub use leadership::{LeaderInfo, Role, Stamp};
 pub(crate) use leadership::{Leadership, Monitor, Promises, publish_new};
 pub(crate) use liveness::{UnresponsiveMembers, lag, responsive_members};
+pub(crate) use preference::{Candidate, Ineligible, Preference, Requirements};
+pub(crate) use priorities::{MANUAL_TRANSFER_HOLD, Priorities};
 pub(crate) use set_back::SetBack;
 pub(crate) use succession::Succession;
 pub(crate) use transfer::Transfer;

@@ -4,7 +4,8 @@
 //! transfer fails: nobody can tell whether the successor's campaign is still under way. openraft takes no writes for
 //! the rest of that term either, so a leader whose transfer failed has to go on trying: see `membership::manager`.
 
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 
 use super::leadership::{LeaderInfo, Leadership};
 use super::liveness::{lag, responsive_members};
+use super::priorities::Priorities;
 use crate::clock::Moment;
 use crate::config::consensus::Timings;
 use crate::consensus::log::Raft;
@@ -68,6 +70,8 @@ struct Voters {
     ids: BTreeSet<u32>,
     /// The others that answer, each with how many log entries it lacks.
     ready: Vec<(u64, u32)>,
+    /// The leader priorities of the healthy others; empty if priorities do not count.
+    priorities: BTreeMap<u32, u32>,
 }
 
 impl Voters {
@@ -75,8 +79,9 @@ impl Voters {
         // openraft takes no writes until the successor has everything, so it must not lack much.
         let has_caught_up = |behind: u64| behind <= LEARNER_LAG_ENTRIES_MAX;
         let Some(to) = to else {
-            let nearest = self.ready.iter().min().filter(|(behind, _)| has_caught_up(*behind));
-            return nearest.map(|(_, id)| *id).ok_or(TransferError::Nobody);
+            let caught_up = self.ready.iter().filter(|(behind, _)| has_caught_up(*behind));
+            let best = caught_up.min_by_key(|(behind, id)| (Reverse(self.priorities.get(id)), *behind, *id));
+            return best.map(|(_, id)| *id).ok_or(TransferError::Nobody);
         };
         if !self.ids.contains(&to) {
             return Err(TransferError::NoVoter { id: NodeId(to) });
@@ -94,14 +99,32 @@ impl Voters {
 pub(crate) struct Transfer {
     pub(crate) raft: Raft,
     pub(crate) leadership: Arc<Leadership>,
+    pub(crate) priorities: Arc<Priorities>,
     pub(crate) timings: Timings,
     pub(crate) metrics: Arc<Metrics>,
 }
 
+/// Who wants a transfer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    Node,
+    Operator,
+}
+
 impl Transfer {
-    /// Hands over to `to`, or to the most up-to-date voter, and waits, for a bounded time, until it is known to lead.
+    /// Transfers leadership to `to`, and waits, for a bounded time, until it is known to lead. Without `to`, chooses
+    /// among the caught-up voters: by leader priority first, and then the most up-to-date.
     pub(crate) async fn run(&self, to: Option<u32>) -> Result<LeaderInfo, TransferError> {
-        let result = self.hand_over(to).await;
+        self.run_for(Origin::Node, to).await
+    }
+
+    /// As [`run`](Self::run), for an operator: the successor ignores leader priorities for a while.
+    pub(crate) async fn run_manually(&self, to: Option<u32>) -> Result<LeaderInfo, TransferError> {
+        self.run_for(Origin::Operator, to).await
+    }
+
+    async fn run_for(&self, origin: Origin, to: Option<u32>) -> Result<LeaderInfo, TransferError> {
+        let result = self.hand_over(origin, to).await;
         match &result {
             // Nothing was to be handed over.
             Err(TransferError::NotLeader) => {}
@@ -111,20 +134,28 @@ impl Transfer {
         result
     }
 
-    async fn hand_over(&self, to: Option<u32>) -> Result<LeaderInfo, TransferError> {
+    async fn hand_over(&self, origin: Origin, to: Option<u32>) -> Result<LeaderInfo, TransferError> {
         let me = *self.raft.node_id();
         // A leader that was just elected has heard from nobody yet.
         let until = Moment::now() + self.timings.liveness_timeout();
         let (term, successor) = loop {
             let voters = self.voters().ok_or(TransferError::NotLeader)?;
             match voters.choose(me, to) {
-                Ok(successor) if successor == me => return Ok(LeaderInfo { leader_id: me, term: voters.term }),
                 Ok(successor) => break (voters.term, successor),
                 Err(TransferError::NoVoter { id }) => return Err(TransferError::NoVoter { id }),
                 Err(error) if Moment::now() >= until || voters.ids.iter().all(|id| *id == me) => return Err(error),
                 Err(_) => tokio::time::sleep(self.timings.heartbeat).await,
             }
         };
+        if successor == me {
+            if origin == Origin::Operator {
+                self.priorities.note_chosen(term, Moment::now());
+            }
+            return Ok(LeaderInfo { leader_id: me, term });
+        }
+        if origin == Origin::Operator {
+            self.priorities.note_manual_transfer(term, successor);
+        }
         tracing::info!(successor, "transferring leadership");
         let _no_lease_meanwhile = self.leadership.renounce(term);
         let mut leaders = self.leadership.subscribe();
@@ -150,8 +181,15 @@ impl Transfer {
         let live = responsive_members(&metrics, self.timings.liveness_timeout())?;
         let ids = metrics.membership_config.membership().get_joint_config().last().cloned().unwrap_or_default();
         let others = live.iter().filter(|(id, _)| **id != metrics.id && ids.contains(id));
-        let ready = others.map(|(id, behind)| (*behind, *id)).collect();
-        Some(Voters { term: metrics.current_term, ids, ready })
+        let ready: Vec<(u64, u32)> = others.map(|(id, behind)| (*behind, *id)).collect();
+        let term = metrics.current_term;
+        drop(metrics);
+        // After a failed transfer, writes are paused until any voter takes over.
+        let priorities = match self.leadership.transfer_has_failed(term) {
+            true => BTreeMap::new(),
+            false => self.priorities.of_successors(&ready.iter().map(|(_, id)| *id).collect()),
+        };
+        Some(Voters { term, ids, ready, priorities })
     }
 }
 
@@ -159,11 +197,24 @@ impl Transfer {
 mod tests {
     use super::*;
 
+    fn voters(ready: [(u64, u32); 2], priorities: &[(u32, u32)]) -> Voters {
+        Voters { term: 1, ids: [1, 2, 3].into(), ready: ready.into(), priorities: priorities.iter().copied().collect() }
+    }
+
+    #[test]
+    fn successor_is_the_healthy_caught_up_voter_with_the_highest_priority() {
+        let choose = |ready, priorities: &[(u32, u32)]| voters(ready, priorities).choose(1, None);
+        assert_eq!(choose([(0, 2), (5, 3)], &[]), Ok(2));
+        assert_eq!(choose([(0, 2), (5, 3)], &[(2, 0), (3, 1)]), Ok(3));
+        assert_eq!(choose([(0, 2), (LEARNER_LAG_ENTRIES_MAX + 1, 3)], &[(2, 0), (3, 1)]), Ok(2));
+        assert_eq!(choose([(5, 2), (0, 3)], &[(2, 0)]), Ok(2), "3 is not healthy");
+        assert_eq!(voters([(0, 2), (0, 3)], &[(2, 0), (3, 1)]).choose(1, Some(2)), Ok(2));
+    }
+
     #[test]
     fn a_voter_that_lags_never_becomes_the_successor() {
         const LAGS: u64 = LEARNER_LAG_ENTRIES_MAX + 1;
-        let choose =
-            |ready: [(u64, u32); 2], to| Voters { term: 1, ids: [1, 2, 3].into(), ready: ready.into() }.choose(1, to);
+        let choose = |ready: [(u64, u32); 2], to| voters(ready, &[]).choose(1, to);
         assert_eq!(choose([(LAGS, 2), (LAGS, 3)], None), Err(TransferError::Nobody));
         assert_eq!(choose([(LAGS, 2), (5, 3)], None), Ok(3));
         let refused = TransferError::NotReady { id: NodeId(2), behind: Some(LAGS) };

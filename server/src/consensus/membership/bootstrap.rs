@@ -104,6 +104,7 @@ impl Bootstrap {
             initial_cluster: self.initial_cluster.clone(),
             client_address: self.client_address.clone(),
             application_address: self.application_address.clone(),
+            candidacy: None,
             known_incarnation: effective.membership().get_node(&route.from).map_or(0, |member| member.incarnation),
             membership: committed.log_id().as_ref().map(log_id_to_wire),
             is_member: committed.membership().get_node(&route.from).is_some_and(of_sender),

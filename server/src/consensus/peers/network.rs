@@ -40,7 +40,7 @@ use super::wire::{
     append_result_from_wire, append_to_wire, log_id_to_wire, unreachable, vote_request_to_wire,
     vote_response_from_wire, vote_to_wire,
 };
-use crate::consensus::election::{LeaderInfo, Promises};
+use crate::consensus::election::{LeaderInfo, Priorities, Promises};
 use crate::consensus::log::RaftSnapshot;
 use crate::consensus::snapshots::Snapshot;
 use crate::consensus::types::{LogId, Member, RaftVote, Types, to_position};
@@ -85,6 +85,7 @@ pub(crate) struct Peers {
     pub(crate) announced_commit: Arc<AnnouncedCommit>,
     pub(crate) recent_requesters: Arc<RecentRequesters>,
     pub(crate) promises: Arc<Promises>,
+    pub(crate) priorities: Arc<Priorities>,
     acknowledged: Arc<Acknowledged>,
     /// The end of the log here.
     appended: watch::Receiver<Option<LogPosition>>,
@@ -114,6 +115,7 @@ impl Peers {
             announced_commit: Arc::default(),
             recent_requesters: Arc::default(),
             promises: Arc::default(),
+            priorities: Arc::default(),
             acknowledged: Arc::default(),
             appended,
             snapshot_below: Arc::default(),
@@ -144,6 +146,7 @@ impl Peers {
         drop(known_addresses);
         self.links.retain(|address| used.iter().any(|used| used == address));
         self.failures.lock().retain(|id, _| members.contains_key(id));
+        self.priorities.keep_only(self.local.node_id, |id| members.contains_key(&id));
     }
 
     /// The current address of a member; `member` may be outdated, since openraft keeps the one that it first connected
@@ -595,6 +598,7 @@ impl NetTransferLeader<Types> for Connection {
             from_leader: Some(vote_to_wire(req.from_leader())),
             to: *req.to_node_id(),
             last_log: req.last_log_id().map(log_id_to_wire),
+            is_manual: self.peers.priorities.is_manual_transfer(req.from_leader().leader_id().term, *req.to_node_id()),
         };
         let mut client = self.client(ConnectionClass::Control)?;
         within(option.soft_ttl(), client.transfer_leader(request)).await.map_err(unreachable)?;

@@ -60,6 +60,12 @@ pub(crate) async fn keep_connected(peers: Peers, mut membership: watch::Receiver
 async fn check(peers: &Peers, id: u32, address: &str, incarnation: u64, class: ConnectionClass) -> bool {
     let Ok(link) = peers.links.get(address, class) else { return false };
     let response = link.hello(peers.hello_request(id), peers.links.stall).await;
+    if class == ConnectionClass::Control {
+        match response.as_ref().ok().filter(|hello| (hello.node_id, hello.incarnation) == (id, incarnation)) {
+            Some(hello) => peers.priorities.note_response(id, hello.candidacy.as_ref()),
+            None => peers.priorities.note_no_response(id),
+        }
+    }
     if link.reached().is_some_and(|reached| link.dialer.is_outdated(reached.remote)) {
         peers.links.close(address, class);
         peers.forget_other_process(id, None);

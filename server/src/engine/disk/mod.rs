@@ -173,6 +173,7 @@ impl Disks {
             self.budget.set_own(report, applied_bytes);
             self.note_request(report);
             self.metrics.disk_headroom(own.space.headroom_bytes);
+            self.consensus.note_disk_full(own.space.is_full());
             log_change(before, own.space);
             self.own.send_replace(Some(own));
             let pause = Duration::from_millis(own.space.headroom_bytes / (FILL_BYTES_PER_SECOND / 1000));

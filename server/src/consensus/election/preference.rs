@@ -1,0 +1,227 @@
+//! Decides when a leader gives way to a voter of higher priority, and to which. Reads no clock and sends nothing.
+//!
+//! Every transfer pauses writes, and one that fails pauses them for a whole election. So a voter has to be eligible for
+//! [`ELIGIBLE_FOR`] without interruption, and each transfer to it doubles the pause before the next. That pause also
+//! follows a transfer that succeeded. Otherwise a voter that is healthy only while it follows would get leadership back
+//! as fast as it loses it:
+//! ```text
+//! A, priority 0                 B, priority 1, with a disk that hangs under a leader's load
+//! transfers ──────────────────► leads, hangs
+//! leads     ◄────────────────── transfers, recovers
+//! transfers ──────────────────► ...
+//! ```
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use d_engine_proto::v1;
+
+use crate::clock::Moment;
+use crate::limits::LEARNER_LAG_ENTRIES_MAX;
+
+/// How long a voter has to be eligible before it gets leadership.
+const ELIGIBLE_FOR: Duration = Duration::from_secs(10);
+
+/// The shortest and the longest pause between two transfers to the same voter.
+const BACKOFF_MIN: Duration = Duration::from_secs(30);
+const BACKOFF_MAX: Duration = Duration::from_secs(600);
+
+/// Why a voter of higher priority does not get leadership.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Ineligible {
+    #[error("it does not respond")]
+    Unresponsive,
+    #[error("{0}")]
+    Reported(String),
+    #[error("it has not caught up with the log")]
+    Behind,
+    #[error("it cannot reach voter {0}")]
+    Partitioned(u32),
+    #[error("leadership was transferred to it less than {}s ago", .0.as_secs())]
+    Backoff(Duration),
+}
+
+/// What a leader expects of its successor.
+#[derive(Clone, Debug)]
+pub(crate) struct Requirements {
+    /// The leader's last and last committed entry, as of one minimum election timeout ago. A successor has that long to
+    /// store the last entry, or the transfer fails.
+    pub(crate) last_index: u64,
+    pub(crate) committed_index: u64,
+    /// The voters that respond to the leader, including itself. A transfer must not leave any without a leader.
+    pub(crate) voters: BTreeSet<u32>,
+}
+
+/// A voter of higher priority, as its leader sees it in one check.
+#[derive(Clone, Debug)]
+pub(crate) struct Candidate {
+    pub(crate) id: u32,
+    /// Changes when it restarts.
+    pub(crate) process: u64,
+    pub(crate) report: v1::Candidacy,
+    /// Up to which index it has the log, and how many entries it lacks now; `None`: it does not respond.
+    pub(crate) log: Option<(u64, u64)>,
+}
+
+impl Candidate {
+    fn check(&self, required: &Requirements) -> Result<(), Ineligible> {
+        let (matched, behind) = self.log.ok_or(Ineligible::Unresponsive)?;
+        if !self.report.obstacle.is_empty() {
+            return Err(Ineligible::Reported(self.report.obstacle.clone()));
+        }
+        let has_applied = self.report.applied_index >= required.committed_index;
+        if matched < required.last_index || behind > LEARNER_LAG_ENTRIES_MAX || !has_applied {
+            return Err(Ineligible::Behind);
+        }
+        let unreachable = required.voters.iter().find(|id| **id != self.id && !self.report.reachable.contains(id));
+        unreachable.map_or(Ok(()), |id| Err(Ineligible::Partitioned(*id)))
+    }
+}
+
+/// The result of one check.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Decision {
+    pub(crate) successor: Option<u32>,
+    pub(crate) ineligible: BTreeMap<u32, Ineligible>,
+}
+
+/// What a node remembers between checks.
+#[derive(Debug, Default)]
+pub(crate) struct Preference {
+    /// The process of each eligible voter, and since when it has been eligible.
+    eligible: BTreeMap<u32, (u64, Moment)>,
+    /// When this node last transferred leadership to each voter, and the pause after that. Outlasts a term.
+    backoffs: BTreeMap<u32, (Moment, Duration)>,
+}
+
+impl Preference {
+    /// Chooses the eligible candidate with the highest priority, once it has been eligible for long enough. One of lower
+    /// priority does not get leadership meanwhile, which would take two transfers.
+    pub(crate) fn decide(&mut self, now: Moment, required: &Requirements, candidates: &[Candidate]) -> Decision {
+        self.backoffs.retain(|_, (at, _)| now.since(*at) < 2 * BACKOFF_MAX);
+        let before = std::mem::take(&mut self.eligible);
+        let (mut ineligible, mut ranked) = (BTreeMap::new(), Vec::new());
+        for candidate in candidates {
+            let Candidate { id, process, .. } = *candidate;
+            if let Err(reason) = candidate.check(required) {
+                ineligible.insert(id, reason);
+                continue;
+            }
+            let since = before.get(&id).filter(|(known, _)| *known == process).map_or(now, |(_, since)| *since);
+            self.eligible.insert(id, (process, since));
+            match self.backoffs.get(&id).filter(|(at, pause)| now.since(*at) < *pause) {
+                Some((_, pause)) => drop(ineligible.insert(id, Ineligible::Backoff(*pause))),
+                None => ranked.push((Reverse(candidate.report.priority), since, id)),
+            }
+        }
+        let best = ranked.into_iter().min().filter(|(_, since, _)| now.since(*since) >= ELIGIBLE_FOR);
+        Decision { successor: best.map(|(.., id)| id), ineligible }
+    }
+
+    /// Makes every voter wait for the whole delay again.
+    pub(crate) fn start_over(&mut self) {
+        self.eligible.clear();
+    }
+
+    /// To be called after each transfer that paused writes, whatever its outcome.
+    pub(crate) fn note_transfer(&mut self, now: Moment, to: u32) {
+        let pause = self.backoffs.get(&to).map_or(BACKOFF_MIN, |(_, pause)| BACKOFF_MAX.min(2 * *pause));
+        self.backoffs.insert(to, (now, pause));
+        self.start_over();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Those of leader 1.
+    fn required() -> Requirements {
+        Requirements { last_index: 500, committed_index: 490, voters: [1, 2, 3].into() }
+    }
+
+    fn healthy(id: u32, priority: u32) -> Candidate {
+        let reachable = [1, 2, 3].into_iter().filter(|other| *other != id).collect();
+        let report = v1::Candidacy { priority, obstacle: String::new(), applied_index: 490, reachable };
+        Candidate { id, process: 7, report, log: Some((500, 3)) }
+    }
+
+    fn silent(id: u32, priority: u32) -> Candidate {
+        Candidate { log: None, ..healthy(id, priority) }
+    }
+
+    /// Checks once a second, and returns the second and the successor of each transfer. The leader stays the same, as
+    /// if every transfer failed or was undone.
+    fn transfers(seconds: u64, candidates: impl Fn(u64) -> Vec<Candidate>) -> Vec<(u64, u32)> {
+        let mut preference = Preference::default();
+        let check = |second| {
+            let now = Moment::default() + Duration::from_secs(second);
+            let successor = preference.decide(now, &required(), &candidates(second)).successor?;
+            preference.note_transfer(now, successor);
+            Some((second, successor))
+        };
+        (0..seconds).filter_map(check).collect()
+    }
+
+    #[test]
+    fn only_a_healthy_caught_up_and_connected_voter_is_eligible() {
+        type Change = fn(&mut Candidate);
+        let cases: [(Change, Result<(), Ineligible>); 8] = [
+            (|_| {}, Ok(())),
+            (|voter| voter.log = None, Err(Ineligible::Unresponsive)),
+            (|voter| voter.report.obstacle = "full".into(), Err(Ineligible::Reported("full".into()))),
+            (|voter| voter.log = Some((499, 1)), Err(Ineligible::Behind)),
+            (|voter| voter.log = Some((500, LEARNER_LAG_ENTRIES_MAX + 1)), Err(Ineligible::Behind)),
+            (|voter| voter.report.applied_index = 489, Err(Ineligible::Behind)),
+            (|voter| voter.report.reachable = vec![1], Err(Ineligible::Partitioned(3))),
+            (|voter| voter.report.reachable = vec![3], Err(Ineligible::Partitioned(1))),
+        ];
+        for (change, expected) in cases {
+            let mut voter = healthy(2, 1);
+            change(&mut voter);
+            assert_eq!(voter.check(&required()), expected, "{voter:?}");
+            assert_eq!(transfers(20, |_| vec![voter.clone()]).len(), usize::from(expected.is_ok()), "{voter:?}");
+        }
+    }
+
+    #[test]
+    fn voter_that_is_down_for_all_does_not_prevent_a_transfer() {
+        let mut voter = healthy(2, 1);
+        voter.report.reachable = vec![1];
+        assert_eq!(voter.check(&Requirements { voters: [1, 2].into(), ..required() }), Ok(()));
+    }
+
+    #[test]
+    fn highest_priority_gets_leadership_after_an_uninterrupted_delay() {
+        type Timeline = fn(u64) -> Vec<Candidate>;
+        let up_if = |is_up, id, priority| if is_up { healthy(id, priority) } else { silent(id, priority) };
+        let cases: [(&str, Timeline, Option<(u64, u32)>); 5] = [
+            ("no candidate", |_| vec![], None),
+            ("highest", |_| vec![healthy(2, 1), healthy(3, 2)], Some((10, 3))),
+            ("tie", |_| vec![healthy(2, 1), healthy(3, 1)], Some((10, 2))),
+            ("highest is down", |_| vec![healthy(2, 1), silent(3, 2)], Some((10, 2))),
+            ("crash loop", |second| vec![Candidate { process: second / 8, ..healthy(2, 1) }], None),
+        ];
+        for (name, timeline, first) in cases {
+            assert_eq!(transfers(100, timeline).first().copied(), first, "{name}");
+        }
+        assert_eq!(transfers(100, |second| vec![up_if(second % 9 != 0, 2, 1)]), [], "flapping");
+        assert_eq!(transfers(20, |second| vec![healthy(2, 1), up_if(second >= 5, 3, 2)]), [(15, 3)], "one transfer");
+        let beside_flapping = transfers(20, |second| vec![healthy(2, 1), up_if(second % 9 != 0, 3, 2)]);
+        assert_eq!(beside_flapping, [(18, 2)]);
+    }
+
+    #[test]
+    fn pause_between_transfers_doubles_up_to_a_limit_and_starts_over_after_a_quiet_time() {
+        let seconds = |transfers: Vec<(u64, u32)>| transfers.into_iter().map(|(second, _)| second).collect::<Vec<_>>();
+        assert_eq!(seconds(transfers(2200, |_| vec![healthy(2, 1)])), [10, 40, 100, 220, 460, 940, 1540, 2140]);
+        let with_quiet_time = |second| if (101..2000).contains(&second) { vec![] } else { vec![healthy(2, 1)] };
+        assert_eq!(seconds(transfers(2050, with_quiet_time)), [10, 40, 100, 2010, 2040]);
+    }
+
+    #[test]
+    fn next_priority_is_tried_while_the_highest_is_paused() {
+        assert_eq!(transfers(30, |_| vec![healthy(2, 1), healthy(3, 2)]), [(10, 3), (21, 2)]);
+    }
+}
