@@ -1,5 +1,7 @@
 //! `d-engine server`: from flags and a file to a running node.
 
+mod dev_cluster;
+
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
@@ -15,6 +17,7 @@ use d_engine_server::services::raise_open_files_limit;
 use d_engine_server::tls::Tls;
 use tokio::signal::unix::{SignalKind, signal};
 
+use self::dev_cluster::{DevCluster, LauncherWatch, NODES_MAX};
 use crate::args::{OutputFormat, trimmed};
 use crate::failure::Failure;
 use crate::otlp::OtlpExport;
@@ -24,6 +27,9 @@ use crate::{logging, settings, systemd};
 
 /// openraft logs every step, and every failed attempt to reach a peer.
 const QUIET_MODULES: &str = "openraft=error";
+
+/// How the name of the temporary directory of `--dev` begins.
+const DEV_DIRECTORY_PREFIX: &str = "d-engine-dev-";
 
 /// The time between two checks whether the node has become ready.
 const READY_PERIOD: Duration = Duration::from_millis(20);
@@ -65,6 +71,15 @@ pub(crate) struct ServerArgs {
     /// Run a single node for development, in a temporary data directory that is deleted on exit
     #[arg(long, conflicts_with_all = ["config", "data_dir", "initial_cluster"])]
     dev: bool,
+    /// With --dev, run a local cluster of 1 to 9 processes on consecutive ports, and print their endpoints and process
+    /// IDs; a killed node restarts after 10 seconds
+    #[arg(long, value_name = "COUNT", requires = "dev", allow_negative_numbers = true, value_parser = node_count)]
+    #[arg(conflicts_with_all = ["config", "data_dir", "initial_cluster", "initial_cluster_state"])]
+    #[arg(conflicts_with_all = ["node_id", "advertise_address", "leader_priority", "check_config"])]
+    nodes: Option<u16>,
+    /// Run as a node of the development cluster in this directory
+    #[arg(long, hide = true, conflicts_with_all = ["config", "dev"])]
+    dev_cluster_dir: Option<PathBuf>,
     /// ID of this node, or its host name to look the ID up in --initial-cluster
     #[arg(long, value_name = "ID|HOST")]
     node_id: Option<String>,
@@ -133,8 +148,13 @@ impl ServerArgs {
         }
         let config = config.validate()?;
         // `--dev` has warned of them, as of every other variable that it ignores.
-        if self.dev { Ok(config) } else { config.check_etcd_variables() }
+        if dev_directory.is_some() { Ok(config) } else { config.check_etcd_variables() }
     }
+}
+
+fn node_count(typed: &str) -> Result<u16, String> {
+    let count = text::trim(typed).parse().ok().filter(|count| (1..=NODES_MAX).contains(count));
+    count.ok_or_else(|| format!("expected a number from 1 to {NODES_MAX}; a failover needs at least 3 nodes"))
 }
 
 /// The only member on the host of this name, which may be the first part of its full name.
@@ -154,13 +174,17 @@ fn member_on(host: &str, members: &[InitialMember]) -> Option<u32> {
 /// Runs a server until it is told to stop.
 pub(crate) fn run(args: &ServerArgs, format: OutputFormat) -> Result<(), Failure> {
     let dev_directory = if args.dev {
-        let created = tempfile::Builder::new().prefix("d-engine-dev-").tempdir();
+        let created = tempfile::Builder::new().prefix(DEV_DIRECTORY_PREFIX).tempdir();
         Some(created.map_err(Failure::io("cannot create a temporary directory"))?)
     } else {
         None
     };
-    let directory = dev_directory.as_ref().map(tempfile::TempDir::path);
+    let directory = dev_directory.as_ref().map(tempfile::TempDir::path).or(args.dev_cluster_dir.as_deref());
     let config = args.configuration(directory).map_err(|error| Failure::Usage(format!("configuration: {error}")))?;
+    if let Some((nodes, directory)) = args.nodes.zip(directory) {
+        return DevCluster { nodes, config: &config, directory, log_format: args.log_format }.run(format);
+    }
+    let _launcher_watch = args.dev_cluster_dir.as_deref().map(LauncherWatch::start).transpose()?;
     let startup =
         Startup { log_format: args.log_format, log_level: "info", only_checks: args.check_config, is_etcd: false };
     serve(&config, &startup, format)
@@ -344,6 +368,31 @@ mod tests {
         assert!(error.to_string().contains("--"), "{error}");
         let error = configuration("d-engine server --config /nowhere/n1.toml").unwrap_err();
         assert!(error.to_string().contains("/nowhere/n1.toml"), "{error}");
+    }
+
+    #[test]
+    fn leader_priority_is_a_whole_number_from_0() {
+        assert_eq!(configuration("d-engine server --leader-priority 7").unwrap().leader_priority, 7);
+        for wrong in ["-1", "high", "1.5"] {
+            let error = configuration(&format!("d-engine server --leader-priority {wrong}")).unwrap_err();
+            assert!(error.to_string().contains("--leader-priority"), "{error}");
+        }
+    }
+
+    #[test]
+    fn wrong_number_of_nodes_is_rejected_with_the_reason() {
+        for (flags, reason) in [
+            ("--dev --nodes 0", "from 1 to 9"),
+            ("--dev --nodes 10", "from 1 to 9"),
+            ("--dev --nodes -1", "from 1 to 9"),
+            ("--dev --nodes three", "from 1 to 9"),
+            ("--nodes 3", "--dev"),
+            ("--nodes 3 --data-dir data", "--data-dir"),
+            ("--dev --nodes 3 --node-id 2", "--node-id"),
+        ] {
+            let error = Cli::try_parse_from(format!("d-engine server {flags}").split(' ')).err().unwrap();
+            assert!(error.to_string().contains(reason), "{flags}: {error}");
+        }
     }
 
     #[test]

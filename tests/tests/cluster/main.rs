@@ -6,6 +6,7 @@ mod backup;
 mod bad_start;
 mod changing_cluster;
 mod copies;
+mod dev_cluster;
 mod foreign_directory;
 mod kubernetes;
 mod leader_priority;
