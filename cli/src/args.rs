@@ -21,6 +21,7 @@ use crate::compact::CompactArgs;
 use crate::console::ConsoleArgs;
 use crate::failure::{EXIT_CODES, Failure};
 use crate::import::ImportArgs;
+use crate::kubernetes::KubernetesCommand;
 use crate::kv::KvCommand;
 use crate::lease::LeaseCommand;
 use crate::lock::{ElectArgs, LockArgs};
@@ -107,6 +108,9 @@ pub(crate) enum Command {
     /// Enable or disable authentication, and check permissions
     #[command(subcommand, after_help = EXIT_CODES)]
     Auth(AuthCommand),
+    /// Commands that the pods and hooks of the Helm chart run
+    #[command(subcommand, after_help = EXIT_CODES)]
+    Kubernetes(KubernetesCommand),
     /// Print a shell completion script
     Completion {
         /// Shell to print the script for
@@ -245,7 +249,15 @@ impl ClientArgs {
     }
 
     pub(crate) fn builder(&self) -> Result<ClientBuilder, Failure> {
-        let mut builder = Client::builder().endpoints(self.endpoints()).only_endpoints(self.only_endpoints);
+        self.configure(Client::builder().endpoints(self.endpoints()).only_endpoints(self.only_endpoints))
+    }
+
+    /// Builds a client with the same credentials that connects only to `address`. Must be called within a runtime.
+    pub(crate) fn client_of(&self, address: &str) -> Result<Client, Failure> {
+        Ok(self.configure(Client::builder().endpoints([address]).only_endpoints(true))?.build()?)
+    }
+
+    fn configure(&self, mut builder: ClientBuilder) -> Result<ClientBuilder, Failure> {
         if let Some(timeout) = self.timeout {
             builder = builder.call_timeout(timeout).connect_timeout(timeout.min(Duration::from_secs(1)));
         }

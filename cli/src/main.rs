@@ -19,6 +19,7 @@ mod failure;
 mod guarded;
 mod history;
 mod import;
+mod kubernetes;
 mod kv;
 mod lease;
 mod lock;
@@ -92,6 +93,7 @@ fn run(command: Command, args: &ClientArgs) -> Result<ExitCode, Failure> {
     let done = match command {
         Command::Server(server) => server::run(&server, args.output),
         Command::Etcd(etcd) => etcd::run(etcd, args.output),
+        Command::Kubernetes(command) => kubernetes::run(command, args),
         Command::Completion { shell } => output::bytes(completion::script(shell).as_bytes()),
         Command::Manual(command) => manual::run(&command),
         Command::Kv(command) => block_on(kv::run(command, args)),

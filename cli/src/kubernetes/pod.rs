@@ -1,0 +1,194 @@
+//! `d-engine kubernetes server`: the node of one pod.
+//!
+//! The command line does not depend on the number of replicas, which comes from a ConfigMap. So scaling restarts no pod.
+//! A node without data always joins: only [`bootstrap`](super::bootstrap) creates a cluster.
+
+use std::path::{Path, PathBuf};
+
+use axum::Router;
+use axum::http::StatusCode;
+use axum::routing::get;
+use clap::{Args, value_parser};
+use d_engine_cli_common::units::format_size;
+use d_engine_proto::text;
+use d_engine_server::config::{ConfigError, MemberStatus, RaftNodeConfig};
+use d_engine_server::storage::has_log;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+
+use super::authentication::RootPasswordArgs;
+use super::bootstrap::{Decision, FirstPod, remove_directory, rename_durably};
+use super::record::ConfigMapRecord;
+use super::{PAUSE, PORT, Progress, StatefulSet};
+use crate::args::{ClientArgs, path, trimmed, word};
+use crate::failure::Failure;
+use crate::server::{self, LogFormat, Startup};
+use crate::signals::EndSignals;
+use crate::umask::keep_others_out;
+
+const MONITORING_ADDRESS: &str = "0.0.0.0:9181";
+/// In the volume: the node's data.
+const DATA: &str = "data";
+/// In the volume: the data that the node had when it was last removed from the cluster.
+const REMOVED: &str = "removed";
+
+/// What a node needs besides two copies of the store: see `docs/operating/sizing.md`.
+const OVERHEAD_BYTES: u64 = (130 + 128 + 128) << 20;
+/// The smallest memory limit that leaves a useful quota.
+const MEMORY_BYTES_MIN: u64 = 512 << 20;
+
+#[derive(Debug, Args)]
+pub(crate) struct PodArgs {
+    #[command(flatten)]
+    set: StatefulSet,
+    /// Name of this pod
+    #[arg(long, value_name = "NAME", value_parser = word())]
+    pod: String,
+    /// Directory where the pod's volume is mounted; the data directory is `data` in it
+    #[arg(long, value_name = "PATH", value_parser = path())]
+    volume: PathBuf,
+    /// Memory limit of the container; the storage quota is derived from it unless store.max_bytes is set
+    #[arg(long, value_name = "BYTES", value_parser = trimmed(value_parser!(u64)))]
+    memory_limit: Option<u64>,
+    /// Leader priority of each pod, starting with the first; further pods have the default priority
+    #[arg(long, value_name = "NUMBER,...", value_delimiter = ',', value_parser = word())]
+    leader_priorities: Vec<String>,
+    #[command(flatten)]
+    root_password: RootPasswordArgs,
+    /// Format of the log on standard error
+    #[arg(long, value_name = "FORMAT", default_value = "json", ignore_case = true)]
+    #[arg(value_parser = trimmed(value_parser!(LogFormat)))]
+    log_format: LogFormat,
+}
+
+impl PodArgs {
+    /// Completes `config`, which has the settings of the environment.
+    fn configuration(&self, id: u32, mut config: RaftNodeConfig) -> Result<RaftNodeConfig, Failure> {
+        let ids = (1..=self.set.replicas).filter(|other| *other != id).chain([id]);
+        let members: Vec<_> = ids.map(|id| format!("{id}={}", self.set.address(id))).collect();
+        let mut settings = vec![
+            ("--pod", "cluster.node_id", id.to_string()),
+            ("--replicas", "cluster.initial_cluster", members.join(",")),
+            ("--name", "cluster.initial_cluster_state", "existing".to_owned()),
+            ("--name", "cluster.listen_address", format!("0.0.0.0:{PORT}")),
+            ("--name", "monitoring.listen_address", MONITORING_ADDRESS.to_owned()),
+            ("--volume", "cluster.db_root_dir", self.volume.join(DATA).to_string_lossy().into_owned()),
+        ];
+        if let Some(limit) = self.memory_limit.filter(|_| config.store.max_bytes == 0) {
+            settings.push(("--memory-limit", "store.max_bytes", quota(limit)?.to_string()));
+        }
+        if let Some(priority) = self.leader_priorities.get(id as usize - 1) {
+            settings.push(("--leader-priorities", "cluster.leader_priority", priority.clone()));
+        }
+        for (flag, key, value) in settings {
+            config = config.with_setting(flag, key, &value).map_err(invalid)?;
+        }
+        // A sole pod has no member to join, and never starts without data.
+        if members.len() > 1 {
+            let own = config.cluster.initial_cluster.iter_mut().filter(|member| member.id == id);
+            own.for_each(|member| member.status = MemberStatus::Joining);
+        }
+        config.validate().map_err(invalid)
+    }
+}
+
+fn invalid(error: ConfigError) -> Failure {
+    Failure::Usage(format!("configuration: {error}"))
+}
+
+/// The largest storage quota that is safe with this much memory, in bytes.
+fn quota(memory_limit: u64) -> Result<u64, Failure> {
+    if memory_limit < MEMORY_BYTES_MIN {
+        return Err(Failure::Usage(format!(
+            "the memory limit of {} is too low to derive a storage quota. Raise it to at least {}, or set \
+             store.max_bytes",
+            format_size(memory_limit),
+            format_size(MEMORY_BYTES_MIN)
+        )));
+    }
+    Ok((memory_limit / 3).min((memory_limit - OVERHEAD_BYTES) / 2))
+}
+
+pub(super) fn run(pod: &PodArgs, args: &ClientArgs) -> Result<(), Failure> {
+    let set = &pod.set;
+    let id = set.id_of(&pod.pod).ok_or_else(|| {
+        Failure::Usage(format!("{} is not a pod of the StatefulSet {}, such as {}", pod.pod, set.name, set.pod(1)))
+    })?;
+    let config = pod.configuration(id, RaftNodeConfig::new().map_err(invalid)?)?;
+    let is_wanted = id <= set.replicas;
+    if !has_log(&config.cluster.db_root_dir) {
+        // The next `helm upgrade` would delete the pod without demoting its member.
+        if !is_wanted {
+            return Err(Failure::Server(format!(
+                "pod {} does not join the cluster, which should have {} replicas. To scale the cluster, set the \
+                 chart's value `replicas` instead of scaling the StatefulSet",
+                pod.pod, set.replicas
+            )));
+        }
+        if id == 1 {
+            keep_others_out();
+            // Not `block_on`, which would take the process's only logger from the server.
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+            let runtime = runtime.map_err(Failure::io("cannot start the runtime"))?;
+            runtime.block_on(async { EndSignals::listen()?.unless_ended(await_cluster(pod, &config, args)).await })?;
+        }
+    }
+    let startup = Startup { log_format: pod.log_format, log_level: "info", only_checks: false, is_etcd: false };
+    match server::serve(&config, &startup, args.output) {
+        // Exits instead of joining at once: the restart reads the number of replicas again.
+        Err(Failure::Removed(_)) if is_wanted => Err(Failure::Server(format!(
+            "node {id} was removed from the cluster. Its stale data was moved to {}, and it joins as a new member when \
+             the container restarts",
+            text::path(&set_aside(&pod.volume)?)
+        ))),
+        ended => ended,
+    }
+}
+
+/// Moves the data directory out of the way, in place of an earlier one, and returns where it is now.
+fn set_aside(volume: &Path) -> Result<PathBuf, Failure> {
+    let removed = volume.join(REMOVED);
+    remove_directory(&removed)?;
+    rename_durably(&volume.join(DATA), &removed)?;
+    Ok(removed)
+}
+
+/// Returns once this pod has bootstrapped the cluster, or another pod has data.
+async fn await_cluster(pod: &PodArgs, config: &RaftNodeConfig, args: &ClientArgs) -> Result<(), Failure> {
+    let first = FirstPod {
+        set: &pod.set,
+        address: pod.set.address(1),
+        volume: &pod.volume,
+        data_directory: &config.cluster.db_root_dir,
+        log_engine: config.raft.persistence.engine,
+        root_password: pod.root_password.read()?,
+    };
+    let record = ConfigMapRecord::of(&pod.set)?;
+    let (reason, shown) = watch::channel("this pod has no data yet".to_owned());
+    let waiting = async {
+        let mut progress = Progress::default();
+        loop {
+            let others = pod.set.probe(2..=pod.set.replicas, args).await?;
+            match first.try_bootstrap(&others, &record).await {
+                Ok(Decision::Start) => return Ok(()),
+                Ok(Decision::Wait(why)) | Err(Failure::Stopped(why)) => {
+                    reason.send_replace(why.clone());
+                    progress.report(why);
+                }
+                Err(failure) => return Err(failure),
+            }
+            tokio::time::sleep(2 * PAUSE).await;
+        }
+    };
+    tokio::select! {
+        done = waiting => done,
+        failed = serve_probes(shown) => failed.map_err(Failure::io(format!("cannot listen on {MONITORING_ADDRESS}"))),
+    }
+}
+
+/// Reports the pod as healthy but not ready, so that Kubernetes does not restart it while an operator restores a backup.
+async fn serve_probes(reason: watch::Receiver<String>) -> std::io::Result<()> {
+    let not_ready = move || std::future::ready((StatusCode::SERVICE_UNAVAILABLE, reason.borrow().clone()));
+    let routes = Router::new().route("/health", get(async || "ok")).fallback(not_ready);
+    axum::serve(TcpListener::bind(MONITORING_ADDRESS).await?, routes).await
+}

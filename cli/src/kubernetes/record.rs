@@ -1,0 +1,104 @@
+//! Remembers in Kubernetes that a cluster was bootstrapped, because its volumes cannot remember their own loss.
+//!
+//! The record is the ConfigMap `NAME-cluster`. It is not part of the Helm release, so no upgrade, rollback or sync resets
+//! it. Its owner is the release's ConfigMap `NAME`, so Kubernetes deletes it when the release is uninstalled.
+
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::Api;
+use kube::api::{Patch, PatchParams};
+use serde_json::json;
+
+use super::StatefulSet;
+use crate::failure::Failure;
+
+const KEY: &str = "cluster-id";
+
+/// Where the ID of a bootstrapped cluster is kept.
+pub(super) trait Record {
+    /// The ID, in hexadecimal; `None` if no cluster was bootstrapped.
+    async fn read(&self) -> Result<Option<String>, Failure>;
+
+    /// Stores the ID. Fails if another ID is stored. After an error, the ID may be stored all the same.
+    async fn create(&self, cluster_id: &str) -> Result<(), Failure>;
+}
+
+/// The record of a StatefulSet, read and written with the service account of this pod.
+pub(super) struct ConfigMapRecord {
+    api: Api<ConfigMap>,
+    owner: String,
+}
+
+impl ConfigMapRecord {
+    /// Sends no request yet.
+    pub(super) fn of(set: &StatefulSet) -> Result<Self, Failure> {
+        let failed = |error: &dyn std::error::Error| {
+            Failure::Usage(format!(
+                "cannot use the Kubernetes API: {error}. Run this command in a pod that has a service account token"
+            ))
+        };
+        let config = kube::Config::incluster().map_err(|error| failed(&error))?;
+        let client = kube::Client::try_from(config).map_err(|error| failed(&error))?;
+        Ok(Self { api: Api::namespaced(client, &set.namespace), owner: set.name.clone() })
+    }
+
+    /// Stores the ID in place of any other, such as that of the cluster before a restore.
+    pub(super) async fn replace(&self, cluster_id: &str) -> Result<(), Failure> {
+        self.apply(cluster_id, manager(cluster_id).force()).await
+    }
+
+    /// Server-side apply, unlike a POST, names the object in its URL. So the role allows only this one ConfigMap.
+    async fn apply(&self, cluster_id: &str, parameters: PatchParams) -> Result<(), Failure> {
+        let name = name(&self.owner);
+        let owner =
+            json!({ "apiVersion": "v1", "kind": "ConfigMap", "name": self.owner, "uid": self.owner_uid().await? });
+        let record = json!({
+            "apiVersion": "v1",
+            "kind": "ConfigMap",
+            "metadata": { "name": name, "ownerReferences": [owner] },
+            "data": { KEY: cluster_id },
+        });
+        let applied = self.api.patch(&name, &parameters, &Patch::Apply(record)).await;
+        applied.map(drop).map_err(|error| failure("write", &name, error))
+    }
+
+    async fn owner_uid(&self) -> Result<Option<String>, Failure> {
+        let owner = self.api.get(&self.owner).await.map_err(|error| failure("read", &self.owner, error))?;
+        Ok(owner.metadata.uid)
+    }
+}
+
+impl Record for ConfigMapRecord {
+    async fn read(&self) -> Result<Option<String>, Failure> {
+        let name = name(&self.owner);
+        let record = self.api.get_opt(&name).await.map_err(|error| failure("read", &name, error))?;
+        Ok(record.map(|record| record.data.unwrap_or_default().remove(KEY).unwrap_or_default()))
+    }
+
+    async fn create(&self, cluster_id: &str) -> Result<(), Failure> {
+        self.apply(cluster_id, manager(cluster_id)).await
+    }
+}
+
+/// The name of the record of a StatefulSet.
+pub(super) fn name(stateful_set: &str) -> String {
+    format!("{stateful_set}-cluster")
+}
+
+/// A cluster ID as logs and metrics show it.
+pub(super) fn format_id(cluster_id: u64) -> String {
+    format!("{cluster_id:016x}")
+}
+
+/// Each cluster is a field manager of its own, so that Kubernetes rejects a second cluster's ID as a conflict.
+fn manager(cluster_id: &str) -> PatchParams {
+    PatchParams::apply(&format!("d-engine-{cluster_id}"))
+}
+
+fn failure(operation: &str, name: &str, error: kube::Error) -> Failure {
+    let reason = match error {
+        // `kube::Error` would show the status as debug output.
+        kube::Error::Api(status) => status.message,
+        other => other.to_string(),
+    };
+    Failure::Stopped(format!("cannot {operation} the ConfigMap {name}: {reason}"))
+}

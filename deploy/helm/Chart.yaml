@@ -1,0 +1,8 @@
+# helm install d-engine deploy/helm --set image.repository=REGISTRY/d-engine
+apiVersion: v2
+name: d-engine
+description: A Raft-replicated key-value store, and an alternative to etcd
+type: application
+version: 0.4.0
+appVersion: 0.4.0
+kubeVersion: ">=1.27.0-0"

@@ -1,0 +1,139 @@
+package helm
+
+import (
+	"fmt"
+	"os"
+	"reflect"
+	"strings"
+	"testing"
+)
+
+func testValues(t *testing.T, k *kubernetes) {
+	r := newRelease(t, k, "123", "true", object{})
+	must(k.tool("helm", "", "lint", "--strict", chart))(t)
+	names := map[string]bool{}
+	long := strings.Repeat("x", 52)
+	for name, values := range map[string]object{
+		"true":     {"resources": nil, "zoneSpread": "none", "nodeSpread": "none", "podDisruptionBudget": object{"enabled": false}},
+		"d-engine": {"zoneSpread": "required", "nodeSpread": "required", "replicas": 9, "leaderPriorities": []int{2, 0}},
+		"0.1": {
+			"tls":           object{"enabled": true, "existingSecret": "1", "clientAuth": "required", "clientCASecret": "2"},
+			"backup":        object{"enabled": true, "existingClaim": "3"},
+			"networkPolicy": object{"enabled": true, "clients": []object{}, "monitoring": []object{}},
+			"image":         object{"tag": 20260101, "pullSecrets": []string{"4"}},
+		},
+		long + "a": {
+			"tls":            object{"enabled": true},
+			"auth":           object{"enabled": true, "existingSecret": "no", "passwordKey": "5"},
+			"backup":         object{"enabled": true, "className": "6"},
+			"serviceMonitor": object{"enabled": true, "labels": object{"release": "7"}},
+			"storage":        object{"className": "8"},
+		},
+		long + "b": {
+			"tls":               object{"enabled": true, "certManager": object{"issuerRef": object{"name": "9", "kind": "ClusterIssuer"}}},
+			"tolerations":       []object{{"operator": "Exists"}},
+			"nodeSelector":      object{"disk": "true"},
+			"extraEnv":          []object{{"name": "D_ENGINE_LOG", "value": "debug"}},
+			"extraVolumes":      []object{{"name": "keys", "configMap": object{"name": "keys"}}},
+			"extraVolumeMounts": []object{{"name": "keys", "mountPath": "/keys"}},
+		},
+	} {
+		r.helmName, r.values = name, values
+		objects := r.render()
+		r.apply(objects, "--dry-run=server")
+		names[text(find(t, objects, "StatefulSet"), "metadata", "name")] = true
+	}
+	if len(names) != 5 {
+		t.Errorf("two releases share a name: %v", names)
+	}
+}
+
+func testQuoting(t *testing.T, k *kubernetes) {
+	const typed = "a: \"b\" # {{ .c }}\n- $(POD_NAME) \\ é"
+	r := newRelease(t, k, "quoting", "db", object{
+		"podAnnotations":    object{"note": typed},
+		"podLabels":         object{"app.kubernetes.io/component": "other"},
+		"priorityClassName": typed,
+		"config":            object{"access.jwt_audience": typed, "store": object{"max_bytes": 5_000_000_000}},
+	})
+	template := field(find(t, r.render(), "StatefulSet"), "spec", "template")
+	environment := map[string]string{}
+	for _, variable := range field(template, "spec", "containers", 0, "env").([]any) {
+		environment[text(variable, "name")] = text(variable, "value")
+	}
+	for _, pair := range [][2]string{
+		{text(template, "metadata", "annotations", "note"), typed},
+		{text(template, "metadata", "labels", "app.kubernetes.io/component"), "server"},
+		{text(template, "spec", "priorityClassName"), typed},
+		{environment["D_ENGINE__ACCESS__JWT_AUDIENCE"], strings.ReplaceAll(typed, "$", "$$")},
+		{environment["D_ENGINE__STORE__MAX_BYTES"], "5000000000"},
+	} {
+		if pair[0] != pair[1] {
+			t.Errorf("%q became %q", pair[1], pair[0])
+		}
+	}
+}
+
+func testSchema(t *testing.T, k *kubernetes) {
+	r := newRelease(t, k, "schema", "db", object{})
+	for setting, named := range map[string]string{
+		"replicas=0": "replicas", "replicas=2": "replicas", "replicaCount=3": "replicaCount", "backup.keep=14": "keep",
+		"auth.enabled=true": "existingSecret", "storage.size=10GB": "size", "fullnameOverride=A.b": "fullnameOverride",
+	} {
+		_, err := r.helm("template", "--set", setting)
+		if _, reason, _ := strings.Cut(fmt.Sprint(err), "schema(s)"); !strings.Contains(reason, named) {
+			t.Errorf("%s: %v", setting, err)
+		}
+	}
+}
+
+// Also shows that the chart's archive contains the alerts, and not a link to them.
+func testAlerts(t *testing.T, k *kubernetes) {
+	r := newRelease(t, k, "alerts", "db", object{})
+	_, archive, _ := strings.Cut(must(k.tool("helm", "", "package", chart, "--destination", t.TempDir()))(t), "saved it to: ")
+	manifests := must(k.tool("helm", "", "template", "db", strings.TrimSpace(archive), "--namespace=alerts", "--set=serviceMonitor.enabled=true"))(t)
+	rules := field(find(t, r.parse(manifests), "PrometheusRule"), "spec", "groups", 0, "rules").([]any)
+	source := string(must(os.ReadFile("../../../deploy/monitoring/alerts.yaml"))(t))
+	if len(rules) != strings.Count(source, "- alert: ") {
+		t.Errorf("the chart has %d rules", len(rules))
+	}
+	const scope = `,namespace="alerts",service="db-d-engine"`
+	for _, rule := range rules {
+		expression := text(rule, "expr")
+		isScoped := strings.Count(expression, scope) == strings.Count(expression, "job=")
+		if !isScoped || !strings.Contains(source, "expr: "+strings.ReplaceAll(expression, scope, "")+"\n") {
+			t.Errorf("the expression is %s", expression)
+		}
+		if summary := text(rule, "annotations", "summary"); !strings.Contains(source, summary) {
+			t.Errorf("the summary is %s", summary)
+		}
+	}
+}
+
+// Both describe the same pod and the same Services. They differ in labels, and in how the cluster is bootstrapped.
+func testKustomize(t *testing.T, k *kubernetes) {
+	r := newRelease(t, k, "kustomize", "d-engine", object{})
+	manifests := r.parse(must(k.kubectl("", "kustomize", "../../../deploy/kubernetes"))(t))
+	r.apply(manifests, "--dry-run=server")
+	rendered := map[string]object{}
+	identify := func(o object) string { return text(o, "kind") + " " + text(o, "metadata", "name") }
+	for _, o := range r.render() {
+		rendered[identify(o)] = o
+	}
+	paths := [][]any{
+		{"clusterIP"}, {"publishNotReadyAddresses"}, {"ports"}, {"maxUnavailable"}, {"serviceName"}, {"replicas"},
+		{"podManagementPolicy"}, {"volumeClaimTemplates", 0, "metadata"}, {"volumeClaimTemplates", 0, "spec"},
+		{"template", "spec", "terminationGracePeriodSeconds"}, {"template", "spec", "securityContext"},
+	}
+	for _, name := range []string{"name", "image", "ports", "startupProbe", "readinessProbe", "livenessProbe", "securityContext", "volumeMounts"} {
+		paths = append(paths, []any{"template", "spec", "containers", 0, name})
+	}
+	for _, manifest := range manifests {
+		for _, path := range paths {
+			ours, theirs := field(rendered[identify(manifest)]["spec"], path...), field(manifest["spec"], path...)
+			if !reflect.DeepEqual(ours, theirs) {
+				t.Errorf("%s, %v: the chart has %v, and Kustomize has %v", identify(manifest), path, ours, theirs)
+			}
+		}
+	}
+}
