@@ -3,7 +3,7 @@ import Dispatch
 import Foundation
 import Synchronization
 
-/// A client with keys of its own and a long timeout, as all tests run in parallel. `swift/check` runs the server, and
+/// A client with keys of its own and a long timeout, as all tests run in parallel. The test stage runs the server, and
 /// names it in the environment.
 func makeClient(_ test: String = #function) throws -> Client {
     try Client(callTimeout: .seconds(60)).namespace("\(test)-\(UUID())/")

@@ -8,7 +8,6 @@ mod deploy;
 mod doc_examples;
 mod docs;
 mod formats;
-mod rocksdb_archive;
 mod sessions;
 mod tidy;
 

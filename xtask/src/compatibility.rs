@@ -1,0 +1,174 @@
+//! Tests against other software: earlier releases, etcd's tests and Kubernetes.
+//!
+//! etcd and Kubernetes are built from Go modules, in the versions that the `go.mod` files name, and kept in the cache
+//! directory. GO_JOBS limits the number of compilers.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, ensure};
+use xshell::cmd;
+
+use crate::cargo::{self, Rocksdb};
+use crate::checkout::{Checkout, file_name};
+use crate::languages::rust;
+use crate::setup;
+
+/// The path in a variable, or else one in the cache directory.
+fn cached(x: &Checkout, variable: &str, default: &str) -> PathBuf {
+    x.setting(variable).map_or_else(|| x.cache.join(default), |path| x.caller.join(path))
+}
+
+/// Whether a file is missing, or older than one of its sources.
+fn is_stale(x: &Checkout, file: &Path, sources: &[&str]) -> bool {
+    let modified = |path: &Path| path.metadata().and_then(|it| it.modified()).ok();
+    !file.exists() || sources.iter().any(|source| modified(&x.path(source)) > modified(file))
+}
+
+fn go_jobs(x: &Checkout) -> String {
+    x.setting("GO_JOBS").unwrap_or_else(|| "2".to_owned())
+}
+
+/// Builds the server, and returns a shell that has it on the PATH.
+fn with_server_on_path(x: &Checkout) -> Result<Checkout> {
+    rust::build_binaries(x, "dev", &["d-engine"])?;
+    x.with_path(x.debug())
+}
+
+/// The binary in ETCD, or else a build of the newest etcd.
+pub fn newest_etcd(x: &Checkout) -> Result<PathBuf> {
+    let (x, etcd) = (x.at("bench/etcd"), cached(x, "ETCD", "etcd/etcd"));
+    if x.setting("ETCD").is_none() && is_stale(&x, &etcd, &["main.go", "go.mod", "go.sum"]) {
+        cmd!(x, "go build -mod=readonly -o {etcd} .").run()?;
+    }
+    Ok(etcd)
+}
+
+/// The directory with Kubernetes' binaries. The first build takes about eight minutes.
+pub fn kubernetes_binaries(x: &Checkout) -> Result<PathBuf> {
+    let (x, directory) = (x.at("tests/kubernetes"), cached(x, "KUBERNETES", "kubernetes"));
+    if is_stale(&x, &directory.join("kube-apiserver"), &["go.mod"]) {
+        let version = cmd!(x, "go list -m -f '{{.Version}}' k8s.io/kubernetes").read()?;
+        // The binaries know their release only from the linker.
+        let (flags, jobs) = (format!("-s -w -X k8s.io/component-base/version.gitVersion={version}"), go_jobs(&x));
+        let work = tempfile::TempDir::with_prefix_in("build-", x.create_dir(&directory)?)?;
+        let built = work.path();
+        cmd!(x, "go build -mod=readonly -p {jobs} -o {built}/ -ldflags {flags}")
+            .args(
+                ["kube-apiserver", "kube-controller-manager", "kubectl"]
+                    .map(|it| format!("k8s.io/kubernetes/cmd/{it}")),
+            )
+            .run()?;
+        // Moved only when complete: another test may start them meanwhile.
+        for binary in x.read_dir(built)? {
+            fs::rename(&binary, directory.join(file_name(&binary)))?;
+        }
+    }
+    Ok(directory)
+}
+
+/// Upgrades a cluster from the release in a commit, whose first build takes about ten minutes.
+pub fn upgrade(x: &Checkout, commit: &str) -> Result<()> {
+    let released = cached(x, "RELEASED_D_ENGINE", &format!("released/{commit}/d-engine"));
+    if !released.exists() {
+        let work = tempfile::tempdir()?;
+        let source = work.path();
+        cmd!(x, "git archive --output {source}/source.tar {commit}").run()?;
+        // The release needs the version of RocksDB that this checkout has. It is built in its own directory, because
+        // cargo would otherwise read the configuration of this checkout.
+        let x = cargo::prepare(x, Rocksdb::Compiled)?.at(source).with_target(&source.join("target"));
+        cmd!(x, "tar --extract --file source.tar").run()?;
+        cmd!(x, "cargo build --locked --release --package d-engine-cli").run()?;
+        x.install(x.release().join("d-engine"), &released, 0o755)?;
+    }
+    rust::build_binaries(x, "dev", &["d-engine"])?;
+    let x = cargo::prepare(x, Rocksdb::Prebuilt)?.with("RELEASED_D_ENGINE", released);
+    Ok(cmd!(x, "cargo test --workspace --test released upgrade -- --ignored").run()?)
+}
+
+/// Runs etcd's black-box tests, and then its robustness checks on three servers whose leaders are killed.
+pub fn etcd(x: &Checkout) -> Result<()> {
+    let (directory, jobs) = (cached(x, "ETCD_TESTS", "etcd-tests"), go_jobs(x));
+    let x = &with_server_on_path(x)?.at("tests/etcd");
+    if is_stale(x, &directory.join("common.test"), &["go.mod"]) {
+        x.create_dir(&directory)?;
+        cmd!(x, "go build -p {jobs} -o {directory}/etcdctl go.etcd.io/etcd/etcdctl/v3").run()?;
+        cmd!(x, "go test -p {jobs} -c -tags e2e -o {directory}/common.test go.etcd.io/etcd/tests/v3/common").run()?;
+    }
+    black_box_tests(x, &directory)?;
+    Ok(cmd!(x, "go test -count=1 -timeout 1h . -bin-dir {directory}").run()?)
+}
+
+/// The tests in the file `failing` must fail, and all others must pass.
+fn black_box_tests(x: &Checkout, directory: &Path) -> Result<()> {
+    let list = x.read_file("failing")?;
+    let failing: Vec<&str> = list.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
+    x.link(x.debug().join("d-engine"), directory.join("etcd"))?;
+    let source = PathBuf::from(cmd!(x, "go list -m -f '{{.Dir}}' go.etcd.io/etcd/tests/v3").read()?);
+    // With one member, and with three and TLS. Some tests give their tokens a TTL. The tests have deadlines of ten
+    // seconds, which a busy machine may miss.
+    let x = x.at(source.join("common")).with("E2E_TEST_MINIMAL", "true").with("ETCD_ALLOW_TOKENS_WITHOUT_TTL", "true");
+    let log_path = directory.join("blackbox.log");
+    let log = fs::File::create(&log_path)?;
+    let passes = |option: &str, pattern: &str| -> Result<bool> {
+        let tests = cmd!(x, "{directory}/common.test -test.v -test.timeout 1h -bin-dir {directory} {option} {pattern}");
+        Ok(std::process::Command::from(tests).stdout(log.try_clone()?).stderr(log.try_clone()?).status()?.success())
+    };
+
+    let mut as_expected = passes("-test.skip", &format!("^({})$", failing.join("|")))?;
+    let output = String::from_utf8_lossy(&fs::read(&log_path)?).into_owned();
+    let passed = output.lines().filter(|line| line.starts_with("--- PASS")).count();
+    println!("etcd's black-box tests: {passed} pass, {} are known not to; see {}", failing.len(), log_path.display());
+    for line in output.lines().filter(|line| line.starts_with("--- FAIL") || line.starts_with("panic")) {
+        println!("{line}");
+    }
+    // One by one: a test that fails late would end the others, too.
+    for test in failing {
+        if passes("-test.run", &format!("^{test}$"))? {
+            println!("{test} passes: take it off the list in tests/etcd/failing");
+            as_expected = false;
+        }
+    }
+    ensure!(as_expected, "the results of etcd's black-box tests differ from tests/etcd/failing");
+    Ok(())
+}
+
+/// Runs Kubernetes' storage tests, a kube-apiserver on three servers whose leaders are killed, and the Helm chart.
+pub fn kubernetes(x: &Checkout) -> Result<()> {
+    let (etcd, binaries) = (newest_etcd(x)?, kubernetes_binaries(x)?);
+    let tests = with_server_on_path(&x.with_path(&binaries)?)?.at("tests/kubernetes");
+    storage_tests(&tests, &binaries)?;
+    cmd!(tests, "go test -count=1 -v .").run()?;
+    let cargo = cargo::prepare(x, Rocksdb::Prebuilt)?.with("ETCD", &etcd);
+    cmd!(cargo, "cargo nextest run --workspace --test etcd files::").run()?;
+    let with_etcd = tests.with_path(etcd.with_file_name(""))?.with_path(x.debug())?;
+    cmd!(with_etcd, "go test -count=1 -v ./swap").run()?;
+    setup::install_helm(x)?;
+    Ok(cmd!(tests, "go test -count=1 -timeout 1h -v ./helm").run()?)
+}
+
+/// Runs them in a copy of the module k8s.io/apiserver, in which they start d-engine instead of etcd.
+fn storage_tests(x: &Checkout, directory: &Path) -> Result<()> {
+    let (original, copy) = (cmd!(x, "go list -m -f '{{.Dir}}' k8s.io/apiserver").read()?, directory.join("apiserver"));
+    x.remove_path(&copy)?;
+    cmd!(x, "cp -r {original} {copy}").run()?;
+    cmd!(x, "chmod -R u+w {copy}").run()?;
+    x.copy_file("standin/testserver.go", copy.join("pkg/storage/etcd3/testserver/test_server.go"))?;
+    // The tests wait 100 ms for a compaction, which is too little on a busy machine.
+    let test = copy.join("pkg/storage/etcd3/compact_test.go");
+    x.write_file(
+        &test,
+        x.read_file(&test)?.replace("waitTimeout = 100 * waitDelay", "waitTimeout = 5000 * waitDelay"),
+    )?;
+
+    // A second go.mod, which uses the copy, with the other modules that its tests need.
+    let (modfile, package) = (directory.join("storage.mod"), "k8s.io/apiserver/pkg/storage/etcd3");
+    x.copy_file("go.mod", &modfile)?;
+    x.copy_file("go.sum", directory.join("storage.sum"))?;
+    cmd!(x, "go mod edit -replace k8s.io/apiserver={copy} {modfile}").run()?;
+    let version = cmd!(x, "go list -m -f '{{.Version}}' k8s.io/apiserver").read()?;
+    cmd!(x, "go get -modfile {modfile} -t {package}@{version}").run()?;
+    // Skipped: a test that expects a watch to fail at exactly the compacted revision, because the previous value is
+    // missing. d-engine has kept that value, and the watch continues.
+    Ok(cmd!(x, "go test -modfile {modfile} -count 1 -skip ^TestWatch$/^WatchFromZero$ {package}").run()?)
+}

@@ -1,0 +1,267 @@
+//! The client for C, whose library the clients for Go, Kotlin and Swift link, too.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, ensure};
+use clap::Subcommand;
+use xshell::cmd;
+
+use super::{LICENCE_FILES, Language, with_server};
+use crate::checkout::{Checkout, same_content};
+use crate::package::Release;
+use crate::platform;
+use crate::process::CmdExt as _;
+
+const HEADER: &str = "bindings/c/include/d_engine.h";
+/// What the static library needs from the system.
+pub const SYSTEM_LIBRARIES: [&str; 3] = ["-lpthread", "-ldl", "-lm"];
+pub const WARNINGS: [&str; 3] = ["-Wall", "-Wextra", "-Werror"];
+
+#[derive(Subcommand)]
+pub enum Task {
+    /// Builds the libraries for PROFILE and TARGET, and puts them into a directory with the header and the licences
+    Build { directory: PathBuf },
+    /// Runs the tests and the example under AddressSanitizer and valgrind, with the directory that `build` made
+    Check { directory: PathBuf },
+    /// Builds the libraries and installs them below DESTDIR and the prefix, with the header and d_engine.pc
+    Install { prefix: PathBuf },
+}
+
+impl Task {
+    pub fn run(self, x: &Checkout) -> Result<()> {
+        match self {
+            Self::Build { directory } => build(x, &x.caller.join(directory)),
+            Self::Check { directory } => check(x, &x.caller.join(directory)),
+            Self::Install { prefix } => install(x, &prefix),
+        }
+    }
+}
+
+pub fn build(x: &Checkout, to: &Path) -> Result<()> {
+    let built = super::build_library(x, "d-engine-c", &super::profile(x))?;
+    x.install_into(&[HEADER], to)?;
+    x.remove_path(to.join("libd_engine.a"))?;
+    if built.join("libd_engine.so").exists() {
+        x.install(built.join("libd_engine.so"), to.join("libd_engine.so"), 0o755)?;
+        hide_rust_symbols(x, &built.join("libd_engine.a"), &to.join("libd_engine.a"))?;
+    } else {
+        // For macOS, iOS or Windows.
+        let libraries = ["libd_engine.a", "libd_engine.dylib", "libd_engine.dll.a", "d_engine.dll"];
+        for library in libraries.into_iter().filter(|library| built.join(library).exists()) {
+            x.copy_file(built.join(library), to)?;
+        }
+    }
+    super::write_licences(x, "bindings/c", to)
+}
+
+/// Cargo's archive exports all of Rust's standard library, so it would not link beside another library that is written
+/// in Rust. Linked into one object, it exports only the functions of the header.
+fn hide_rust_symbols(x: &Checkout, archive: &Path, to: &Path) -> Result<()> {
+    let (linker, objcopy) = if x.setting("TARGET").is_some() {
+        // Those of Rust know every processor.
+        let rust = PathBuf::from(cmd!(x, "rustc --print sysroot").read()?);
+        let linker = x.cmd(x.find(&rust, "lib/rustlib/*/bin/rust-lld")?).args(["-flavor", "gnu"]);
+        (linker, x.cmd(x.find(&rust, "lib/rustlib/*/bin/rust-objcopy")?).env("LD_LIBRARY_PATH", rust.join("lib")))
+    } else {
+        (cmd!(x, "ld"), cmd!(x, "objcopy"))
+    };
+    let work = tempfile::tempdir()?;
+    let (object, header) = (work.path().join("d_engine.o"), x.read_file(HEADER)?);
+    // Without groups: of those that two objects have, a linker keeps one, and the other object would miss its own.
+    linker
+        .args(["--relocatable", "--strip-debug", "--force-group-allocation"])
+        .args(functions(&header).iter().map(|function| format!("--undefined={function}")))
+        .arg(archive)
+        .arg("-o")
+        .arg(&object)
+        .run()?;
+    // The bitcode in the standard library makes `ar` fail if the system has an older LLVM.
+    objcopy
+        .args([
+            "--wildcard",
+            "--keep-global-symbol=d_engine_*",
+            "--remove-section=.llvmbc",
+            "--remove-section=.llvmcmd",
+        ])
+        .arg(&object)
+        .run()?;
+    Ok(cmd!(x, "ar rcs {to} {object}").run()?)
+}
+
+/// The names of the functions in the header.
+fn functions(header: &str) -> BTreeSet<&str> {
+    let before_parentheses = header.match_indices('(').map(|(at, _)| &header[..at]);
+    let words = before_parentheses.filter_map(|text| text.rsplit(|c: char| !c.is_alphanumeric() && c != '_').next());
+    words.filter(|word| word.starts_with("d_engine_")).collect()
+}
+
+pub fn install(x: &Checkout, prefix: &Path) -> Result<()> {
+    ensure!(prefix.is_absolute(), "PREFIX must be an absolute path, not {}", prefix.display());
+    let work = tempfile::tempdir()?;
+    build(x, work.path())?;
+    let (version, to, built) = (x.version()?, x.destination(prefix), x.at(work.path()));
+    // An unchanged header keeps its modification time, so that its users are not compiled again.
+    if !same_content(&built.path("d_engine.h"), &to.join("include/d_engine.h")) {
+        built.install_into(&["d_engine.h"], to.join("include"))?;
+    }
+    built.install_into(&["libd_engine.a"], to.join("lib"))?;
+    let mut private = SYSTEM_LIBRARIES.join(" ");
+    if built.path_exists("libd_engine.dylib") {
+        built.install("libd_engine.dylib", to.join("lib/libd_engine.dylib"), 0o755)?;
+    } else if built.path_exists("d_engine.dll") {
+        private = "-lbcrypt -lntdll -luserenv -lws2_32".to_owned();
+        // Windows looks for it where the binaries are.
+        built.install("d_engine.dll", to.join("bin/d_engine.dll"), 0o755)?;
+        built.install_into(&["libd_engine.dll.a"], to.join("lib"))?;
+    } else if built.path_exists("libd_engine.so") {
+        let file = format!("libd_engine.so.{version}");
+        let soname = format!("libd_engine.so.{}", version.split('.').next().unwrap_or_default());
+        built.install("libd_engine.so", to.join("lib").join(&file), 0o755)?;
+        x.link(&file, to.join("lib").join(&soname))?;
+        x.link(&soname, to.join("lib/libd_engine.so"))?;
+    }
+    let template = x.read_file("bindings/c/d_engine.pc.in")?.replace("@PREFIX@", &prefix.to_string_lossy());
+    let description = template.replace("@VERSION@", &version).replace("@PRIVATE@", &private);
+    x.write_file(to.join("lib/pkgconfig/d_engine.pc"), description)?;
+    x.install_into(&["LICENSE"], to.join("share/doc/d_engine"))?;
+    built.install_into(&LICENCE_FILES, to.join("share/doc/d_engine"))?;
+    eprintln!("installed the C library {version} in {}", to.display());
+    Ok(())
+}
+
+/// The stage `c_client`.
+pub fn test(x: &Checkout) -> Result<()> {
+    let x = &super::for_tests(x);
+    build(x, &test_library(x))?;
+    check(x, &test_library(x))?;
+    Language::C.check_program(x)
+}
+
+fn test_library(x: &Checkout) -> PathBuf {
+    x.debug().join("c-library")
+}
+
+fn check(x: &Checkout, library: &Path) -> Result<()> {
+    // The client's runtime is never freed, which is no leak. Valgrind reports memory that nothing points to any more.
+    let x = &x.at("bindings/c").with("ASAN_OPTIONS", "detect_leaks=0");
+    let (directory, here) = (tempfile::tempdir()?, x.current_dir());
+    let work = directory.path();
+    let compile = |name: &str, source: &str, flags: &[&str]| -> Result<PathBuf> {
+        cmd!(
+            x,
+            "cc -std=c11 -D_GNU_SOURCE -g {WARNINGS...} {flags...} -I{library} {here}/{source} {library}/libd_engine.a
+                {SYSTEM_LIBRARIES...} -o {work}/{name}"
+        )
+        .run()?;
+        Ok(work.join(name))
+    };
+    let run = |program: PathBuf| with_server(x, |x| Ok(x.cmd(program).run()?));
+    let sanitized = &["-fsanitize=address"];
+
+    super::check_released_api(x, "c.txt", &cmd!(x, "{here}/declarations {library}/d_engine.h").read()?)?;
+    println!("programs compiled with a released header run with this library");
+    run(compile("lifecycle", "tests/lifecycle.c", sanitized)?)?;
+    println!("forks, and use at the wrong time: AddressSanitizer: no errors");
+    run(compile("without_answer", "tests/without_answer.c", sanitized)?)?;
+    println!("without a response, the error code says whether a request was applied");
+
+    // All of both libraries is linked, so that each symbol that both export is an error.
+    cmd!(x, "rustc --crate-type staticlib --edition 2024 -o {work}/libsecond.a tests/second_library/lib.rs").run()?;
+    let [second, ours] = [work.join("libsecond.a"), library.join("libd_engine.a")].map(|it| it.display().to_string());
+    let both = ["-Wl,--whole-archive", &second, &ours, "-Wl,--no-whole-archive"];
+    run(compile("second_library", "tests/second_library/main.c", &both)?)?;
+    println!("a program can use a second library that is written in Rust");
+
+    let expected = x.read_file("examples/coordination.txt")?;
+    let checked = compile("checked", "examples/coordination.c", sanitized)?;
+    with_server(x, |x| x.cmd(checked).prints(&expected))?;
+    let plain = compile("coordination", "examples/coordination.c", &[])?;
+    with_server(x, |x| {
+        cmd!(
+            x,
+            "valgrind --quiet --error-exitcode=9 --suppressions={here}/tests/valgrind.supp --leak-check=full
+                --show-leak-kinds=definite --errors-for-leak-kinds=definite {plain}"
+        )
+        .prints(&expected)
+    })?;
+    println!("every function: AddressSanitizer and valgrind: no errors");
+    Ok(())
+}
+
+pub fn run_program(x: &Checkout, work: &Path) -> Result<()> {
+    let library = test_library(x);
+    super::write_program(x, "c", work.join("greeting.c"))?;
+    cmd!(x, "cc -std=c11 {WARNINGS...} -I{library} {work}/greeting.c {library}/libd_engine.a {SYSTEM_LIBRARIES...}")
+        .arg("-o")
+        .arg(work.join("greeting"))
+        .run()?;
+    with_server(x, |x| cmd!(x, "{work}/greeting").prints("hello"))
+}
+
+/// Writes the conformance drivers. They link the library of the Go client, which every conformance run has.
+pub fn write_drivers(x: &Checkout) -> Result<()> {
+    let (library, driver) = (super::go::library_directory(x)?, x.debug().join("d-engine-driver-c"));
+    let json = cmd!(x, "pkg-config --cflags --libs jansson").read()?;
+    let json = json.split_whitespace();
+    cmd!(
+        x,
+        "cc -std=c11 -D_GNU_SOURCE -O1 {WARNINGS...} -Igo/lib bindings/c/tests/conformance.c
+            bindings/c/tests/conformance_blocking.c {library}/libd_engine.a {json...} {SYSTEM_LIBRARIES...} -o {driver}"
+    )
+    .run()?;
+    x.write_launcher(&x.debug().join("d-engine-driver-c_blocking"), &[], &[&driver, &"blocking"])
+}
+
+/// Installs the library into `release.prefix()` and links programs with it, then builds an archive for each platform.
+pub fn release(x: &Checkout, release: &Release) -> Result<()> {
+    let Release { work, packages, version, .. } = release;
+    let (prefix, source, expected) = (release.prefix(), "bindings/c/examples/version.c", format!("d-engine {version}"));
+    install(x, &prefix)?;
+    cmd!(x, "pkg-config --modversion d_engine").prints(version)?;
+    let flags = cmd!(x, "pkg-config --cflags --libs d_engine").read()?;
+    cmd!(x, "cc {WARNINGS...} {source} -o {work}/shared").args(flags.split_whitespace()).run()?;
+    cmd!(x, "{work}/shared").env("LD_LIBRARY_PATH", prefix.join("lib")).prints(&expected)?;
+    let flags =
+        cmd!(x, "pkg-config --static --cflags --libs d_engine").read()?.replace("-ld_engine", "-l:libd_engine.a");
+    cmd!(x, "cc {source} -o {work}/static").args(flags.split_whitespace()).run()?;
+    cmd!(x, "{work}/static").prints(&expected)?;
+    super::check_licences(x, &prefix.join("share/doc/d_engine/LICENSES-linked"))?;
+    println!("C: the shared and the static library, by pkg-config");
+
+    for target in release.platforms.iter().chain(&release.windows) {
+        let root = work.join(target);
+        install(&x.with("TARGET", target).with("DESTDIR", &root), Path::new("/usr/local"))?;
+        cmd!(x, "tar --create --gzip --owner=0 --group=0 --directory {root} --file")
+            .arg(packages.join(format!("d_engine-{version}-{target}.tar.gz")))
+            .arg("usr")
+            .run()?;
+        // Where it cannot run here, it links at least.
+        let system = if target.contains("-apple-") {
+            format!("{}-macos", platform::processor(target))
+        } else {
+            target.replace("-unknown", "").replace("-pc", "")
+        };
+        let description = x.read_file(root.join("usr/local/lib/pkgconfig/d_engine.pc"))?;
+        let private = description.lines().filter_map(|line| line.strip_prefix("Libs.private: "));
+        let private = private.flat_map(str::split_whitespace);
+        cmd!(
+            x,
+            "zig cc -target {system} -I{root}/usr/local/include {source} {root}/usr/local/lib/libd_engine.a {private...}
+                -lunwind -o {work}/version-{target}"
+        )
+        .run()?;
+        println!("C: a program for {target}");
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn functions_are_found_in_the_header() {
+        let header =
+            "d_engine_code d_engine_put(d_engine_client *c);\nchar *d_engine_version(void);\nint my_d_engine_x();";
+        assert_eq!(Vec::from_iter(super::functions(header)), ["d_engine_put", "d_engine_version"]);
+    }
+}

@@ -1,0 +1,147 @@
+//! The client for Kotlin and Java.
+
+use std::path::{Path, PathBuf};
+use std::{env, fs};
+
+use anyhow::{Context as _, Result, ensure};
+use clap::Subcommand;
+use xshell::cmd;
+
+use super::{Language, with_server};
+use crate::checkout::Checkout;
+use crate::package::Release;
+use crate::platform;
+use crate::process::CmdExt as _;
+
+/// A JVM that does little work starts faster with only the first compiler and one thread for garbage collection.
+const QUICK_JVM: [&str; 2] = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"];
+
+/// Spring Boot sets older versions of Kotlin's libraries than the client asks for.
+const SPRING_BOOT: &str = "<parent><groupId>org.springframework.boot</groupId>\
+    <artifactId>spring-boot-starter-parent</artifactId><version>3.5.0</version></parent>";
+
+#[derive(Subcommand)]
+pub enum Task {
+    /// Builds the native library for PROFILE and TARGET into kotlin/lib, which becomes part of the jar. Maven runs this
+    Build,
+}
+
+impl Task {
+    pub fn run(self, x: &Checkout) -> Result<()> {
+        match self {
+            Self::Build => build(x),
+        }
+    }
+}
+
+fn build(x: &Checkout) -> Result<()> {
+    let built = super::build_library(x, "d-engine-c", &super::profile(x))?;
+    // JNA's names of the platforms; it has none for musl.
+    let target = platform::selected(x)?;
+    let (system, library) = match &target {
+        target if target.contains("-apple-") => ("darwin", "libd_engine.dylib"),
+        target if target.contains("-windows-") => ("win32", "d_engine.dll"),
+        target if target.ends_with("-musl") => ("linux-musl", "libd_engine.so"),
+        _ => ("linux", "libd_engine.so"),
+    };
+    let to =
+        x.create_dir(format!("kotlin/lib/{system}-{}", platform::processor(&target).replace("x86_64", "x86-64")))?;
+    if x.setting("TARGET").is_some() {
+        x.install(built.join(library), to.join(library), 0o755)?;
+    } else {
+        // Replaced in one step, because a process may have the old one loaded.
+        cmd!(x, "strip -S -o {to}/{library}.new {built}/{library}").run()?;
+        fs::rename(to.join(format!("{library}.new")), to.join(library))?;
+    }
+    let licences = x.path("kotlin/lib/META-INF");
+    x.remove_path(&licences)?;
+    x.install_into(&["LICENSE"], &licences)?;
+    super::write_licences(x, "bindings/c", &licences)
+}
+
+/// Runs Maven in `kotlin/`, which prints only problems. Only one runs at a time, because it builds in place.
+pub fn maven(x: &Checkout, args: &[&str]) -> Result<()> {
+    let x = x.at("kotlin");
+    let _lock = x.lock("target/maven.lock")?;
+    Ok(cmd!(x, "mvn --batch-mode --quiet -Dstyle.color=never {args...}").run()?)
+}
+
+/// The stage `kotlin`.
+pub fn test(x: &Checkout) -> Result<()> {
+    let x = &super::for_tests(x);
+    // Fails if the generated code through which Kotlin and Swift call the library is stale.
+    cmd!(x, "cargo test --quiet --manifest-path bindings/uniffi/generate/Cargo.toml").run()?;
+    maven(x, &["verify"])?;
+    Language::Kotlin.check_program(x)
+}
+
+/// Calls the compiler that Maven has downloaded, without a project.
+pub fn run_program(x: &Checkout, work: &Path) -> Result<()> {
+    super::write_program(x, "kotlin", work.join("Greeting.kt"))?;
+    let project = x.read_file("kotlin/pom.xml")?;
+    let project = roxmltree::Document::parse(&project)?;
+    let version = project.descendants().find(|node| node.has_tag_name("kotlin.version")).and_then(|node| node.text());
+    let version = version.context("kotlin/pom.xml has no kotlin.version")?;
+    let downloaded = PathBuf::from(x.var("HOME")?).join(".m2/repository/org/jetbrains/kotlin");
+    let compiler =
+        [x.glob(&downloaded, &format!("*/{version}/*.jar"))?, x.glob(&downloaded, "kotlin-reflect/*/*.jar")?];
+    let compiler = env::join_paths(compiler.concat())?;
+    let libraries = [vec![x.path("kotlin/target/classes")], x.glob("kotlin/target/dependency", "*.jar")?];
+    let libraries = env::join_paths(libraries.concat())?;
+    cmd!(
+        x,
+        "java {QUICK_JVM...} -cp {compiler}:{libraries} org.jetbrains.kotlin.cli.jvm.K2JVMCompiler
+            -no-stdlib -no-reflect -Werror -cp {libraries} -d {work} {work}/Greeting.kt"
+    )
+    .run()?;
+    with_server(x, |x| cmd!(x, "java -cp {work}:{libraries} GreetingKt").prints("hello"))
+}
+
+pub fn write_driver(x: &Checkout) -> Result<()> {
+    let classes =
+        env::join_paths(["test-classes", "classes", "dependency/*"].map(|it| x.path("kotlin/target").join(it)))?;
+    let [compiler, collector] = QUICK_JVM;
+    let driver = x.debug().join("d-engine-driver-kotlin");
+    x.write_launcher(&driver, &[], &[&"java", &compiler, &collector, &"-cp", &classes, &"dengine.conformance.DriverKt"])
+}
+
+/// Builds the jar and installs it into an empty Maven repository. With that, builds and runs examples outside the
+/// checkout: one in Kotlin, and one in Java, also as a Spring Boot project.
+pub fn release(x: &Checkout, release: &Release) -> Result<()> {
+    let Release { work, packages, version, .. } = release;
+    for target in release.platforms.iter().chain(&release.windows) {
+        build(&x.with("TARGET", target))?;
+    }
+    let repository = format!("-Dmaven.repo.local={}/maven", work.display());
+    maven(x, &["install", "-DskipTests", &repository])?;
+    cmd!(x, "cp -r examples/worker-kotlin examples/settings-java {work}").run()?;
+    let run = |example: &str, option: &str, begin: &str, end: &str| {
+        with_server(&x.at(work.join(example)), |x| {
+            let output =
+                cmd!(x, "mvn --batch-mode --quiet {repository} compile exec:java {option}").ignore_status().output()?;
+            // Maven writes an escape sequence that resets colours even without a terminal.
+            let printed = String::from_utf8_lossy(&output.stdout).replace("\x1b[0m", "");
+            let is_expected = printed.starts_with(begin) && printed.trim_end().ends_with(end);
+            let errors = String::from_utf8_lossy(&output.stderr);
+            ensure!(output.status.success() && is_expected, "{example} did not print \"{end}\":\n{printed}{errors}");
+            Ok(())
+        })
+    };
+    run("worker-kotlin", "-Dexec.args=nightly 1", "worker ", " did step 1")?;
+    println!("Kotlin: a program with the jar from a repository");
+    super::write_program(x, "java", work.join("settings-java/src/main/java/Greeting.java"))?;
+    run("settings-java", "-Dexec.mainClass=Greeting", "hello", "hello")?;
+    println!("Java: the same");
+    let project = work.join("settings-java/pom.xml");
+    x.write_file(
+        &project,
+        x.read_file(&project)?.replace("</modelVersion>", &format!("</modelVersion>{SPRING_BOOT}")),
+    )?;
+    run("settings-java", "-Dexec.mainClass=Greeting", "hello", "hello")?;
+    println!("Java: the same with Spring Boot");
+
+    let (jar, x) = (x.path(format!("kotlin/target/d-engine-{version}.jar")), x.at(work));
+    cmd!(x, "jar --extract --file {jar} META-INF/LICENSES-linked").run()?;
+    super::check_licences(&x, &work.join("META-INF/LICENSES-linked"))?;
+    x.install_into(&[jar], packages)
+}

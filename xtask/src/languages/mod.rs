@@ -1,0 +1,164 @@
+//! One module per language, with how its client is built, checked and packaged. This module has what they share.
+//!
+//! Builds read two variables. PROFILE is the cargo profile. TARGET is another platform, as `rustup target list` names
+//! it. Checks run the server in D_ENGINE_PROGRAM, or else `d-engine` on the PATH.
+
+pub mod c;
+pub mod go;
+pub mod kotlin;
+pub mod node;
+pub mod python;
+pub mod rust;
+pub mod swift;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use clap::ValueEnum;
+use tempfile::TempDir;
+use xshell::cmd;
+
+use crate::cargo::{self, Rocksdb};
+use crate::checkout::{Checkout, code_blocks};
+use crate::platform;
+use crate::process::{self, CmdExt as _};
+
+/// The files that `write_licences` writes.
+pub const LICENCE_FILES: [&str; 2] = ["LICENSES-linked", "sbom.cdx.json"];
+
+#[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
+pub enum Language {
+    Rust,
+    C,
+    Go,
+    Kotlin,
+    Python,
+    Node,
+    Swift,
+}
+
+impl Language {
+    /// Compiles and runs the program in docs/guides/clients.md, with the library that the language's stage has built.
+    pub fn check_program(self, x: &Checkout) -> Result<()> {
+        let x = &if x.setting("D_ENGINE_PROGRAM").is_some() { x.clone() } else { for_tests(x) };
+        let directory = shared_temp_dir()?;
+        let work = directory.path();
+        match self {
+            Self::Rust => bail!("the program in Rust is a doc test: run `scripts/test tests`"),
+            Self::C => c::run_program(x, work),
+            Self::Go => go::run_program(x, work),
+            Self::Kotlin => kotlin::run_program(x, work),
+            Self::Python => python::run_program(x, work),
+            Self::Node => node::run_program(x, work),
+            Self::Swift => swift::run_program(x, work),
+        }?;
+        println!("the program for {self:?} in docs/guides/clients.md prints what it should");
+        Ok(())
+    }
+}
+
+/// A shell that builds libraries with the `dev` profile, and tests them with the server of the stage `build`.
+pub fn for_tests(x: &Checkout) -> Checkout {
+    x.with("PROFILE", "dev").with("D_ENGINE_PROGRAM", x.debug().join("d-engine"))
+}
+
+/// A temporary directory in /tmp, the only place for temporary files that the Swift compiler sees.
+pub fn shared_temp_dir() -> Result<TempDir> {
+    Ok(TempDir::with_prefix_in("d-engine-", "/tmp")?)
+}
+
+/// Writes the program that docs/guides/clients.md shows in a language into a file. It prints `hello`.
+pub fn write_program(x: &Checkout, language: &str, file: impl AsRef<Path>) -> Result<()> {
+    let program = code_blocks(&x.read_file(x.root.join("docs/guides/clients.md"))?, language).concat();
+    ensure!(!program.is_empty(), "docs/guides/clients.md has no program in {language}");
+    Ok(x.write_file(file, program)?)
+}
+
+/// The server that checks run.
+pub fn server(x: &Checkout) -> Result<PathBuf> {
+    let name = x.setting("D_ENGINE_PROGRAM").unwrap_or_else(|| "d-engine".to_owned());
+    x.which(&name).with_context(|| format!("cannot find the server {name}: build it with `scripts/test build`"))
+}
+
+/// Runs `task` with a server of its own on a free port, which clients find in D_ENGINE_ENDPOINTS.
+pub fn with_server<T>(x: &Checkout, task: impl FnOnce(&Checkout) -> Result<T>) -> Result<T> {
+    let (program, log) = (server(x)?, tempfile::NamedTempFile::new()?);
+    let mut server = cmd!(x, "{program} server --dev --listen-address 127.0.0.1:0").background(log.path())?;
+    let logged = || String::from_utf8_lossy(&x.read_binary_file(&log).unwrap_or_default()).into_owned();
+    let address = process::wait_for("the server to start", || {
+        ensure!(server.is_running(), "the server has exited:\n{}", logged());
+        let is_end = |c: char| !c.is_ascii_digit() && c != '.' && c != ':';
+        let text = logged();
+        let addresses = text.split(" listening on ").skip(1).filter_map(|rest| rest.split_once(is_end));
+        Ok(addresses.map(|(address, _)| address.to_owned()).find(|address| !address.is_empty()))
+    })?;
+    task(&x.with("D_ENGINE_ENDPOINTS", address))
+        .inspect_err(|_| eprintln!("the server's log ends with:\n{}", process::tail(&logged(), 10)))
+}
+
+/// The cargo profile in PROFILE, or else `release`.
+pub fn profile(x: &Checkout) -> String {
+    x.setting("PROFILE").unwrap_or_else(|| "release".to_owned())
+}
+
+/// Builds the library of a crate in `bindings/`, and returns the directory that it is in. For a TARGET, cargo-zigbuild
+/// builds it, on Linux for glibc 2.17 and later. For iOS, there is only a static library.
+pub fn build_library(x: &Checkout, package: &str, profile: &str) -> Result<PathBuf> {
+    let directory = if profile == "dev" { "debug" } else { profile };
+    let Some(target) = x.setting("TARGET") else {
+        if profile == "dev" {
+            // Together with the whole workspace, which is usually up to date. Alone, its dependencies would have other
+            // features, and be compiled again.
+            let x = cargo::prepare(x, Rocksdb::Prebuilt)?;
+            cmd!(x, "cargo build --locked --workspace --lib").run()?;
+        } else {
+            let x = cargo::prepare(x, Rocksdb::Unused)?;
+            cmd!(x, "cargo build --locked --profile {profile} --package {package}").run()?;
+        }
+        return Ok(x.target.join(directory));
+    };
+    platform::add_standard_library(x, &target)?;
+    let x = cargo::prepare(x, Rocksdb::Unused)?;
+    let selection = ["--locked", "--profile", profile, "--package", package];
+    if target.contains("-apple-ios") {
+        if !cfg!(target_os = "macos") {
+            // Zig has Apple's headers for what is written in C.
+            let zig = x.which("zig").context("zig is missing: run `make setup`")?.canonicalize()?.with_file_name("lib");
+            let zig = zig.display();
+            x.set_var("SDKROOT", format!("{zig}/libc"));
+            x.set_var("TARGET_CC", "zig clang");
+            x.set_var("TARGET_CFLAGS", format!("-isystem {zig}/include -isystem {zig}/libc/include/any-darwin-any"));
+        }
+        cmd!(x, "cargo rustc {selection...} --target {target} --crate-type staticlib").run()?;
+    } else {
+        if target.ends_with("-musl") {
+            // Otherwise there would be no shared library.
+            let flags = x.setting("RUSTFLAGS").unwrap_or_default();
+            x.set_var("RUSTFLAGS", format!("{flags} -C target-feature=-crt-static"));
+        }
+        let glibc = if target.ends_with("-linux-gnu") { ".2.17" } else { "" };
+        cmd!(x, "cargo zigbuild {selection...} --target {target}{glibc}").run()?;
+    }
+    Ok(x.target.join(target).join(directory))
+}
+
+/// Writes the licences and the SBOM of everything that the crate in a directory of the checkout is linked with.
+pub fn write_licences(x: &Checkout, crate_directory: &str, to: &Path) -> Result<()> {
+    let root = &x.root;
+    Ok(cmd!(x, "{root}/bindings/licences {root}/{crate_directory} {to}").run()?)
+}
+
+/// Fails unless a `LICENSES-linked` has licences of each kind: of crates, of Rust itself, and copyleft.
+pub fn check_licences(x: &Checkout, file: &Path) -> Result<()> {
+    let text = x.read_file(file)?;
+    for licence in ["tokio ", "Rust's standard library (MIT)", "Mozilla Public License Version 2.0"] {
+        ensure!(text.lines().any(|line| line.starts_with(licence)), "{} lacks the licence: {licence}", file.display());
+    }
+    Ok(())
+}
+
+/// Fails if an item that a release has promised in `tests/released/api/LIST` is not among today's, one per line.
+pub fn check_released_api(x: &Checkout, list: &str, today: &str) -> Result<()> {
+    let root = &x.root;
+    Ok(cmd!(x, "{root}/tests/released/check {list}").stdin(format!("{today}\n")).run()?)
+}

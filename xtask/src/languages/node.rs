@@ -1,0 +1,192 @@
+//! The client for Node.js.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, bail};
+use clap::Subcommand;
+use xshell::cmd;
+
+use super::{LICENCE_FILES, Language, with_server};
+use crate::checkout::{Checkout, code_blocks, same_content};
+use crate::package::Release;
+use crate::platform;
+use crate::process::CmdExt as _;
+
+/// What Biome formats and lints, relative to `node/`.
+const SOURCES: [&str; 3] = [".", "../examples/service-discovery-typescript", "../bench/languages/calls.mjs"];
+
+#[derive(Subcommand)]
+pub enum Task {
+    /// Builds the native addon for PROFILE and TARGET, its licences and node/dist. npm runs this to install from source
+    Build,
+    /// Lints, type-checks and tests the client that `build` has built, its example and the programs of its guide
+    Check {
+        /// Only formats
+        #[arg(long)]
+        fix: bool,
+        /// Only compiles the tests
+        #[arg(long)]
+        compile: bool,
+    },
+    /// Builds the npm packages. With FOR_REGISTRY=1, they refer to each other by version instead of by file name
+    Package { directory: PathBuf, targets: Vec<String> },
+}
+
+impl Task {
+    pub fn run(self, x: &Checkout) -> Result<()> {
+        match self {
+            Self::Build => build(x),
+            Self::Check { fix: true, .. } => format(x),
+            Self::Check { compile: true, .. } => compile_tests(x),
+            Self::Check { .. } => check(x),
+            Self::Package { directory, targets } => package(x, &x.create_dir(x.caller.join(directory))?, &targets),
+        }
+    }
+}
+
+/// The parts of napi-rs's name for a platform: the system, the processor, and on Linux the C library.
+fn napi_platform(target: &str) -> Result<Vec<&str>> {
+    let cpu = if platform::processor(target) == "x86_64" { "x64" } else { platform::architecture(target) };
+    Ok(match target.split('-').collect::<Vec<_>>()[..] {
+        [.., "apple", "darwin"] => vec!["darwin", cpu],
+        [.., "linux", libc @ ("gnu" | "musl")] => vec!["linux", cpu, libc],
+        _ => bail!("the client for Node.js supports Linux and macOS, not {target}"),
+    })
+}
+
+pub fn build(x: &Checkout) -> Result<()> {
+    let (name, profile) = (napi_platform(&platform::selected(x)?)?.join("-"), super::profile(x));
+    let built = super::build_library(x, "d-engine-node", &profile)?;
+    let library = if name.starts_with("darwin") { "libd_engine_node.dylib" } else { "libd_engine_node.so" };
+    x.install(built.join(library), format!("node/d-engine.{name}.node"), 0o755)?;
+    if profile != "dev" {
+        super::write_licences(x, "bindings/node", &x.path("node"))?;
+    }
+    tool(x, "tsc", &[])
+}
+
+/// Runs a development dependency in `node/`, after installing them if needed.
+fn tool(x: &Checkout, name: &str, args: &[&str]) -> Result<()> {
+    let x = x.at(x.root.join("node"));
+    let installed = x.path("node_modules/.installed");
+    if !same_content(&x.path("package-lock.json"), &installed) {
+        // The options override those that an enclosing `npm install --global` or `--omit=dev` passes on.
+        cmd!(x, "npm ci --prefix . --global=false --include=dev --include=optional")
+            .args(["--ignore-scripts", "--prefer-offline", "--loglevel=error"])
+            .run_to_stderr()?;
+        x.copy_file("package-lock.json", installed)?;
+    }
+    Ok(x.cmd(x.path("node_modules/.bin").join(name)).args(args).run()?)
+}
+
+pub fn format(x: &Checkout) -> Result<()> {
+    tool(x, "biome", &[&["check", "--config-path", ".", "--write"][..], &SOURCES].concat())
+}
+
+/// Compiles the tests, the example and the programs of the guide.
+pub fn compile_tests(x: &Checkout) -> Result<()> {
+    // Inside the package, they can import it by its name. The directory stays: another test may be listing the tree.
+    let shown = x.create_dir("node/test/shown")?;
+    x.remove_path("node/target")?;
+    x.read_dir(&shown)?.iter().try_for_each(|file| x.remove_path(file))?;
+    x.copy_file("examples/service-discovery-typescript/discovery.mts", &shown)?;
+    for (index, program) in code_blocks(&x.read_file("docs/guides/node.md")?, "ts").iter().enumerate() {
+        x.write_file(shown.join(format!("guide-{}.mts", index + 1)), program)?;
+    }
+    tool(x, "tsc", &["--project", "test"])
+}
+
+fn check(x: &Checkout) -> Result<()> {
+    compile_tests(x)?;
+    tool(x, "biome", &[&["ci", "--config-path", ".", "--error-on-warnings"][..], &SOURCES].concat())?;
+    let x = x.at("node");
+    // One file at a time, because other stages share the machine. The timeout only ends a test that hangs.
+    let node =
+        cmd!(x, "timeout --foreground --kill-after=10 900 node --test --test-concurrency=1 --test-reporter=spec");
+    Ok(node.args(x.glob("target", "*.test.js")?).run()?)
+}
+
+/// The stage `node`.
+pub fn test(x: &Checkout) -> Result<()> {
+    let x = &super::for_tests(x);
+    build(x)?;
+    check(x)?;
+    Language::Node.check_program(x)
+}
+
+pub fn run_program(x: &Checkout, work: &Path) -> Result<()> {
+    x.link(x.path("node"), work.join("node_modules/d-engine"))?;
+    run_greeting(x, work)
+}
+
+fn run_greeting(x: &Checkout, project: &Path) -> Result<()> {
+    super::write_program(x, "js", project.join("greeting.mjs"))?;
+    with_server(x, |x| cmd!(x, "node {project}/greeting.mjs").prints("hello"))
+}
+
+pub fn write_driver(x: &Checkout) -> Result<()> {
+    let node = x.which("node").context("Node.js is missing: run `make setup`")?;
+    x.write_launcher(&x.debug().join("d-engine-driver-node"), &[], &[&node, &x.path("node/target/conformance.js")])
+}
+
+/// Builds packages in napi-rs's layout. `d-engine` has the JavaScript, and an optional dependency on a package with the
+/// addon for each platform, of which npm installs the one that fits.
+///
+/// These dependencies are the files beside the package, so that npm asks no registry for names that this project may
+/// not own there.
+fn package(x: &Checkout, to: &Path, targets: &[String]) -> Result<()> {
+    let (work, source) = (tempfile::tempdir()?, x.at("node"));
+    let manifest: serde_json::Value = source.read_file("package.json")?.parse()?;
+    let version = manifest["version"].as_str().context("node/package.json has no version")?;
+    let main = x.at(work.path().join("main"));
+    source.install_into(&["package.json", "../LICENSE"], main.current_dir())?;
+    cmd!(main, "npm pkg delete scripts devDependencies files").run()?;
+    for target in targets {
+        source.glob(".", "d-engine.*.node")?.iter().try_for_each(|addon| x.remove_path(addon))?;
+        build(&x.with("TARGET", target))?;
+        let parts = napi_platform(target)?;
+        let platform = parts.join("-");
+        let (name, addon) = (format!("d-engine-{platform}"), format!("d-engine.{platform}.node"));
+        let native = x.at(work.path().join(&name));
+        source.install(&addon, native.path(&addon), 0o755)?;
+        source.install_into(&[&LICENCE_FILES[..], &["../LICENSE"]].concat(), native.current_dir())?;
+        let mut manifest = serde_json::json!({
+            "name": name, "version": version, "description": format!("The native addon of d-engine for {platform}"),
+            "license": "Apache-2.0", "main": addon, "os": [parts[0]], "cpu": [parts[1]],
+        });
+        if let Some(libc) = parts.get(2) {
+            manifest["libc"] = serde_json::json!([libc.replace("gnu", "glibc")]);
+        }
+        native.write_file("package.json", format!("{manifest:#}\n"))?;
+        cmd!(native, "npm pack --silent --pack-destination {to}").run()?;
+        let for_registry = x.setting("FOR_REGISTRY").is_some();
+        let dependency = if for_registry { version.to_owned() } else { format!("file:{name}-{version}.tgz") };
+        cmd!(main, "npm pkg set optionalDependencies.{name}={dependency}").run()?;
+    }
+    cmd!(source, "cp -r dist").arg(main.current_dir()).run()?;
+    Ok(cmd!(main, "npm pack --silent --pack-destination {to}").run()?)
+}
+
+/// Builds the packages, and installs the client in each way that users do.
+pub fn release(x: &Checkout, release: &Release) -> Result<()> {
+    let Release { work, packages, version, .. } = release;
+    package(x, packages, &release.platforms)?;
+    let (root, packages) = (x.root.display(), packages.display());
+    let offline = &["--offline", "--ignore-scripts"][..];
+    for (what, options, source) in [
+        ("the packages, without a registry or a compiler", offline, format!("{packages}/d-engine-{version}.tgz")),
+        ("a checkout", &[], format!("{root}/node")),
+        ("a git repository", &[], format!("git+file://{root}#v{version}")),
+    ] {
+        let project = tempfile::TempDir::with_prefix_in("node-", work)?;
+        let x = &x.at(project.path());
+        x.write_file("package.json", "{}\n")?;
+        cmd!(x, "npm install --no-audit --no-fund --loglevel=error {options...} {source}").run()?;
+        run_greeting(x, project.path())?;
+        let licences =
+            x.find("node_modules", "*/LICENSES-linked").or_else(|_| x.find("node_modules", "*/*/LICENSES-linked"));
+        super::check_licences(x, &licences?)?;
+        println!("Node.js: `npm install` from {what}");
+    }
+    Ok(())
+}

@@ -1,0 +1,125 @@
+//! The client for Python.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result};
+use clap::Subcommand;
+use xshell::cmd;
+
+use super::{LICENCE_FILES, Language, with_server};
+use crate::checkout::Checkout;
+use crate::package::Release;
+use crate::process::CmdExt as _;
+use crate::setup::virtual_environment;
+
+#[derive(Subcommand)]
+pub enum Task {
+    /// Builds the native module into the package, so that `import d_engine` works in python/. PROFILE is dev unless set
+    Build,
+    /// Builds a wheel and a source distribution, with the maturin that pyproject.toml names
+    Package {
+        directory: PathBuf,
+        /// A wheel for each of these platforms, instead of one for this machine alone
+        targets: Vec<String>,
+    },
+}
+
+impl Task {
+    pub fn run(self, x: &Checkout) -> Result<()> {
+        match self {
+            Self::Build => build(x),
+            Self::Package { directory, targets } => package(x, &x.caller.join(directory), &targets),
+        }
+    }
+}
+
+pub fn build(x: &Checkout) -> Result<()> {
+    let built = super::build_library(x, "d-engine-python", x.setting("PROFILE").as_deref().unwrap_or("dev"))?;
+    x.install(built.join("libd_engine_python.so"), "python/d_engine/_native.abi3.so", 0o755)
+}
+
+/// The programs of the environment that `setup` makes.
+fn tools(x: &Checkout) -> PathBuf {
+    x.tools().join("python/bin")
+}
+
+pub fn format(x: &Checkout) -> Result<()> {
+    let (x, tools) = (x.at("python"), tools(x));
+    Ok(cmd!(x, "{tools}/ruff format --quiet .").run()?)
+}
+
+/// The stage `python`.
+pub fn test(x: &Checkout) -> Result<()> {
+    let x = &super::for_tests(x);
+    build(x)?;
+    x.cmd(x.path("python/generate")).arg("--check").run()?;
+    Language::Python.check_program(x)?;
+
+    let (x, tools) = (x.at("python"), tools(x));
+    cmd!(x, "{tools}/ruff format --check .").run()?;
+    cmd!(x, "{tools}/ruff check .").run()?;
+    cmd!(x, "{tools}/ruff check --config pyproject.toml ../examples ../bench ../scripts/docs").run()?;
+    let users = [x.glob(&x.root, "examples/*-python/*.py")?, x.glob(&x.root, "bench/languages/*.py")?].concat();
+    let users = &users;
+    cmd!(x, "{tools}/mypy").run()?;
+    cmd!(x, "{tools}/mypy ../scripts/docs").run()?;
+    cmd!(x, "{tools}/mypy tests/test_types.py {users...}").run()?;
+    cmd!(x, "{tools}/pyright --pythonpath {tools}/python d_engine tests/test_types.py {users...}").run()?;
+    x.set_var("PYTHONPATH", x.current_dir());
+    // The stub of the native module declares what the module has.
+    cmd!(x, "{tools}/stubtest d_engine._native --mypy-config-file pyproject.toml --allowlist tests/beyond_stub.txt")
+        .run()?;
+    Ok(cmd!(x, "{tools}/pytest").run()?)
+}
+
+pub fn run_program(x: &Checkout, work: &Path) -> Result<()> {
+    super::write_program(x, "python", work.join("greeting.py"))?;
+    with_server(x, |x| cmd!(x, "python3 {work}/greeting.py").env("PYTHONPATH", x.path("python")).prints("hello"))
+}
+
+/// Writes the conformance drivers, which need the OpenTelemetry in the environment of `setup`.
+pub fn write_drivers(x: &Checkout) -> Result<()> {
+    let (python, package, script) = (tools(x).join("python"), x.path("python"), x.path("python/tests/conformance.py"));
+    for (name, client) in [("python", "blocking"), ("python_aio", "aio")] {
+        let driver = x.debug().join(format!("d-engine-driver-{name}"));
+        x.write_launcher(&driver, &[("PYTHONPATH", &package)], &[&python, &script, &client])?;
+    }
+    Ok(())
+}
+
+fn package(x: &Checkout, to: &Path, targets: &[String]) -> Result<()> {
+    let x = &x.at("python");
+    let build = || -> Result<()> {
+        for target in targets.iter().map(String::as_str).chain(targets.is_empty().then_some("")) {
+            // A wheel contains the licences of everything that is linked into it. Maturin adds its own SBOM.
+            super::write_licences(&x.with("TARGET", target), "bindings/python", &x.current_dir())?;
+            let cross: &[&str] = if target.is_empty() { &[] } else { &["--target", target, "--zig"] };
+            cmd!(x, "maturin build --release --locked {cross...} --out {to}").run()?;
+        }
+        Ok(cmd!(x, "maturin sdist --out {to}").run()?)
+    };
+    let result = build();
+    LICENCE_FILES.iter().try_for_each(|file| x.remove_path(file))?;
+    result
+}
+
+/// Builds the wheels and the source distribution, and installs from source as users do.
+pub fn release(x: &Checkout, release: &Release) -> Result<()> {
+    let Release { work, packages, version, .. } = release;
+    let project = x.read_file("python/pyproject.toml")?;
+    let maturin = project.split('"').find(|word| word.starts_with("maturin==")).context("no maturin is pinned")?;
+    virtual_environment(x, &work.join("maturin"), &[maturin])?;
+    package(&x.with_path(work.join("maturin/bin"))?, packages, &release.platforms)?;
+
+    let source_package = format!("{}/d_engine-{version}.tar.gz", packages.display());
+    // Older versions of pip require a host in the URL.
+    let repository = format!("d_engine @ git+file://localhost{}#subdirectory=python", x.root.display());
+    let x = &x.at(work);
+    for (what, source) in [("the source distribution", source_package), ("a git repository", repository)] {
+        virtual_environment(x, &work.join("python"), &[&source])?;
+        let program = "import d_engine; print(d_engine.__version__)";
+        cmd!(x, "{work}/python/bin/python -c {program}").prints(version)?;
+        println!("Python: `pip install` from {what}");
+    }
+    Ok(())
+}

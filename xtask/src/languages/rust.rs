@@ -1,0 +1,152 @@
+//! The Rust workspace: the server, the CLI, the Rust client and the examples.
+
+use std::env;
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+use xshell::cmd;
+
+use crate::cargo::{self, Rocksdb};
+use crate::checkout::Checkout;
+use crate::process::{self, CmdExt as _};
+use crate::suite::{self, junit};
+use crate::{librocksdb, platform};
+
+/// With the tests on x86-64 Linux with glibc, these cover every system, processor and C library.
+const OTHER_PLATFORMS: [&str; 3] = ["aarch64-apple-darwin", "aarch64-unknown-linux-musl", "x86_64-pc-windows-gnu"];
+
+/// The stage `build`: everything that the other stages of `make test` run or link.
+pub fn build(x: &Checkout) -> Result<()> {
+    let x = cargo::prepare(x, Rocksdb::Prebuilt)?;
+    Ok(cmd!(x, "cargo build --workspace --all-targets").run()?)
+}
+
+/// Builds binaries. They are selected from the whole workspace, so that their dependencies have the features of every
+/// other such build, and are not compiled again.
+pub fn build_binaries(x: &Checkout, profile: &str, binaries: &[&str]) -> Result<()> {
+    let x = cargo::prepare(x, Rocksdb::Prebuilt)?;
+    let binaries = binaries.iter().flat_map(|binary| ["--bin", binary]);
+    Ok(cmd!(x, "cargo build --profile {profile} --workspace {binaries...}").run()?)
+}
+
+/// Builds as for shipping or measuring.
+pub fn build_release(x: &Checkout, selection: &[&str]) -> Result<()> {
+    let x = cargo::prepare(x, Rocksdb::Compiled)?;
+    Ok(cmd!(x, "cargo build --release {selection...}").run()?)
+}
+
+pub fn lint(x: &Checkout) -> Result<()> {
+    let x = cargo::prepare(x, Rocksdb::Prebuilt)?;
+    Ok(cmd!(x, "cargo clippy --workspace --all-targets -- -D warnings").run()?)
+}
+
+/// The stage `tests`. One of the tests, `doc_examples`, runs the doc tests, which need a server.
+pub fn test(x: &Checkout) -> Result<()> {
+    let x = cargo::prepare(x, Rocksdb::Prebuilt)?;
+    // Most of the time, a test waits for a timeout or for another process.
+    let threads = (process::cores() * if suite::is_ci(&x) { 4 } else { 6 }).to_string();
+    let report = "target/nextest/default/junit.xml";
+    x.remove_path(report)?;
+    let result = cmd!(x, "cargo nextest run --workspace --all-targets --test-threads {threads}").run();
+    if let Ok(xml) = x.read_binary_file(report) {
+        match junit::describe(&String::from_utf8_lossy(&xml)) {
+            Ok(description) => println!("{description}"),
+            Err(error) => println!("{report}: not checked for skipped tests: {error}"),
+        }
+    }
+    Ok(result?)
+}
+
+/// The stage `release`: builds what is shipped and measured, and counts the instructions of the hot paths.
+pub fn test_release(x: &Checkout) -> Result<()> {
+    let selection = ["--package=d-engine-cli", "--package=d-engine-bench", "--bin=d-engine", "--bin=d-engine-guard"];
+    build_release(x, &selection)?;
+    let release = x.release();
+    let version = cmd!(x, "{release}/d-engine --version").read()?;
+    ensure!(!version.contains("fault points"), "a shipped server must not contain fault points: {version}");
+    // It takes half a minute.
+    Ok(cmd!(x, "timeout --foreground --kill-after=10 900 {release}/d-engine-guard").run()?)
+}
+
+/// The stage `targets`: checks that what is shipped compiles in the configurations that no test runs. Nothing is
+/// linked, so it takes only a few minutes.
+pub fn check_targets(x: &Checkout, targets: &[String]) -> Result<()> {
+    let mut targets: Vec<&str> = targets.iter().map(String::as_str).collect();
+    let x = cargo::prepare(x, Rocksdb::Unused)?;
+    if targets.is_empty() {
+        // Built with the workspace, the client always has TLS. Only a build of its own shows that it compiles without.
+        cmd!(x, "cargo check --package d-engine --no-default-features --features client").run()?;
+        targets.extend(OTHER_PLATFORMS);
+    }
+    if cmd!(x, "rustup target add").args(&targets).run().is_err() {
+        println!("targets: not run: rustup cannot get the standard library for them");
+        return Ok(());
+    }
+    for target in targets {
+        // Windows has only the clients.
+        let servers: &[&str] = if target.contains("-windows-") { &[] } else { &["cli", "lead"] };
+        let packages = ["c", "uniffi", "python"].iter().chain(servers).map(|name| format!("--package=d-engine-{name}"));
+        cmd!(x, "cargo-zigbuild clippy --locked --target={target} {packages...} -- --deny warnings").run()?;
+    }
+    Ok(())
+}
+
+/// Runs cargo for ARM64 Linux on another processor. This needs Linux 6.7 or later, and `setup arm64`.
+pub fn arm64(x: &Checkout, args: &[String]) -> Result<()> {
+    let target = "aarch64-unknown-linux-gnu";
+    platform::add_standard_library(x, target)?;
+    let x = x.with("TARGET", target).with("CARGO_BUILD_TARGET", target).with("NEXTEST_PROFILE", "qemu");
+    x.set_var("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", "aarch64-linux-gnu-gcc");
+    // Where QEMU finds the C library.
+    x.set_var("QEMU_LD_PREFIX", "/usr/aarch64-linux-gnu");
+    // Tests start binaries, too. So the kernel itself has to pass them to QEMU, which it does in this namespace only.
+    let with_qemu = r#"
+        mount -t binfmt_misc binfmt_misc /proc/sys/fs/binfmt_misc
+        cat /usr/lib/binfmt.d/qemu-aarch64.conf >/proc/sys/fs/binfmt_misc/register
+        exec "$@""#;
+    let (x, xtask) = (x.at(&x.caller), env::current_exe()?);
+    cmd!(x, "unshare --user --map-root-user --mount sh -ec {with_qemu} sh {xtask} cargo {args...}").exec()
+}
+
+pub fn demo(x: &Checkout) -> Result<()> {
+    build_binaries(x, "demo", &["d-engine", "d-engine-demo", "d-engine-puppet"])?;
+    x.cmd(x.target.join("demo/d-engine-demo")).exec()
+}
+
+pub fn example(x: &Checkout, name: &str, args: &[String]) -> Result<()> {
+    let cargo = cargo::prepare(x, Rocksdb::Prebuilt)?;
+    cmd!(cargo, "cargo build --profile demo --package d-engine-example-{name}").run()?;
+    x.at(format!("examples/{name}")).cmd(x.target.join(format!("demo/d-engine-example-{name}"))).args(args).exec()
+}
+
+/// Builds and installs `d-engine`. It is as fast as the binary in the packages, but links the prebuilt RocksDB, which
+/// goes into `PREFIX/lib/d-engine`.
+pub fn install(x: &Checkout, prefix: &Path) -> Result<()> {
+    let (x, to, built) = (x.clone(), x.destination(prefix), x.target.join("installed"));
+    let mut link: &[&str] = &[];
+    match librocksdb::prebuilt(&x) {
+        Ok(prebuilt) => {
+            let library = x.find(prebuilt, "librocksdbjni-*.so")?;
+            x.install(&library, built.join("rocksdb/librocksdb.so"), 0o755)?;
+            x.install(&library, to.join("lib/d-engine/librocksdb.so"), 0o755)?;
+            x.set_var("ROCKSDB_LIB_DIR", built.join("rocksdb"));
+            // Found from wherever the binary is, before any other RocksDB.
+            link = &["--", "-C", "link-arg=-Wl,--disable-new-dtags,-rpath,$ORIGIN/../lib/d-engine"];
+        }
+        Err(error) => eprintln!("rocksdb: {error:#}"),
+    }
+    let x = cargo::prepare(&x, Rocksdb::Compiled)?;
+    cmd!(x, "cargo rustc --profile installed --package d-engine-cli --bin d-engine {link...}").run()?;
+    x.install(built.join("d-engine"), to.join("bin/d-engine"), 0o755)?;
+    println!("installed {}", to.join("bin/d-engine").display());
+    let bin = prefix.join("bin");
+    if !env::split_paths(&x.var_os("PATH").unwrap_or_default()).any(|directory| directory == bin) {
+        println!("add it to your PATH: export PATH=$PATH:{}", bin.display());
+    }
+    Ok(())
+}
+
+pub fn install_lead(x: &Checkout, prefix: &Path) -> Result<()> {
+    build_release(x, &["--package", "d-engine-lead"])?;
+    x.install(x.release().join("d-engine-lead"), x.destination(prefix).join("bin/d-engine-lead"), 0o755)
+}

@@ -1,0 +1,247 @@
+//! The client for Swift, and its compiler.
+//!
+//! For root, the compiler is in a small Debian in the cache directory, which is installed at the first use. There, the
+//! checkout, the cache, the build directory and /tmp have the same paths as outside. Other users need a compiler on
+//! the PATH.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
+use clap::Subcommand;
+use xshell::{Cmd, cmd};
+
+use super::{Language, c, with_server};
+use crate::checkout::{Checkout, code_blocks};
+use crate::package::Release;
+use crate::process::{self, CmdExt as _, Reported};
+use crate::{Forwarded, conformance, debian, suite};
+
+/// What the client is made of or tested by.
+const INPUTS: [&str; 9] = [
+    "Package.swift",
+    "swift",
+    "bindings",
+    "client-rust",
+    "proto",
+    "tests/conformance",
+    "examples/keys-swift",
+    "docs/guides/clients.md",
+    "xtask/src/languages",
+];
+
+/// Enters the Debian. Arguments: its root, the directories to share, `--`, and a command.
+const ENTER: &str = r#"
+    root=$1
+    shift
+    for kept in /dev /proc /sys; do mount --rbind "$kept" "$root$kept"; done
+    while [ "$1" != -- ]; do
+        mkdir -p "$root$1"
+        mount --bind "$1" "$root$1"
+        shift
+    done
+    shift
+    exec chroot "$root" env --chdir "$PWD" HOME=/root "$@""#;
+
+#[derive(Subcommand)]
+pub enum Task {
+    /// Builds the package and its tests with the C library of this checkout; takes arguments for `swift build`
+    Build(Forwarded),
+    /// Runs a command with the Swift compiler; with `--is-there`, only tells by its exit code whether one is installed
+    Run(Forwarded),
+}
+
+impl Task {
+    pub fn run(self, x: &Checkout) -> Result<()> {
+        match self {
+            Self::Build(Forwarded { args }) => build(x, &args),
+            Self::Run(Forwarded { args }) if args != ["--is-there"] => command(&x.at(&x.caller))?.args(args).exec(),
+            Self::Run(_) if is_installed(x) => Ok(()),
+            Self::Run(_) => Err(Reported.into()),
+        }
+    }
+}
+
+pub fn is_installed(x: &Checkout) -> bool {
+    if process::is_root() { x.cache.join("swift").exists() } else { x.has("swift") }
+}
+
+/// A command that runs its arguments where the compiler is.
+pub fn command(x: &Checkout) -> Result<Cmd<'_>> {
+    if !process::is_root() {
+        ensure!(x.has("swift"), "only root may enter the Debian with the Swift compiler: use sudo, or install Swift");
+        return Ok(cmd!(x, "env"));
+    }
+    let Checkout { root, cache, target, .. } = x;
+    let system = cache.join("swift");
+    x.create_dir(target)?;
+    if !system.exists() {
+        install_compiler(x, &system)?;
+    }
+    // The mounts are in a namespace of the command, and disappear with it.
+    Ok(cmd!(x, "unshare --mount bash -euc {ENTER} swift {system} /tmp {cache} {target} {root} --"))
+}
+
+fn install_compiler(x: &Checkout, system: &Path) -> Result<()> {
+    eprintln!("swift: installing the Swift compiler into {} (2.7 GB)", system.display());
+    let _lock = x.lock(system.with_extension("lock"))?;
+    if system.exists() {
+        return Ok(());
+    }
+    // The directory is renamed into place once it is complete.
+    let new = system.with_extension("new");
+    let remove = || cmd!(x, "rm -rf --one-file-system {new}").run();
+    remove()?;
+    let options = ["--variant=essential", "--include=swiftlang,g++,git,pkgconf"];
+    debian::create(x, "trixie", &new, &options).inspect_err(|_| drop(remove()))?;
+    Ok(fs::rename(new, system)?)
+}
+
+/// Runs a command, as `cmd!` makes it, where the compiler is.
+fn inside<'a>(x: &'a Checkout, inner: Cmd) -> Result<Cmd<'a>> {
+    let inner = std::process::Command::from(inner);
+    Ok(command(x)?.arg(inner.get_program()).args(inner.get_args()))
+}
+
+/// The prefix in which `build` installs the C library.
+fn library(x: &Checkout) -> PathBuf {
+    x.debug().join("swift-library")
+}
+
+pub fn build(x: &Checkout, args: &[String]) -> Result<()> {
+    c::install(&x.with("PROFILE", "dev"), &library(x))?;
+    let (x, target) = (&x.with("PKG_CONFIG_PATH", library(x).join("lib/pkgconfig")), &x.target);
+    Ok(inside(x, cmd!(x, "swift build --build-tests --scratch-path {target}/swift {args...}"))?.run()?)
+}
+
+/// The stage `swift`. Unless it was asked for by name, it runs only if an input has changed since it last passed here.
+/// A new machine knows of no earlier pass and installs the compiler: otherwise, CI would never test this client.
+pub fn test(x: &Checkout) -> Result<()> {
+    let files = cmd!(x, "git ls-files -z --cached --others --exclude-standard -- {INPUTS...}").read()?;
+    let files = files.split('\0').filter(|file| x.path(file).is_file());
+    let checksum = cmd!(x, "sha256sum").stdin(cmd!(x, "sha256sum -- {files...}").read()?).read()?;
+    let passed = x.cache.join("swift-passed");
+    if x.setting(suite::BY_NAME).is_none() {
+        if x.read_file(&passed).is_ok_and(|earlier| earlier == checksum) {
+            println!("Swift: not run: nothing has changed since it passed");
+            return Ok(());
+        }
+        if let Err(error) = command(x).and_then(|enter| Ok(enter.arg("true").run()?)) {
+            println!("Swift: not run: there is no compiler: {}", error.to_string().lines().next().unwrap_or_default());
+            return Ok(());
+        }
+    }
+    let tested = &super::for_tests(x);
+    build(tested, &[])?;
+    check(tested)?;
+    Language::Swift.check_program(tested)?;
+    conformance::command(x, &["--built", "--language", "swift"].map(str::to_owned))?.run()?;
+    Ok(x.write_file(passed, checksum)?)
+}
+
+/// Runs the linter, the tests and the example.
+fn check(x: &Checkout) -> Result<()> {
+    let x =
+        &x.with("PKG_CONFIG_PATH", library(x).join("lib/pkgconfig")).with("LD_LIBRARY_PATH", library(x).join("lib"));
+    let (directory, Checkout { root, target, .. }) = (super::shared_temp_dir()?, x);
+    let work = directory.path();
+    let sources =
+        ["Package.swift", "swift/Sources", "swift/Tests", "examples/keys-swift", "bench/languages/calls-swift"];
+    inside(x, cmd!(x, "swift format lint --strict --recursive {sources...}"))?.run()?;
+
+    let emit_symbols = cmd!(
+        x,
+        "swiftc -emit-module -module-name DEngine -swift-version 6 -I {target}/swift/debug/Modules
+            -o {work}/DEngine.swiftmodule -emit-symbol-graph -emit-symbol-graph-dir {work}
+            -Xcc -fmodule-map-file={root}/swift/Sources/CDEngine/module.modulemap -Xcc -I{root}/bindings/c/include"
+    );
+    inside(x, emit_symbols)?.args(x.glob("swift/Sources/DEngine", "*.swift")?).run()?;
+    super::check_released_api(
+        x,
+        "swift.txt",
+        &cmd!(x, "{root}/swift/declarations {work}/DEngine.symbols.json").read()?,
+    )?;
+
+    with_server(x, |x| Ok(inside(x, cmd!(x, "swift test --skip-build --scratch-path {target}/swift"))?.run()?))?;
+    check_example(x, work)
+}
+
+/// Runs the session in the example's README, and compares the output.
+fn check_example(x: &Checkout, work: &Path) -> Result<()> {
+    let built = x.target.join("swift-keys");
+    inside(x, cmd!(x, "swift build --quiet --package-path examples/keys-swift --scratch-path {built}"))?.run()?;
+    x.link(super::server(x)?, work.join("d-engine"))?;
+    x.write_launcher(&work.join("keys"), &[], &[&x.path("scripts/swift"), &built.join("debug/keys")])?;
+    let blocks = code_blocks(&x.read_file("examples/keys-swift/README.md")?, "console");
+    let shown = blocks.first().context("the README of examples/keys-swift shows no session")?;
+    let mut session = "exec 2>&1\n".to_owned();
+    for command in shown.lines().filter_map(|line| line.strip_prefix("$ ")) {
+        session += &format!("cat <<'SHOWN'\n$ {command}\nSHOWN\n{command}\n");
+    }
+    x.write_file(work.join("session"), session)?;
+    with_server(&x.at(work).with_path(work)?, |x| cmd!(x, "bash session").prints(shown))?;
+    println!("the example does what its README shows");
+    Ok(())
+}
+
+pub fn run_program(x: &Checkout, work: &Path) -> Result<()> {
+    super::write_program(x, "swift", work.join("main.swift"))?;
+    let (root, package, library) = (&x.root, x.target.join("swift/debug"), library(x));
+    let objects = [x.glob(&package, "DEngine.build/*.o")?, x.glob(&package, "DEngineNative.build/*.o")?].concat();
+    let compile = cmd!(
+        x,
+        "swiftc -I {package}/Modules -Xcc -fmodule-map-file={root}/swift/Sources/CDEngine/module.modulemap
+            -Xcc -I{library}/include {work}/main.swift {objects...} -L {library}/lib -ld_engine -o {work}/greeting"
+    );
+    inside(x, compile)?.run()?;
+    let x = &x.with("LD_LIBRARY_PATH", library.join("lib"));
+    with_server(x, |x| command(x)?.arg(work.join("greeting")).prints("hello"))
+}
+
+/// Writes the conformance driver. It runs where the compiler is, because Swift's runtime libraries are there.
+pub fn write_driver(x: &Checkout) -> Result<()> {
+    let (driver, program) = (x.debug().join("d-engine-driver-swift"), x.target.join("swift/debug/Conformance"));
+    x.write_launcher(&driver, &[("LD_LIBRARY_PATH", &library(x).join("lib"))], &[&x.path("scripts/swift"), &program])
+}
+
+/// Builds the xcframework for a release, and uses the package from the repository's tag if a compiler is installed.
+pub fn release(x: &Checkout, release: &Release) -> Result<()> {
+    let Release { work, packages, version, .. } = release;
+    let root = &x.root;
+    if !release.is_dry_run {
+        let mut targets = vec!["aarch64-apple-darwin", "x86_64-apple-darwin", "aarch64-apple-ios"];
+        let simulators = ["aarch64-apple-ios-sim", "x86_64-apple-ios"];
+        // Not every mirror has them.
+        if cmd!(x, "rustup --quiet target add {simulators...}").run().is_ok() {
+            targets.extend(simulators);
+        } else {
+            eprintln!("Swift: the xcframework lacks the simulator for iOS: rustup cannot get its standard library");
+        }
+        cmd!(x, "{root}/swift/xcframework {work}/apple {targets...}").run()?;
+        let x = x.at(work.join("apple"));
+        cmd!(x, "python3 -m zipfile --create {packages}/DEngine.xcframework.zip DEngine.xcframework").run()?;
+        println!("Swift: the libraries for Apple's systems");
+    }
+    if !is_installed(x) {
+        println!("Swift: not run: there is no compiler; `scripts/swift true` installs one");
+        return Ok(());
+    }
+    let manifest = format!(
+        r#"// swift-tools-version: 6.0
+import PackageDescription
+let package = Package(
+    name: "user",
+    dependencies: [.package(url: "file://{}", from: "{version}")],
+    targets: [.executableTarget(name: "user", dependencies: [.product(name: "DEngine", package: "d-engine")], path: ".")]
+)
+"#,
+        root.display()
+    );
+    x.write_file(work.join("swift/Package.swift"), manifest)?;
+    super::write_program(x, "swift", work.join("swift/main.swift"))?;
+    inside(x, cmd!(x, "swift build --package-path {work}/swift"))?.run()?;
+    let x = &x.with("LD_LIBRARY_PATH", release.prefix().join("lib"));
+    with_server(x, |x| command(x)?.arg(work.join("swift/.build/debug/user")).prints("hello"))?;
+    println!("Swift: a package from a git repository");
+    Ok(())
+}

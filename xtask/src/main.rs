@@ -1,0 +1,227 @@
+//! Sets up, builds, tests and packages d-engine: `cargo xtask --help`.
+//!
+//! | Module | Job |
+//! | --- | --- |
+//! | [`setup`] | Installs missing tools |
+//! | [`suite`] | `make test`: the table of stages, the scheduler and the report |
+//! | [`languages`] | One module per language: how its client is built, checked and packaged |
+//! | [`conformance`], [`faults`], [`simulation`], [`compatibility`] | The test suites that span languages or servers |
+//! | [`package`] | The server's packages, and a whole release |
+//! | [`bench`](mod@bench), [`sources`] | Benchmarks; formatting, code generation and the documentation site |
+//! | [`cargo`], [`librocksdb`] | Cargo with a shared build directory and a cached RocksDB |
+//! | [`checkout`], [`process`], [`platform`], [`debian`] | What the other modules are made of |
+//!
+//! `scripts/xtask` builds and starts this program. The `make` targets and the symbolic links such as `scripts/test`
+//! and `go/build` call that script.
+
+mod bench;
+mod cargo;
+mod checkout;
+mod compatibility;
+mod conformance;
+mod debian;
+mod faults;
+mod languages;
+mod librocksdb;
+mod package;
+mod platform;
+mod process;
+mod setup;
+mod simulation;
+mod sources;
+mod suite;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::Result;
+use clap::{Args, Parser};
+
+use crate::checkout::Checkout;
+use crate::languages::{Language, c, go, kotlin, node, python, rust, swift};
+use crate::process::CmdExt as _;
+
+/// The checksum of this program's sources. Reading it makes cargo rebuild when it changes: see `scripts/xtask`.
+const SOURCES: &str = match option_env!("XTASK_SOURCES") {
+    Some(checksum) => checksum,
+    None => "unknown",
+};
+
+/// Sets up, builds, tests and packages d-engine
+#[derive(Parser)]
+#[command(name = "xtask", bin_name = "cargo xtask", version = SOURCES)]
+enum Task {
+    /// Installs missing tools
+    Setup {
+        #[arg(default_value = "all")]
+        purpose: setup::Purpose,
+    },
+    /// Runs the stages of `make test`, or the given ones
+    Test(suite::Options),
+    /// Runs one stage for `test`
+    #[command(hide = true)]
+    Stage { name: String },
+    /// Runs cargo with a cached RocksDB and the shared build directory; without arguments, only prepares them
+    Cargo(Forwarded),
+    /// Runs cargo for ARM64 Linux, and its binaries under QEMU
+    Arm64(Forwarded),
+    /// Compiles RocksDB for the Cargo.lock of the current directory, and prints the directory of the archive
+    Rocksdb,
+    /// Downloads RocksDB as a shared library, and prints its directory
+    RocksdbPrebuilt,
+
+    /// Starts three servers, injects faults, and checks every guarantee
+    Demo,
+    /// Builds and runs an example that is a single binary
+    #[command(disable_help_flag = true)]
+    Example {
+        name: String,
+        #[command(flatten)]
+        rest: Forwarded,
+    },
+    /// Builds `d-engine` and installs it below DESTDIR and the prefix
+    Install { prefix: PathBuf },
+    /// Builds `d-engine-lead` and installs it below DESTDIR and the prefix
+    InstallLead { prefix: PathBuf },
+
+    /// Formats the sources in Rust, Go, Python, TypeScript and Kotlin
+    Fmt,
+    /// Regenerates the checked-in code and reference pages
+    Generate,
+    /// Builds the documentation site into target/docs
+    Docs,
+
+    /// Runs the conformance suite on every client; with `--built` first, builds only the drivers
+    Conformance(Forwarded),
+    /// Runs the fault test on real processes; with `--built` first, builds only the checker
+    Faults(Forwarded),
+    /// Runs the fault test, and draws it into PICTURE or the cache directory
+    Soak(Forwarded),
+    /// Runs the deterministic simulation; with OPTIMISED set, a fully optimised build of it
+    Simulate(Forwarded),
+    /// Tests the simulation itself
+    #[command(subcommand)]
+    Simulation(simulation::Task),
+    /// Runs the programs that docs/guides/clients.md shows, with the libraries that the test stages have built
+    Programs { languages: Vec<Language> },
+    /// Runs clippy for other platforms, as `rustup target list` names them
+    Targets { targets: Vec<String> },
+    /// Upgrades three servers of a release to this checkout while clients work
+    Upgrade { commit: String },
+    /// Runs etcd's own tests on d-engine
+    Etcd,
+    /// Runs Kubernetes' storage tests and a kube-apiserver on d-engine
+    Kubernetes,
+    /// Runs benchmarks
+    #[command(subcommand)]
+    Bench(bench::Task),
+
+    /// The client for C
+    #[command(subcommand)]
+    C(c::Task),
+    /// The client for Go
+    #[command(subcommand)]
+    Go(go::Task),
+    /// The client for Kotlin and Java
+    #[command(subcommand)]
+    Kotlin(kotlin::Task),
+    /// The client for Node.js
+    #[command(subcommand)]
+    Node(node::Task),
+    /// The client for Python
+    #[command(subcommand)]
+    Python(python::Task),
+    /// The client for Swift
+    #[command(subcommand)]
+    Swift(swift::Task),
+    /// The packages of `d-engine` and `d-engine-lead`
+    #[command(subcommand)]
+    Deploy(package::Task),
+    /// Builds and tests all packages from a clean clone of the last commit
+    #[command(visible_alias = "release")]
+    Packages {
+        /// Makes a release for all platforms in this directory, with tags. Without it, a dry run for this platform
+        directory: Option<PathBuf>,
+    },
+}
+
+/// Arguments that a task passes on unchanged.
+#[derive(Args)]
+#[command(disable_help_flag = true)]
+struct Forwarded {
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    args: Vec<String>,
+}
+
+fn main() -> ExitCode {
+    let task = Task::parse();
+    match process::catch_interrupts().and_then(|()| run(&Checkout::from_environment()?, task)) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) if error.is::<process::Reported>() => ExitCode::FAILURE,
+        Err(error) => {
+            eprintln!("xtask: {error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn run(x: &Checkout, task: Task) -> Result<()> {
+    match task {
+        Task::Setup { purpose } => setup::run(x, purpose),
+        Task::Test(options) => suite::run(x, &options),
+        Task::Stage { name } => suite::run_stage(x, &name),
+        Task::Cargo(Forwarded { args }) if args.is_empty() => cargo::prepare(x, cargo::Rocksdb::Prebuilt).map(drop),
+        Task::Cargo(Forwarded { args }) => {
+            cargo::prepare(x, cargo::Rocksdb::for_arguments(&args))?.at(&x.caller).cmd("cargo").args(args).exec()
+        }
+        Task::Arm64(Forwarded { args }) => rust::arm64(x, &args),
+        Task::Rocksdb => librocksdb::compiled(&x.at(&x.caller)).map(|path| println!("{}", path.display())),
+        Task::RocksdbPrebuilt => librocksdb::prebuilt(&x.at(&x.caller)).map(|path| println!("{}", path.display())),
+        Task::Demo => rust::demo(x),
+        Task::Example { name, rest } => rust::example(x, &name, &rest.args),
+        Task::Install { prefix } => rust::install(x, &prefix),
+        Task::InstallLead { prefix } => rust::install_lead(x, &prefix),
+        Task::Fmt => sources::format(x),
+        Task::Generate => sources::generate(x),
+        Task::Docs => sources::docs(x),
+        Task::Conformance(Forwarded { args }) => conformance::command(x, &args)?.exec(),
+        Task::Faults(Forwarded { args }) => faults::command(x, &args)?.exec(),
+        Task::Soak(Forwarded { args }) => faults::soak(x, &args),
+        Task::Simulate(Forwarded { args }) => x.cmd(simulation::build(x)?).args(args).exec(),
+        Task::Simulation(task) => task.run(x),
+        Task::Programs { languages } => languages.into_iter().try_for_each(|language| language.check_program(x)),
+        Task::Targets { targets } => rust::check_targets(x, &targets),
+        Task::Upgrade { commit } => compatibility::upgrade(x, &commit),
+        Task::Etcd => compatibility::etcd(x),
+        Task::Kubernetes => compatibility::kubernetes(x),
+        Task::Bench(task) => task.run(x),
+        Task::C(task) => task.run(x),
+        Task::Go(task) => task.run(x),
+        Task::Kotlin(task) => task.run(x),
+        Task::Node(task) => task.run(x),
+        Task::Python(task) => task.run(x),
+        Task::Swift(task) => task.run(x),
+        Task::Deploy(task) => task.run(x),
+        Task::Packages { directory } => package::release(x, directory.map(|path| x.caller.join(path)).as_deref()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
+
+    use super::*;
+
+    #[test]
+    fn command_line_is_consistent() {
+        Task::command().debug_assert();
+    }
+
+    #[test]
+    fn cargo_receives_its_arguments_unchanged() {
+        for given in [&["--help"][..], &["--version"], &["-h"], &["test", "-q", "--", "--ignored"], &["help"]] {
+            let task = Task::try_parse_from([&["xtask", "cargo"], given].concat()).unwrap();
+            assert!(matches!(task, Task::Cargo(Forwarded { args }) if args == given), "{given:?}");
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! Runs tasks with fake programs on the PATH, because the real compiler and Maven take minutes.
+#![allow(clippy::unwrap_used, reason = "a failed step ends the test")]
+
+use std::io::{BufRead as _, BufReader, Read as _};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output, Stdio};
+use std::time::SystemTime;
+use std::{env, fs};
+
+/// A Maven that unpacks: its arguments say what, and where to.
+const UNPACK: &str = r#"
+    for argument; do
+        case $argument in
+            *includes=*) library=${argument##*=} ;;
+            -DoutputDirectory=*) directory=${argument##*=} ;;
+        esac
+    done
+    echo code >"$directory/$library" && pwd >"$directory/called-in""#;
+
+/// A temporary checkout with its own cache, and fake programs at the front of the PATH.
+struct Machine(tempfile::TempDir);
+
+impl Machine {
+    fn new() -> Self {
+        let machine = Self(tempfile::tempdir().unwrap());
+        machine.write("checkout/Cargo.lock", "name = \"librocksdb-sys\"\nversion = \"0.1.0+9.9.9\"\n");
+        machine.write("librocksdb-sys-0.1.0/rocksdb_lib_sources.txt", "db/a.cc\ndb/b.cc\nutil/build_version.cc\n");
+        machine.write("librocksdb-sys-0.1.0/build_version.cc", "");
+        let manifest = machine.at("librocksdb-sys-0.1.0/Cargo.toml");
+        let metadata = format!(r#"{{"packages": [{{"name": "librocksdb-sys", "manifest_path": {manifest:?}}}]}}"#);
+        machine.program("cargo", &format!("[ $1 != metadata ] || exec echo '{metadata}'\necho \"$ROCKSDB_LIB_DIR\""));
+        machine.compiler(": >\"$5\"");
+        machine.program("mvn", UNPACK);
+        machine
+    }
+
+    fn at(&self, path: &str) -> PathBuf {
+        self.0.path().join(path)
+    }
+
+    fn write(&self, path: &str, text: &str) {
+        fs::create_dir_all(self.at(path).parent().unwrap()).unwrap();
+        fs::write(self.at(path), text).unwrap();
+    }
+
+    fn program(&self, name: &str, script: &str) {
+        let path = format!("bin/{name}");
+        self.write(&path, &format!("#!/bin/sh\n{script}\n"));
+        fs::set_permissions(self.at(&path), fs::Permissions::from_mode(0o755)).unwrap();
+    }
+
+    /// Makes the compiler log each call, and run `compile` with its arguments `@flags -c SOURCE -o OBJECT`.
+    fn compiler(&self, compile: &str) {
+        self.program("c++", &format!("[ $1 = --version ] && exec echo fake\necho >>{:?}\n{compile}", self.at("calls")));
+    }
+
+    fn xtask(&self, args: &str) -> Command {
+        let mut xtask = Command::new(env!("CARGO_BIN_EXE_xtask"));
+        xtask.args(args.split(' ')).current_dir(self.at("checkout")).env_clear();
+        xtask.env("PATH", format!("{}:{}", self.at("bin").display(), env::var("PATH").unwrap()));
+        xtask.env("XTASK_CHECKOUT", self.at("checkout")).env("XTASK_CACHE", self.at("cache"));
+        xtask.stdout(Stdio::piped()).stderr(Stdio::piped());
+        xtask
+    }
+
+    fn run(&self, args: &str) -> Output {
+        self.xtask(args).output().unwrap()
+    }
+}
+
+/// The path that a successful task printed.
+fn printed(output: Output) -> PathBuf {
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap().trim().into()
+}
+
+fn age(path: &Path) {
+    fs::File::open(path).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+}
+
+#[test]
+fn concurrent_builds_compile_rocksdb_once() {
+    let machine = Machine::new();
+    let started = [(); 2].map(|()| machine.xtask("rocksdb").spawn().unwrap());
+    let [first, second] = started.map(|task| printed(task.wait_with_output().unwrap()));
+    assert_eq!(first, second);
+    assert_eq!(printed(machine.run("rocksdb")), first);
+    let objects = Command::new("ar").arg("t").arg(first.join("librocksdb.a")).output().unwrap().stdout;
+    let calls = fs::read_to_string(machine.at("calls")).unwrap().lines().count();
+    assert_eq!(String::from_utf8_lossy(&objects).lines().count(), calls, "each part is compiled once");
+}
+
+#[test]
+fn failed_compilation_leaves_no_archive() {
+    let machine = Machine::new();
+    machine.compiler("case $3 in */version.cc) exit 1 ;; esac; : >\"$5\"");
+    let broken = machine.run("rocksdb");
+    assert!(!broken.status.success() && broken.stdout.is_empty());
+    machine.compiler(": >\"$5\"");
+    assert!(printed(machine.run("rocksdb")).join("librocksdb.a").is_file());
+}
+
+#[test]
+fn failed_download_leaves_no_library_and_is_retried_after_a_day() {
+    let machine = Machine::new();
+    machine.program("mvn", &format!("{UNPACK}; exit 1"));
+    let broken = machine.run("rocksdb-prebuilt");
+    assert!(!broken.status.success() && broken.stdout.is_empty());
+    machine.program("mvn", UNPACK);
+    assert!(!machine.run("rocksdb-prebuilt").status.success());
+
+    age(&machine.at("cache/rocksdb/9.9.9-prebuilt.failed"));
+    let directory = printed(machine.run("rocksdb-prebuilt"));
+    let linker_script = fs::read_to_string(directory.join("librocksdb.so")).unwrap();
+    let library = linker_script.trim().strip_prefix("INPUT(").unwrap().strip_suffix(')').unwrap();
+    assert_eq!(fs::read_to_string(library).unwrap(), "code\n");
+    let called_in = fs::read_to_string(directory.join("called-in")).unwrap();
+    assert!(called_in.contains("/cache/rocksdb/"), "Maven leaves marks in {called_in}");
+}
+
+#[test]
+fn each_platform_gets_its_own_library() {
+    let machine = Machine::new();
+    let [intel, arm] = [("x86_64", "linux64"), ("aarch64", "linux-aarch64")].map(|(processor, library)| {
+        let target = format!("{processor}-unknown-linux-gnu");
+        let directory = printed(machine.xtask("rocksdb-prebuilt").env("TARGET", target).output().unwrap());
+        assert!(directory.join(format!("librocksdbjni-{library}.so")).is_file(), "{}", directory.display());
+        directory
+    });
+    assert_ne!(intel, arm);
+}
+
+#[test]
+fn cargo_gets_the_rocksdb_that_fits_the_build() {
+    let machine = Machine::new();
+    assert!(printed(machine.run("cargo build --release")).join("librocksdb.a").is_file());
+    assert!(printed(machine.run("cargo build")).join("librocksdb.so").is_file());
+}
+
+#[test]
+fn client_library_is_built_from_its_own_checkout_and_without_rocksdb() {
+    let machine = Machine::new();
+    machine.write("cache/target/checkout", "/another/checkout\n");
+    machine.write("cache/target/release/libd_engine_python.so", "");
+    machine.write("checkout/lib.rs", "");
+    age(&machine.at("checkout/lib.rs"));
+    assert_eq!(printed(machine.xtask("python build").env("PROFILE", "release").output().unwrap()), Path::new("none"));
+    assert!(machine.at("checkout/lib.rs").metadata().unwrap().modified().unwrap() > SystemTime::UNIX_EPOCH);
+}
+
+#[test]
+fn shipped_binaries_are_built_without_maven() {
+    let machine = Machine::new();
+    fs::remove_file(machine.at("bin/mvn")).unwrap();
+    // Without apt-get on the PATH, setup only names what is missing.
+    let asks_for_maven = |task: &str| {
+        let output = machine.xtask(task).env("PATH", machine.at("bin")).output().unwrap();
+        String::from_utf8_lossy(&output.stderr).contains("maven")
+    };
+    assert!(asks_for_maven("setup demo"));
+    assert!(!asks_for_maven("setup install"));
+    for target in ["build", "install-lead", "figures"] {
+        let steps = Command::new("make").args(["--dry-run", "--directory=..", target]).output().unwrap().stdout;
+        let steps = String::from_utf8_lossy(&steps);
+        assert!(steps.contains("setup install") && !steps.contains("setup demo"), "{target}: {steps}");
+    }
+}
+
+#[test]
+fn run_continues_after_a_failure_and_ends_with_it() {
+    let machine = Machine::new();
+    machine.write("checkout/tests/linearizability/go.mod", "");
+    machine.program("go", "echo 'disks: not run: needs root'");
+    machine.program("cargo", "echo 'Diff in lib.rs'; exit 1");
+    let output = machine.xtask("test format go_checker").env("SEED", "7").output().unwrap();
+    let text = String::from_utf8_lossy(&output.stdout);
+    let (_, summary) = text.split_once("in all").unwrap();
+    assert!(!output.status.success());
+    for expected in ["disks: not run", "seed 7:", "format: Diff in lib.rs\n", "stages: 1 passed, 1 failed (format)\n"] {
+        assert!(summary.contains(expected), "{expected} is not in:\n{text}");
+    }
+}
+
+#[test]
+fn stages_end_with_the_runner() {
+    for signal in [rustix::process::Signal::INT, rustix::process::Signal::KILL] {
+        let machine = Machine::new();
+        // The stage holds this pipe open for as long as it lives.
+        let pipe = machine.at("pipe");
+        assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+        machine.program("cargo", &format!("exec >{pipe:?}; echo started; exec tail -f /dev/null"));
+        let mut runner = machine.xtask("test format").spawn().unwrap();
+        let mut stage = BufReader::new(fs::File::open(&pipe).unwrap());
+        stage.read_line(&mut String::new()).unwrap();
+        rustix::process::kill_process(rustix::process::Pid::from_child(&runner), signal).unwrap();
+        stage.read_to_end(&mut Vec::new()).unwrap();
+        assert!(!runner.wait().unwrap().success());
+    }
+}
