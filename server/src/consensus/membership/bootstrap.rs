@@ -6,7 +6,8 @@
 //!
 //! A restarted node says hello too, to learn whether the cluster still knows this data directory, and whether another
 //! process has a copy of it (`identity`). So does a node that waits to be added, and a member that hears no leader: it
-//! may have been removed, or addresses may have changed (`membership::manager`).
+//! may have been removed, or addresses may have changed (`membership::manager`). `handshake` decides what the
+//! responses mean.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -18,14 +19,17 @@ use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
 
+use super::handshake::{
+    GRACE_ROUNDS, Hellos, LocalMembership, Probe, Round, Stage, Standing, Step, Verdict, are_all_empty, next_step,
+};
 use crate::config::Profile;
 use crate::config::consensus::Timings;
 use crate::consensus::election::{Leadership, Role};
 use crate::consensus::failure::MembershipRefused;
 use crate::consensus::log::{Log, Raft};
-use crate::consensus::peers::wire::{log_id_from_wire, log_id_to_wire};
+use crate::consensus::peers::wire::log_id_to_wire;
 use crate::consensus::peers::{LocalIdentity, Peers};
-use crate::consensus::types::{LogId, Member};
+use crate::consensus::types::Member;
 use crate::storage::Identity;
 
 /// Pause between two rounds of hellos of a node that waits to be a member.
@@ -34,9 +38,6 @@ const HELLO_PERIOD: Duration = Duration::from_millis(100);
 const HELLO_PERIOD_MAX: Duration = Duration::from_secs(5);
 /// Rounds between two log lines about missing nodes.
 const ROUNDS_PER_REPORT: u32 = 50;
-/// Rounds, six seconds, in which a member that finds another node at a member's address still waits for silent members:
-/// after a power cut, members start one after the other.
-const ROUNDS_OF_DOUBT: u32 = 5;
 
 /// What this node says about itself, and the list it was started with.
 pub(crate) struct Bootstrap {
@@ -54,40 +55,12 @@ pub(crate) struct Bootstrap {
     pub(crate) misdirected: OnceLock<v1::Route>,
 }
 
-type Hellos = BTreeMap<u32, v1::HelloResponse>;
-
 /// The nodes that are not there, with what was found at each of their addresses.
 type Missing = BTreeMap<u32, Vec<String>>;
 
 /// Logged with the id of the member, where it is, and where the copy is.
 pub(super) const COPY_FOUND: &str = "two processes use this member's data directory or a copy of it: the process at \
                                      the member's known address remains the member; stop the copy";
-
-/// The last membership in this node's log, committed or not.
-#[derive(Default)]
-struct LocalMembership {
-    members: BTreeMap<u32, Member>,
-    position: Option<LogId>,
-    /// Whether it has this node with this very data directory.
-    is_member: bool,
-}
-
-/// What the answers to a round of hellos are judged by.
-struct Round<'a> {
-    bootstrap: &'a Bootstrap,
-    peers: &'a Peers,
-    local_membership: &'a LocalMembership,
-    number: u32,
-    /// Position of the newest membership that any node reported.
-    newest: Option<LogId>,
-    /// Whether the other members have confirmed this node before.
-    confirmed: bool,
-    /// Whether others of this node's cluster answer, or may still be starting: then the directory is where it belongs,
-    /// even if another node answers at a member's address.
-    in_place: bool,
-    /// The processes that answer as members where these were last known to be, with the places.
-    in_their_places: BTreeMap<u32, (u64, &'a String)>,
-}
 
 impl Bootstrap {
     pub(crate) fn answer_hello(&self, raft: &Raft, route: &v1::Route) -> v1::HelloResponse {
@@ -165,40 +138,40 @@ impl Bootstrap {
         let mut hellos = Hellos::new();
         let mut rounds = 0;
         let mut period = HELLO_PERIOD;
-        let mut confirmed = false;
+        let mut stage = Stage::Starting;
         loop {
             let Some(local_membership) = self.local_membership(&raft).await else { return Ok(()) };
-            let missing = self.ask(&peers, &local_membership, &mut hellos, confirmed, rounds).await?;
-            let alone = hellos.values().all(|hello| hello.cluster_id == 0);
+            let missing = self.ask(&peers, &local_membership, &mut hellos, stage, rounds).await?;
             if local_membership.is_member {
                 self.refuse_double(&peers, &local_membership, &hellos).await?;
-                if missing.is_empty() && self.is_recorded(&local_membership) {
-                    if !confirmed && local_membership.members.len() == 1 {
+            }
+            match next_step(self.standing(&local_membership), &hellos, missing.len()) {
+                Step::Confirm => {
+                    if stage == Stage::Starting && local_membership.members.len() == 1 {
                         self.warn_of_other_clusters(&peers).await;
                     }
-                    confirmed = true;
+                    stage = Stage::Confirmed;
                     hellos.clear();
                     if !self.wait_for_silent_leader(&raft, &leadership).await {
                         return Ok(());
                     }
                     period = HELLO_PERIOD;
-                } else {
-                    if missing.is_empty() {
-                        // The leader was told the addresses, but may have been deposed before it recorded them: say
-                        // hello again.
+                }
+                step @ (Step::Announce | Step::Retry) => {
+                    if step == Step::Announce {
                         hellos.clear();
                     }
                     period = (2 * period).min(HELLO_PERIOD_MAX);
                 }
-            } else if missing.is_empty()
-                && alone
-                && self.founder() == Some(self.local.node_id)
-                && self.may_form_cluster().await
-            {
-                self.listen_for_former_cluster().await?;
-                self.form_cluster(&raft, &log, &hellos).await;
-            } else if rounds % ROUNDS_PER_REPORT == ROUNDS_PER_REPORT - 1 {
-                self.report_waiting(&missing, alone);
+                Step::FormCluster if self.may_form_cluster().await => {
+                    self.listen_for_former_cluster().await?;
+                    self.form_cluster(&raft, &log, &hellos).await;
+                }
+                Step::FormCluster | Step::Wait => {
+                    if rounds % ROUNDS_PER_REPORT == ROUNDS_PER_REPORT - 1 {
+                        self.report_waiting(&missing, are_all_empty(&hellos));
+                    }
+                }
             }
             rounds += 1;
             tokio::time::sleep(period).await;
@@ -288,15 +261,12 @@ impl Bootstrap {
                 self.local.is_double(hello.node_id, hello.incarnation, hello.process).then_some(address)
             });
             if let Some(there) = join_all(calls).await.into_iter().flatten().next() {
-                return Err(self.in_use(self.local.node_id, &own.peer, there));
+                let (here, there) = (own.peer.clone(), there.clone());
+                return Err(MembershipRefused::InUse { node_id: self.local.node_id, here, there });
             }
         }
         self.is_only_process.send_replace(true);
         Ok(())
-    }
-
-    fn in_use(&self, node_id: u32, here: &str, there: &str) -> MembershipRefused {
-        MembershipRefused::InUse { node_id, here: here.to_owned(), there: there.to_owned() }
     }
 
     /// Asks openraft's core, since its metrics are still empty right after the start. `None`: it has stopped.
@@ -308,15 +278,16 @@ impl Bootstrap {
         Some(LocalMembership { members, position: *membership.log_id(), is_member })
     }
 
-    fn is_recorded(&self, local_membership: &LocalMembership) -> bool {
+    fn standing(&self, local_membership: &LocalMembership) -> Standing {
         let own = local_membership.members.get(&self.local.node_id);
-        own.zip(self.addresses()).is_none_or(|(member, addresses)| is_at(member, &addresses))
-    }
-
-    /// Whether this node is to be reached where its log says.
-    fn is_in_its_place(&self, local_membership: &LocalMembership) -> bool {
-        let own = local_membership.members.get(&self.local.node_id);
-        own.is_none_or(|member| self.is_at(&member.peer_address))
+        match local_membership.is_member {
+            true if own.zip(self.addresses()).is_none_or(|(own, addresses)| is_at(own, &addresses)) => {
+                Standing::Recorded
+            }
+            true => Standing::Unrecorded,
+            false if self.founder() == Some(self.local.node_id) => Standing::Founder,
+            false => Standing::Outside,
+        }
     }
 
     /// Whether its peers reach this node at `address`, by its configuration.
@@ -345,7 +316,7 @@ impl Bootstrap {
         peers: &Peers,
         local_membership: &LocalMembership,
         hellos: &mut Hellos,
-        confirmed: bool,
+        stage: Stage,
         number: u32,
     ) -> Result<Missing, MembershipRefused> {
         let addresses = self.addresses_to_ask(peers, local_membership, hellos);
@@ -353,36 +324,35 @@ impl Bootstrap {
             hellos.clear();
         }
         let calls = addresses.iter().flat_map(|(id, addresses)| addresses.iter().map(move |address| (*id, address)));
-        let calls = calls.map(async |(id, address)| (id, address, self.hello(peers, id, address).await));
-        let answers = join_all(calls).await;
-        let memberships = answers.iter().filter_map(|(_, _, answer)| answer.as_ref().ok()?.membership);
-        let newest = memberships.map(log_id_from_wire).max();
-        let is_of_ours = |hello: &v1::HelloResponse| {
-            hello.protocol_version == PEER_PROTOCOL_VERSION && Some(hello.cluster_id) == self.local.cluster_id()
+        let probe = async |(id, address): (u32, &String)| Probe {
+            id,
+            address: address.clone(),
+            response: self.hello(peers, id, address).await,
         };
-        let heard = answers.iter().filter_map(|(_, _, answer)| answer.as_ref().ok());
-        let in_doubt = number < ROUNDS_OF_DOUBT && answers.iter().any(|(_, _, answer)| answer.is_err());
-        let in_place = hellos.values().chain(heard).any(is_of_ours) || (local_membership.is_member && in_doubt);
-        let in_their_places = answers.iter().filter_map(|(id, address, answer)| {
-            let (member, hello) = (local_membership.members.get(id)?, answer.as_ref().ok()?);
-            let is_member = (hello.node_id, hello.incarnation) == (*id, member.incarnation);
-            (is_member && peers.address_of(*id, member) == **address).then_some((*id, (hello.process, *address)))
-        });
-        let in_their_places = in_their_places.collect();
-        let round =
-            Round { bootstrap: self, peers, local_membership, number, newest, confirmed, in_place, in_their_places };
+        let probes = join_all(calls.map(probe)).await;
+        let members = local_membership.members.iter();
+        let round = Round {
+            node_id: self.local.node_id,
+            incarnation: self.local.incarnation,
+            cluster_id: self.local.cluster_id(),
+            initial_cluster: &self.initial_cluster,
+            local_membership,
+            known_addresses: members.map(|(id, member)| (*id, peers.address_of(*id, member))).collect(),
+            stage,
+            number,
+            earlier: &hellos.clone(),
+            probes: &probes,
+        };
         let mut missing = Missing::new();
-        for (id, address, answer) in &answers {
-            let (id, address) = (*id, *address);
-            let answer = answer.as_ref().map_err(String::as_str);
-            let reason = match answer {
-                Ok(hello) => round.find_fault(id, address, hello)?,
-                Err(reason) => Some(reason),
+        for Probe { id, address, response } in &probes {
+            let problem = match response {
+                Ok(hello) => act_on(&round, peers, *id, address, hello)?,
+                Err(reason) => Some(reason.as_str()),
             };
-            if let Some(reason) = reason {
-                missing.entry(id).or_default().push(format!("{address}: {reason}"));
-            } else if let Ok(hello) = answer {
-                hellos.entry(id).or_insert_with(|| hello.clone());
+            if let Some(problem) = problem {
+                missing.entry(*id).or_default().push(format!("{address}: {problem}"));
+            } else if let Ok(hello) = response {
+                hellos.entry(*id).or_insert_with(|| hello.clone());
             }
         }
         missing.retain(|id, _| !hellos.contains_key(id));
@@ -451,62 +421,6 @@ impl Bootstrap {
         self.initial_cluster.iter().any(|member| member.id == id && member.address == *address)
     }
 
-    /// Checks the answer of the node expected to be `id`. `newest` is the position of the newest membership that any
-    /// node reported in this round.
-    fn check(
-        &self,
-        id: u32,
-        address: &str,
-        hello: &v1::HelloResponse,
-        local_membership: &LocalMembership,
-        newest: Option<LogId>,
-    ) -> Result<(), MembershipRefused> {
-        let address = || address.to_owned();
-        if hello.protocol_version != PEER_PROTOCOL_VERSION {
-            let theirs = hello.protocol_version;
-            return Err(MembershipRefused::OtherProtocol { peer: id, address: address(), theirs });
-        }
-        if hello.node_id != id {
-            return Err(MembershipRefused::OtherNode { address: address(), expected: id, found: hello.node_id });
-        }
-        let other_cluster = |ours: &u64| hello.cluster_id != 0 && hello.cluster_id != *ours;
-        if let Some(ours) = self.local.cluster_id().filter(other_cluster) {
-            let theirs = hello.cluster_id;
-            return Err(MembershipRefused::OtherCluster { peer: id, address: address(), theirs, ours });
-        }
-        // A membership without this node, committed after the one that has it, removes it.
-        if local_membership.is_member
-            && !hello.is_member
-            && hello.membership.map(log_id_from_wire) > local_membership.position
-        {
-            return Err(MembershipRefused::Removed { node_id: self.local.node_id, cluster_id: hello.cluster_id });
-        }
-        // A peer that lags may still know this node by a directory that was lost and has been removed since.
-        let lags = hello.membership.map(log_id_from_wire) < newest.max(local_membership.position);
-        if !lags && hello.known_incarnation != 0 && hello.known_incarnation != self.local.incarnation {
-            return Err(MembershipRefused::LostDirectory {
-                node_id: self.local.node_id,
-                cluster_id: hello.cluster_id,
-                known: hello.known_incarnation,
-                ours: self.local.incarnation,
-            });
-        }
-        // Once the cluster is formed, its membership counts, and the lists may differ from it. A node that joins later
-        // lists only the members that it was told of.
-        let both_are_fresh = self.local.cluster_id().is_none() && hello.cluster_id == 0;
-        let joins = |list: &[v1::InitialMember], id| list.iter().any(|member| member.id == id && member.joining);
-        let one_joins = joins(&self.initial_cluster, self.local.node_id) || joins(&hello.initial_cluster, id);
-        if both_are_fresh && !one_joins && hello.initial_cluster != self.initial_cluster {
-            return Err(MembershipRefused::DifferingLists {
-                peer: id,
-                address: address(),
-                ours: describe(&self.initial_cluster),
-                theirs: describe(&hello.initial_cluster),
-            });
-        }
-        Ok(())
-    }
-
     /// The node that forms a new cluster.
     fn founder(&self) -> Option<u32> {
         let voters = self.initial_cluster.iter().filter(|member| !member.learner && !member.joining);
@@ -561,75 +475,42 @@ impl Bootstrap {
     }
 }
 
-impl Round<'_> {
-    /// Why the answer of the node at `address` does not count as that of node `id`. If it counts, and that is a member
-    /// that has moved, it is reached there from now on. An error means that this node must not run.
-    fn find_fault(
-        &self,
-        id: u32,
-        address: &str,
-        hello: &v1::HelloResponse,
-    ) -> Result<Option<&'static str>, MembershipRefused> {
-        if !self.is_expected(id, address, hello)? {
-            return Ok(Some("another node responds at this address"));
+/// Acts on the verdict about one response. Returns why the response does not count, if it does not.
+fn act_on(
+    round: &Round<'_>,
+    peers: &Peers,
+    id: u32,
+    address: &str,
+    hello: &v1::HelloResponse,
+) -> Result<Option<&'static str>, MembershipRefused> {
+    const OTHER_NODE: &str = "another node responds at this address";
+    match round.decide(id, address, hello)? {
+        Verdict::Expected => {}
+        Verdict::Moved => peers.set_address(id, hello.incarnation, address),
+        Verdict::OtherIncarnation => return Ok(Some("it has a different data directory")),
+        Verdict::Duplicate { original } => {
+            tracing::warn!(member = id, at = original, copy = address, "{COPY_FOUND}");
+            return Ok(Some("a copy of the member responds at this address"));
         }
-        if !self.local_membership.is_member {
-            return Ok(None);
+        Verdict::StaleAddress(refused) => {
+            tracing::debug!(%refused, "the peer is not the expected member");
+            return Ok(Some(OTHER_NODE));
         }
-        if self.local_membership.members.get(&id).is_none_or(|member| member.incarnation != hello.incarnation) {
-            return Ok(Some("it has a different data directory"));
-        }
-        match self.in_their_places.get(&id) {
-            Some((process, _)) if *process == hello.process => {}
-            Some((_, place)) => {
-                // If this node is not where its log says either, it is one of the copies.
-                if !self.bootstrap.is_in_its_place(self.local_membership) {
-                    return Err(self.bootstrap.in_use(id, address, place));
-                }
-                tracing::warn!(member = id, at = place, copy = address, "{COPY_FOUND}");
-                return Ok(Some("a copy of the member responds at this address"));
+        Verdict::AddressConflict => {
+            if round.number % ROUNDS_PER_REPORT == GRACE_ROUNDS {
+                tracing::warn!(
+                    member = id,
+                    address,
+                    found = hello.node_id,
+                    cluster = format_args!("{:016x}", hello.cluster_id),
+                    "another node responds at the address of a member: correct cluster.initial_cluster, and if the \
+                     member is permanently gone, remove it with `d-engine member remove`"
+                );
             }
-            None => self.peers.set_address(id, hello.incarnation, address),
-        }
-        Ok((hello.cluster_id == 0).then_some("it has not joined the cluster yet"))
-    }
-
-    /// Whether the node that answered at `address` is `id`; if not, its answer is ignored. An error means that this
-    /// node must not run.
-    fn is_expected(&self, id: u32, address: &str, hello: &v1::HelloResponse) -> Result<bool, MembershipRefused> {
-        let member = self.local_membership.members.get(&id);
-        let is_address_of_member = || member.is_some_and(|member| self.peers.address_of(id, member) == address);
-        match self.bootstrap.check(id, address, hello, self.local_membership, self.newest) {
-            Ok(()) => Ok(true),
-            // Once this node is confirmed, an address may have passed to another node.
-            Err(
-                refused @ (MembershipRefused::OtherNode { .. }
-                | MembershipRefused::OtherCluster { .. }
-                | MembershipRefused::OtherProtocol { .. }),
-            ) if self.confirmed || !self.bootstrap.is_configured(id, address) => {
-                tracing::debug!(%refused, "the peer is not the expected member");
-                Ok(false)
-            }
-            // Ignored only at a member's address: a copy of this directory that is configured for another cluster must
-            // not join the old one.
-            Err(MembershipRefused::OtherNode { .. } | MembershipRefused::OtherCluster { .. })
-                if self.in_place && is_address_of_member() =>
-            {
-                if self.number % ROUNDS_PER_REPORT == ROUNDS_OF_DOUBT {
-                    tracing::warn!(
-                        member = id,
-                        address,
-                        found = hello.node_id,
-                        cluster = format_args!("{:016x}", hello.cluster_id),
-                        "another node responds at the address of a member: correct cluster.initial_cluster, and if \
-                         the member is permanently gone, remove it with `d-engine member remove`"
-                    );
-                }
-                Ok(false)
-            }
-            Err(refused) => Err(refused),
+            return Ok(Some(OTHER_NODE));
         }
     }
+    Ok((round.local_membership.is_member && hello.cluster_id == 0).then_some("it has not joined the cluster yet"))
 }
 
 /// Whether the membership records these addresses of the member, or did until an operator replaced the peer address:
@@ -642,76 +523,4 @@ pub(super) fn is_at(member: &Member, addresses: &v1::Addresses) -> bool {
         moved.is_some() && moved == Profile::parse(&member.application_address)
     };
     member.client_address == addresses.client && (is_recorded || was_replaced())
-}
-
-fn describe(members: &[v1::InitialMember]) -> String {
-    let describe_one = |member: &v1::InitialMember| {
-        let learner = if member.learner { " (learner)" } else { "" };
-        let joining = if member.joining { " (joining)" } else { "" };
-        format!("{}={}{learner}{joining}", member.id, member.address)
-    };
-    members.iter().map(describe_one).collect::<Vec<_>>().join(", ")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Node 1 and its list, and what node 2 answers to its hello.
-    fn bootstrap() -> (Bootstrap, v1::HelloResponse) {
-        let member = |id| v1::InitialMember { id, address: format!("n{id}:9081"), learner: false, joining: false };
-        let bootstrap = Bootstrap {
-            local: Arc::new(LocalIdentity::new(1, 11, None)),
-            initial_cluster: vec![member(1), member(2)],
-            new_cluster_file: None,
-            client_address: String::new(),
-            application_address: String::new(),
-            timings: crate::consensus::tests::TIMINGS,
-            is_only_process: watch::Sender::new(false),
-            misdirected: OnceLock::new(),
-        };
-        let hello = v1::HelloResponse {
-            protocol_version: PEER_PROTOCOL_VERSION,
-            node_id: 2,
-            incarnation: 22,
-            initial_cluster: bootstrap.initial_cluster.clone(),
-            ..Default::default()
-        };
-        (bootstrap, hello)
-    }
-
-    /// What a newer version adds to its hello is ignored, but not its protocol version.
-    #[test]
-    fn an_older_or_newer_peer_is_refused_by_its_version() {
-        let (bootstrap, hello) = bootstrap();
-        let hello = |protocol_version| v1::HelloResponse { protocol_version, ..hello.clone() };
-        let check = |hello: &v1::HelloResponse| bootstrap.check(2, "n2:9081", hello, &LocalMembership::default(), None);
-        check(&hello(PEER_PROTOCOL_VERSION)).unwrap();
-        for theirs in [PEER_PROTOCOL_VERSION - 1, PEER_PROTOCOL_VERSION + 1] {
-            let refused = check(&hello(theirs)).unwrap_err();
-            assert_eq!(refused, MembershipRefused::OtherProtocol { peer: 2, address: "n2:9081".into(), theirs });
-            let message = refused.to_string();
-            let versions = format!("uses peer protocol {theirs}, but this node uses {PEER_PROTOCOL_VERSION}");
-            assert!(message.contains(&versions) && message.contains("upgrade the older"), "{message}");
-        }
-    }
-
-    #[test]
-    fn only_a_membership_as_new_as_any_that_is_known_tells_of_a_lost_directory() {
-        let (bootstrap, hello) = bootstrap();
-        let at = |index| Some(LogId::new_term_index(1, index));
-        let check = |index, known_here, newest| {
-            let membership = Some(v1::LogId { term: 1, index });
-            let hello = v1::HelloResponse { cluster_id: 7, known_incarnation: 10, membership, ..hello.clone() };
-            let local_membership = LocalMembership { position: known_here, ..LocalMembership::default() };
-            bootstrap.check(2, "n2:9081", &hello, &local_membership, newest)
-        };
-        for (known_here, newest) in [(at(5), at(4)), (None, at(5))] {
-            check(4, known_here, newest).unwrap();
-        }
-        for (known_here, newest) in [(at(5), at(5)), (None, at(5))] {
-            let refused = check(5, known_here, newest).unwrap_err();
-            assert!(matches!(refused, MembershipRefused::LostDirectory { known: 10, ours: 11, .. }), "{refused}");
-        }
-    }
 }

@@ -2,6 +2,7 @@
 //! `requests` and what that uses.
 
 mod bootstrap;
+mod handshake;
 mod manager;
 mod placement;
 mod publication;

@@ -1,0 +1,270 @@
+//! Decides what a round of hellos means for this node: which responses count, whether it must stop, and what it does
+//! next. Pure: `bootstrap` sends the hellos and acts on the decisions.
+
+use std::collections::BTreeMap;
+
+use d_engine_proto::{PEER_PROTOCOL_VERSION, v1};
+
+use crate::consensus::failure::MembershipRefused;
+use crate::consensus::peers::wire::log_id_from_wire;
+use crate::consensus::types::{LogId, Member};
+
+/// Rounds, six seconds, in which a member that finds another node at a member's address still waits for silent members:
+/// after a power failure, members start one after the other.
+pub(super) const GRACE_ROUNDS: u32 = 5;
+
+/// The responses that count, by node ID.
+pub(super) type Hellos = BTreeMap<u32, v1::HelloResponse>;
+
+/// The last membership in this node's log, committed or not.
+#[derive(Default)]
+pub(super) struct LocalMembership {
+    pub(super) members: BTreeMap<u32, Member>,
+    pub(super) position: Option<LogId>,
+    /// Whether it has this node with this very data directory.
+    pub(super) is_member: bool,
+}
+
+/// How far this process has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// An unexpected node at a configured address is a configuration error.
+    Starting,
+    /// All other members have confirmed this node once. Since then, an address may have passed to another node.
+    Confirmed,
+}
+
+/// The result of one hello.
+pub(super) struct Probe {
+    /// The node that was expected.
+    pub(super) id: u32,
+    pub(super) address: String,
+    /// The response, or why there is none.
+    pub(super) response: Result<v1::HelloResponse, String>,
+}
+
+/// Everything that the responses of one round are evaluated by.
+pub(super) struct Round<'a> {
+    pub(super) node_id: u32,
+    pub(super) incarnation: u64,
+    pub(super) cluster_id: Option<u64>,
+    pub(super) initial_cluster: &'a [v1::InitialMember],
+    pub(super) local_membership: &'a LocalMembership,
+    /// Where each member of `local_membership` was last known to be.
+    pub(super) known_addresses: BTreeMap<u32, String>,
+    pub(super) stage: Stage,
+    /// Counted from 0.
+    pub(super) number: u32,
+    /// The responses that counted in earlier rounds.
+    pub(super) earlier: &'a Hellos,
+    pub(super) probes: &'a [Probe],
+}
+
+/// What a response means, if this node may keep running.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    /// The expected node responds.
+    Expected,
+    /// The expected member responds here and not at its known address, so it is reached here from now on.
+    Moved,
+    /// The node has the member's ID, but another data directory.
+    OtherIncarnation,
+    /// The node has a copy of the data directory of a member that responds at its known address.
+    Duplicate { original: String },
+    /// Another node responds at an address that may be stale.
+    StaleAddress(MembershipRefused),
+    /// Another node responds at a member's address, which an operator has to correct.
+    AddressConflict,
+}
+
+/// What a node does after a round.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// All members have responded, and the membership records this node's addresses.
+    Confirm,
+    /// The leader was told the addresses, but may have been deposed before it recorded them: ask all members again.
+    Announce,
+    /// Ask the members that have not responded again.
+    Retry,
+    /// All initial members are empty, and this node is their founder.
+    FormCluster,
+    /// Wait for the initial members, for the founder, or for a leader.
+    Wait,
+}
+
+/// What the next step depends on.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Standing {
+    /// A member at the addresses that its membership records.
+    Recorded,
+    /// A member with other addresses.
+    Unrecorded,
+    /// No member, and the initial voter with the lowest ID.
+    Founder,
+    /// Any other node that is no member.
+    Outside,
+}
+
+/// Decides the next step from the responses that count, and the number of nodes that gave none.
+pub(super) fn next_step(standing: Standing, hellos: &Hellos, missing: usize) -> Step {
+    match (standing, missing) {
+        (Standing::Recorded, 0) => Step::Confirm,
+        (Standing::Unrecorded, 0) => Step::Announce,
+        (Standing::Recorded | Standing::Unrecorded, _) => Step::Retry,
+        (Standing::Founder, 0) if are_all_empty(hellos) => Step::FormCluster,
+        (Standing::Founder | Standing::Outside, _) => Step::Wait,
+    }
+}
+
+/// Whether none of these nodes belongs to a cluster.
+pub(super) fn are_all_empty(hellos: &Hellos) -> bool {
+    hellos.values().all(|hello| hello.cluster_id == 0)
+}
+
+impl Round<'_> {
+    /// Evaluates the response of the node at `address`, which is expected to be `id`. An error means that this node must
+    /// not run.
+    pub(super) fn decide(
+        &self,
+        id: u32,
+        address: &str,
+        hello: &v1::HelloResponse,
+    ) -> Result<Verdict, MembershipRefused> {
+        if let Err(mismatch) = self.check_peer(id, address, hello) {
+            return self.tolerate(id, address, mismatch);
+        }
+        self.check_own_membership(hello)?;
+        self.check_lists(id, address, hello)?;
+        if !self.local_membership.is_member {
+            return Ok(Verdict::Expected);
+        }
+        if self.local_membership.members.get(&id).is_none_or(|member| member.incarnation != hello.incarnation) {
+            return Ok(Verdict::OtherIncarnation);
+        }
+        match self.process_at_known_address(id) {
+            None => Ok(Verdict::Moved),
+            Some((process, _)) if process == hello.process => Ok(Verdict::Expected),
+            // This node is not where its log says either, so it is one of the copies.
+            Some((_, original)) if self.has_moved() => {
+                Err(MembershipRefused::InUse { node_id: id, here: address.to_owned(), there: original.to_owned() })
+            }
+            Some((_, original)) => Ok(Verdict::Duplicate { original: original.to_owned() }),
+        }
+    }
+
+    /// Checks that the response is from node `id` of this cluster, or of none.
+    fn check_peer(&self, id: u32, address: &str, hello: &v1::HelloResponse) -> Result<(), MembershipRefused> {
+        let address = address.to_owned();
+        if hello.protocol_version != PEER_PROTOCOL_VERSION {
+            return Err(MembershipRefused::OtherProtocol { peer: id, address, theirs: hello.protocol_version });
+        }
+        if hello.node_id != id {
+            return Err(MembershipRefused::OtherNode { address, expected: id, found: hello.node_id });
+        }
+        match self.cluster_id.filter(|ours| ![0, *ours].contains(&hello.cluster_id)) {
+            Some(ours) => Err(MembershipRefused::OtherCluster { peer: id, address, theirs: hello.cluster_id, ours }),
+            None => Ok(()),
+        }
+    }
+
+    /// Decides whether this node keeps running although an unexpected node responds at `address`.
+    fn tolerate(&self, id: u32, address: &str, mismatch: MembershipRefused) -> Result<Verdict, MembershipRefused> {
+        let is_configured = self.initial_cluster.iter().any(|member| member.id == id && member.address == address);
+        if self.stage == Stage::Confirmed || !is_configured {
+            return Ok(Verdict::StaleAddress(mismatch));
+        }
+        // Only at a member's address: a copy of this directory that is configured for another cluster must not join the
+        // old one.
+        let is_known_address = self.known_addresses.get(&id).is_some_and(|known| known == address);
+        match mismatch {
+            MembershipRefused::OtherNode { .. } | MembershipRefused::OtherCluster { .. }
+                if is_known_address && self.may_reach_own_cluster() =>
+            {
+                Ok(Verdict::AddressConflict)
+            }
+            mismatch => Err(mismatch),
+        }
+    }
+
+    /// Checks what the peer's membership says about this node.
+    fn check_own_membership(&self, hello: &v1::HelloResponse) -> Result<(), MembershipRefused> {
+        let (node_id, cluster_id) = (self.node_id, hello.cluster_id);
+        let position = hello.membership.map(log_id_from_wire);
+        let knows_other_incarnation = ![0, self.incarnation].contains(&hello.known_incarnation);
+        // A membership without this node, committed after the one that has it, removes it.
+        if self.local_membership.is_member && !hello.is_member && position > self.local_membership.position {
+            return Err(MembershipRefused::Removed { node_id, cluster_id });
+        }
+        // A peer that lags may still know this node by a directory that was lost and has been removed since.
+        if knows_other_incarnation && position >= self.newest_membership() {
+            let (known, ours) = (hello.known_incarnation, self.incarnation);
+            return Err(MembershipRefused::LostDirectory { node_id, cluster_id, known, ours });
+        }
+        Ok(())
+    }
+
+    /// Checks that two empty nodes would form the same cluster. Once the cluster is formed, its membership counts, and
+    /// the lists may differ from it. A node that joins later lists only the members that it was told of.
+    fn check_lists(&self, id: u32, address: &str, hello: &v1::HelloResponse) -> Result<(), MembershipRefused> {
+        let both_are_empty = self.cluster_id.is_none() && hello.cluster_id == 0;
+        let joins = |list: &[v1::InitialMember], id| list.iter().any(|member| member.id == id && member.joining);
+        let one_joins = joins(self.initial_cluster, self.node_id) || joins(&hello.initial_cluster, id);
+        if both_are_empty && !one_joins && hello.initial_cluster != self.initial_cluster {
+            return Err(MembershipRefused::DifferingLists {
+                peer: id,
+                address: address.to_owned(),
+                ours: describe(self.initial_cluster),
+                theirs: describe(&hello.initial_cluster),
+            });
+        }
+        Ok(())
+    }
+
+    fn responses(&self) -> impl Iterator<Item = &v1::HelloResponse> {
+        self.probes.iter().filter_map(|probe| probe.response.as_ref().ok())
+    }
+
+    /// The position of the newest membership that this node has, or that any node reported in this round.
+    fn newest_membership(&self) -> Option<LogId> {
+        let reported = self.responses().filter_map(|hello| hello.membership).map(log_id_from_wire);
+        reported.max().max(self.local_membership.position)
+    }
+
+    /// Whether other nodes of this node's cluster respond, or may still be starting. If so, the data directory is in the
+    /// right environment.
+    fn may_reach_own_cluster(&self) -> bool {
+        let is_of_own_cluster = |hello: &v1::HelloResponse| {
+            hello.protocol_version == PEER_PROTOCOL_VERSION && Some(hello.cluster_id) == self.cluster_id
+        };
+        let may_be_starting = self.number < GRACE_ROUNDS && self.probes.iter().any(|probe| probe.response.is_err());
+        self.earlier.values().chain(self.responses()).any(is_of_own_cluster)
+            || (self.local_membership.is_member && may_be_starting)
+    }
+
+    /// The process that responds as member `id` at that member's known address, with the address.
+    fn process_at_known_address(&self, id: u32) -> Option<(u64, &str)> {
+        let (member, address) = (self.local_membership.members.get(&id)?, self.known_addresses.get(&id)?);
+        let probe = self.probes.iter().find(|probe| probe.id == id && probe.address == *address)?;
+        let hello = probe.response.as_ref().ok()?;
+        ((hello.node_id, hello.incarnation) == (id, member.incarnation)).then_some((hello.process, address.as_str()))
+    }
+
+    /// Whether this node is configured with another peer address than its log records.
+    fn has_moved(&self) -> bool {
+        let recorded = self.local_membership.members.get(&self.node_id);
+        let configured = self.initial_cluster.iter().find(|member| member.id == self.node_id);
+        recorded.zip(configured).is_some_and(|(recorded, configured)| recorded.peer_address != configured.address)
+    }
+}
+
+fn describe(members: &[v1::InitialMember]) -> String {
+    let describe_one = |member: &v1::InitialMember| {
+        let learner = if member.learner { " (learner)" } else { "" };
+        let joining = if member.joining { " (joining)" } else { "" };
+        format!("{}={}{learner}{joining}", member.id, member.address)
+    };
+    members.iter().map(describe_one).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests;
