@@ -2,12 +2,18 @@
 //! `requests` and what that uses.
 
 mod bootstrap;
+mod changes;
 mod handshake;
+mod introduction;
 mod manager;
 mod placement;
 mod publication;
+mod request;
+mod view;
 
 pub(crate) use bootstrap::Bootstrap;
-pub use manager::{ChangeError, MemberChange};
-pub(crate) use manager::{Introduction, Job, MembershipManager, MembershipTask};
+pub(crate) use introduction::Introduction;
+pub(crate) use manager::{MembershipManager, MembershipTask};
 pub(crate) use publication::publish;
+pub(crate) use request::Job;
+pub use request::{ChangeError, MemberChange};

@@ -13,7 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use d_engine_proto::{NodeId, v1};
 use openraft::ChangeMembers;
 
-use super::manager::{ChangeError, MembershipTask, View};
+use super::manager::MembershipTask;
+use super::request::ChangeError;
+use super::view::View;
 use crate::config::Profile;
 use crate::consensus::types::Member;
 use crate::limits::UNSTARTED_MEMBERS_MAX;

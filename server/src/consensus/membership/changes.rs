@@ -1,0 +1,189 @@
+//! Makes one change of the membership, as the leader: adds, promotes, demotes, moves or removes a member.
+//!
+//! Removing a voter takes three log entries: one into joint consensus and one out of it, after which it is a learner
+//! that nobody promotes, and one that removes it. If the leader dies in between, a learner is left, and asking again
+//! removes it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use d_engine_proto::{NodeId, v1};
+use openraft::ChangeMembers;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
+
+use super::introduction::with_addresses;
+use super::manager::MembershipTask;
+use super::request::{ChangeError, Job, MemberChange};
+use super::view::View;
+use crate::clock::Moment;
+use crate::consensus::requests::applied_by;
+use crate::consensus::types::Member;
+
+impl MembershipTask {
+    /// As [`change_now`](Self::change_now), but gives members the time to be heard: a leader that was just elected has
+    /// heard from none.
+    pub(super) async fn change_with_retry(&self, change: &Job, force: bool) -> Result<(), ChangeError> {
+        let timings = self.transfer.timings;
+        let until = Moment::now() + timings.liveness_timeout();
+        loop {
+            match self.change_now(change.clone(), force).await {
+                Err(ChangeError::QuorumAtRisk { .. } | ChangeError::NotCaughtUp { behind: None, .. })
+                    if Moment::now() < until => {}
+                made => return made,
+            }
+            tokio::time::sleep(timings.heartbeat).await;
+        }
+    }
+
+    /// Makes a requested change.
+    async fn change_now(&self, job: Job, force: bool) -> Result<(), ChangeError> {
+        let view = self.view().await.ok_or(ChangeError::NotLeader)?;
+        let change = match job {
+            Job::Change(change) => change,
+            Job::Place(placement) => return self.place(&view, placement).await,
+        };
+        match change {
+            MemberChange::Add { peer_address, promotable } => {
+                let hello = self
+                    .bootstrap
+                    .hello(&self.peers, 0, &peer_address)
+                    .await
+                    .map_err(|reason| ChangeError::Unreachable { address: peer_address.clone(), reason })?;
+                let id = hello.node_id;
+                let addresses = v1::Addresses {
+                    peer: peer_address,
+                    client: hello.client_address.clone(),
+                    application: hello.application_address.clone(),
+                };
+                match view.members.get(&id) {
+                    Some(member) if member.incarnation == hello.incarnation => return Ok(()),
+                    Some(_) => return Err(ChangeError::IdTaken { id: NodeId(id) }),
+                    None => self.check_fitness(&addresses.peer, &hello)?,
+                }
+                let member = Member { incarnation: hello.incarnation, promotable, ..Member::default() };
+                self.add(id, with_addresses(&member, addresses)).await
+            }
+            MemberChange::Promote(NodeId(id)) => self.promote(&view, id, force).await,
+            MemberChange::Demote(NodeId(id)) => self.demote(&view, id, force).await,
+            MemberChange::Remove(NodeId(id)) => {
+                self.demote(&view, id, force).await?;
+                tracing::info!(node = id, "removing a member");
+                self.commit(ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await
+            }
+        }
+    }
+
+    /// A node that is no member may be added if it has no data, or this cluster's: a leader that was adding it may have
+    /// been lost before that was committed.
+    pub(super) fn check_fitness(&self, address: &str, hello: &v1::HelloResponse) -> Result<(), ChangeError> {
+        let reason = match self.bootstrap.local.cluster_id() {
+            _ if hello.protocol_version != d_engine_proto::PEER_PROTOCOL_VERSION => {
+                format!(
+                    "it uses peer protocol {}, but this node uses {}: upgrade the older node",
+                    hello.protocol_version,
+                    d_engine_proto::PEER_PROTOCOL_VERSION
+                )
+            }
+            _ if applied_by(hello) < self.forwarding.appliers() => {
+                "it runs an older version that cannot apply this cluster's log: upgrade it first".to_owned()
+            }
+            Some(ours) if hello.cluster_id == 0 || hello.cluster_id == ours => return Ok(()),
+            _ => format!(
+                "its data belongs to cluster {:016x}: empty its data directory, and list a member of this cluster in \
+                 its cluster.initial_cluster so that it does not form its own cluster again",
+                hello.cluster_id
+            ),
+        };
+        Err(ChangeError::Unfit { address: address.to_owned(), reason })
+    }
+
+    /// Records the new address of a voter. It is a learner until it has caught up.
+    pub(super) async fn move_voter(&self, view: &View, id: u32, member: Member) -> Result<(), ChangeError> {
+        let others = view.voters.iter().copied().filter(|voter| *voter != id).collect();
+        view.check_quorum(&others, false)?;
+        tracing::info!(
+            node = id,
+            peer = member.peer_address,
+            "a voter has a new address, and will vote again once it has caught up"
+        );
+        self.commit(ChangeMembers::Batch(vec![
+            ChangeMembers::SetNodes(BTreeMap::from([(id, Member { promotable: true, ..member })])),
+            ChangeMembers::RemoveVoters(BTreeSet::from([id])),
+        ]))
+        .await
+    }
+
+    pub(super) async fn add(&self, id: u32, member: Member) -> Result<(), ChangeError> {
+        tracing::info!(node = id, address = member.peer_address, promotable = member.promotable, "adding a learner");
+        self.commit(ChangeMembers::AddNodes(BTreeMap::from([(id, member)]))).await
+    }
+
+    pub(super) async fn promote(&self, view: &View, id: u32, force: bool) -> Result<(), ChangeError> {
+        if !view.members.contains_key(&id) {
+            return Err(ChangeError::NoMember { id: NodeId(id) });
+        }
+        if view.voters.contains(&id) {
+            return Ok(());
+        }
+        view.caught_up(id)?;
+        if !self.has_arrived(view, id).await {
+            return Err(ChangeError::NotCaughtUp { id: NodeId(id), behind: None });
+        }
+        let voters = view.voters.iter().copied().chain([id]).collect();
+        view.check_quorum(&voters, force)?;
+        tracing::info!(node = id, "promoting a learner");
+        self.commit(ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await
+    }
+
+    /// Makes a voter a learner that nobody promotes. If that voter is this node, hands over leadership instead and
+    /// returns `NotLeader`.
+    async fn demote(&self, view: &View, id: u32, force: bool) -> Result<(), ChangeError> {
+        let member = view.members.get(&id).ok_or(ChangeError::NoMember { id: NodeId(id) })?;
+        let learner = Member { promotable: false, ..member.clone() };
+        if !view.voters.contains(&id) {
+            return match member.promotable {
+                true => self.commit(ChangeMembers::SetNodes(BTreeMap::from([(id, learner)]))).await,
+                false => Ok(()),
+            };
+        }
+        let voters: BTreeSet<u32> = view.voters.iter().copied().filter(|voter| *voter != id).collect();
+        if voters.is_empty() {
+            return Err(ChangeError::LastVoter { id: NodeId(id) });
+        }
+        view.check_quorum(&voters, force)?;
+        if id == self.bootstrap.local.node_id {
+            self.transfer.run(None).await.map_err(ChangeError::HandOver)?;
+            return Err(ChangeError::NotLeader);
+        }
+        tracing::info!(node = id, "demoting a voter to a learner");
+        self.commit(ChangeMembers::Batch(vec![
+            ChangeMembers::SetNodes(BTreeMap::from([(id, learner)])),
+            ChangeMembers::RemoveVoters(BTreeSet::from([id])),
+        ]))
+        .await
+    }
+
+    /// Returns once the change is committed and visible in this node's membership.
+    pub(super) async fn commit(&self, change: ChangeMembers<u32, Member>) -> Result<(), ChangeError> {
+        let interrupted = |reason: String| ChangeError::Interrupted { reason };
+        let position = match self.raft.change_membership(change, true).await {
+            Ok(response) => response.log_id,
+            Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_)))) => {
+                return Err(ChangeError::InProgress);
+            }
+            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
+                return Err(interrupted("leadership was lost".to_owned()));
+            }
+            Err(error) => return Err(interrupted(error.to_string())),
+        };
+        let mut metrics = self.raft.metrics();
+        loop {
+            if *metrics.borrow_watched().committed_membership_config.log_id() >= Some(position) {
+                return Ok(());
+            }
+            if WatchReceiver::changed(&mut metrics).await.is_err() {
+                return Err(interrupted("the node is shutting down".to_owned()));
+            }
+        }
+    }
+}

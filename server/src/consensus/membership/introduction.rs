@@ -1,0 +1,121 @@
+//! Verifies what a node says about itself in a hello: that it has moved, or that it asks to join.
+
+use std::collections::BTreeSet;
+
+use d_engine_proto::v1;
+use openraft::ServerState;
+use openraft::async_runtime::watch::WatchReceiver;
+
+use super::bootstrap::{COPY_FOUND, is_at};
+use super::manager::MembershipTask;
+use crate::config::Profile;
+use crate::consensus::types::Member;
+
+/// What a node says about itself in a hello.
+#[derive(Debug)]
+pub(crate) struct Introduction {
+    pub(super) id: u32,
+    pub(super) incarnation: u64,
+    pub(super) addresses: v1::Addresses,
+    /// Whether it is to become a voter, if it asks to be added; `None`: it does not ask.
+    pub(super) joins: Option<bool>,
+}
+
+impl Introduction {
+    /// `None` if the hello says nothing of use.
+    pub(crate) fn of(request: v1::HelloRequest) -> Option<Self> {
+        let (route, addresses) = (request.route?, request.addresses?);
+        let own = request.initial_cluster.into_iter().find(|member| member.id == route.from)?;
+        let joins = (own.joining || own.learner).then_some(own.joining);
+        Some(Self { id: route.from, incarnation: route.from_incarnation, addresses, joins })
+    }
+}
+
+impl MembershipTask {
+    /// Returns what the membership has to record. Uses the new address of a member at once if this node may decide that
+    /// it has moved: a leader may need it to reach a quorum.
+    pub(super) async fn accept_introduction(&self, news: Introduction) -> Option<Introduction> {
+        let (recorded, voters) = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            let membership = metrics.membership_config.membership();
+            (membership.get_node(&news.id).cloned(), membership.voter_ids().collect::<BTreeSet<u32>>())
+        };
+        let known = recorded.as_ref().filter(|member| member.incarnation == news.incarnation);
+        let leads = self.raft.metrics().borrow_watched().state == ServerState::Leader;
+        let moved = known.filter(|member| !is_at(member, &news.addresses));
+        let arrives = recorded.is_none() && leads && news.joins.is_some();
+        let starts = leads && recorded.as_ref().is_some_and(|member| is_waiting_for(member, &news.addresses));
+        if moved.is_none() && !arrives && !starts {
+            return None;
+        }
+        // Only believed if that very node answers there.
+        let address = &news.addresses.peer;
+        let hello = self.bootstrap.hello(&self.peers, news.id, address).await.ok()?;
+        if hello.node_id != news.id || hello.incarnation != news.incarnation {
+            return None;
+        }
+        if let Some(member) = moved {
+            let before = self.peers.address_of(news.id, member);
+            if before != *address {
+                let others = self.bootstrap.hello(&self.peers, news.id, &before).await;
+                let is_member =
+                    |other: &v1::HelloResponse| (other.node_id, other.incarnation) == (news.id, news.incarnation);
+                if others.is_ok_and(|other| is_member(&other) && other.process != hello.process) {
+                    tracing::warn!(member = news.id, at = before, copy = address, "{COPY_FOUND}");
+                    return None;
+                }
+                if self.may_decide_move(&voters, news.id, address) {
+                    self.peers.set_address(news.id, news.incarnation, address);
+                } else if !leads && self.leadership.leader_silent_for() > self.transfer.timings.liveness_timeout() {
+                    tracing::warn!(
+                        member = news.id,
+                        from = before,
+                        to = address,
+                        "a member reports a new address, but it could be a copy: a leader must be elected without it, \
+                         so start the other members; or write the new address into this node's \
+                         cluster.initial_cluster and restart this node"
+                    );
+                }
+            }
+        } else if hello.was_added && !starts {
+            // It was removed and still runs for a moment: it is not added again just because it asks.
+            return None;
+        } else if let Err(unfit) = self.check_fitness(address, &hello) {
+            tracing::warn!(node = news.id, %unfit, "rejected a node's request to join");
+            return None;
+        }
+        leads.then_some(news)
+    }
+
+    /// Whether this node alone may believe that a member that no longer answers at its old address is at the new one:
+    /// see `identity`.
+    pub(super) fn may_decide_move(&self, voters: &BTreeSet<u32>, id: u32, address: &str) -> bool {
+        let me = self.bootstrap.local.node_id;
+        !voters.contains(&id)
+            || self.bootstrap.is_configured(id, address)
+            || voters.iter().all(|voter| [id, me].contains(voter))
+    }
+}
+
+/// Whether the member was added before it started, at this peer address: see `placement`.
+pub(super) fn is_waiting_for(member: &Member, addresses: &v1::Addresses) -> bool {
+    !member.has_started() && member.peer_address == addresses.peer
+}
+
+pub(super) fn with_addresses(member: &Member, addresses: v1::Addresses) -> Member {
+    // A member that still names the peer address that an operator has replaced keeps the new one.
+    if let (Some(recorded), Some(own)) =
+        (Profile::parse(&member.application_address), Profile::parse(&addresses.application))
+        && recorded.moved_from == Some(addresses.peer.as_str())
+    {
+        let application_address = Profile { moved_from: recorded.moved_from, ..own }.to_string();
+        return Member { client_address: addresses.client, application_address, ..member.clone() };
+    }
+    Member {
+        peer_address: addresses.peer,
+        client_address: addresses.client,
+        application_address: addresses.application,
+        ..member.clone()
+    }
+}

@@ -1,0 +1,73 @@
+//! What a leader knows of the membership and of its members' progress, at one moment.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use d_engine_proto::NodeId;
+use openraft::async_runtime::watch::WatchReceiver;
+
+use super::manager::MembershipTask;
+use super::request::ChangeError;
+use crate::consensus::election::responsive_members;
+use crate::consensus::types::{LogId, Member, RaftVote};
+use crate::limits::LEARNER_LAG_ENTRIES_MAX;
+
+/// The cluster as its leader sees it.
+pub(super) struct View {
+    pub(super) vote: RaftVote,
+    pub(super) position: Option<LogId>,
+    pub(super) members: BTreeMap<u32, Member>,
+    /// The voters; during joint consensus, those of the new configuration.
+    pub(super) voters: BTreeSet<u32>,
+    pub(super) joint: bool,
+    pub(super) committed: bool,
+    /// Members that answer, with how many log entries they lack.
+    pub(super) live: BTreeMap<u32, u64>,
+}
+
+impl View {
+    pub(super) fn check_quorum(&self, voters: &BTreeSet<u32>, force: bool) -> Result<(), ChangeError> {
+        let live = voters.iter().filter(|id| self.live.contains_key(id)).count();
+        let needed = voters.len() / 2 + 1;
+        if live >= needed || force {
+            return Ok(());
+        }
+        Err(ChangeError::QuorumAtRisk { voters: voters.len(), live, needed })
+    }
+
+    pub(super) fn caught_up(&self, id: u32) -> Result<(), ChangeError> {
+        let behind = self.live.get(&id).copied();
+        match behind {
+            Some(behind) if behind <= LEARNER_LAG_ENTRIES_MAX => Ok(()),
+            _ => Err(ChangeError::NotCaughtUp { id: NodeId(id), behind }),
+        }
+    }
+}
+
+impl MembershipTask {
+    /// `None` unless this node leads.
+    pub(super) async fn view(&self) -> Option<View> {
+        let (vote, effective, committed) = self
+            .raft
+            .with_raft_state(|state| {
+                let membership = &state.membership_state;
+                let committed = membership.committed().log_id() == membership.effective().log_id();
+                (state.vote_ref().to_owned(), membership.effective().clone(), committed)
+            })
+            .await
+            .ok()?;
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let live = responsive_members(&metrics, self.transfer.timings.liveness_timeout())?;
+        let members: BTreeMap<u32, Member> = effective.nodes().map(|(id, member)| (*id, member.clone())).collect();
+        let configs = effective.membership().get_joint_config();
+        Some(View {
+            vote,
+            position: *effective.log_id(),
+            voters: configs.last().cloned().unwrap_or_default(),
+            joint: configs.len() > 1,
+            committed,
+            members,
+            live,
+        })
+    }
+}
