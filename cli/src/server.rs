@@ -2,6 +2,7 @@
 
 mod dev_cluster;
 
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
@@ -98,6 +99,9 @@ pub(crate) struct ServerArgs {
     /// Leadership moves to the healthy voter with the highest priority [default: 0]
     #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
     leader_priority: Option<String>,
+    /// Replace this member automatically when its data is lost or corrupt; set it on every member
+    #[arg(long)]
+    self_replacement: bool,
     /// Data directory
     #[arg(long, value_name = "PATH")]
     data_dir: Option<String>,
@@ -134,6 +138,7 @@ impl ServerArgs {
             ("--initial-cluster", "cluster.initial_cluster", &members),
             ("--initial-cluster-state", "cluster.initial_cluster_state", &self.initial_cluster_state),
             ("--leader-priority", "cluster.leader_priority", &self.leader_priority),
+            ("--self-replacement", "cluster.self_replacement", &self.self_replacement.then(|| "true".to_owned())),
             ("--data-dir", "cluster.db_root_dir", &self.data_dir),
             ("--monitoring-address", "monitoring.listen_address", &self.monitoring_address),
             ("--otlp-endpoint", "monitoring.otlp_endpoint", &self.otlp_endpoint),
@@ -210,7 +215,7 @@ pub(crate) fn serve(config: &RaftNodeConfig, startup: &Startup, format: OutputFo
         return settings::print(config, &warnings, format);
     }
     let filter = format!("{},{QUIET_MODULES}", startup.log_level);
-    let _logging = logging::start(startup.log_format, &filter, config.cluster.log_dir.as_deref(), export.as_ref())
+    let logging = logging::start(startup.log_format, &filter, config.cluster.log_dir.as_deref(), export.as_ref())
         .map_err(|error| Failure::Server(format!("{}: {error}", config.origin("cluster.log_dir"))))?;
     let mut started = false;
     let ended = runtime.block_on(async {
@@ -259,7 +264,20 @@ pub(crate) fn serve(config: &RaftNodeConfig, startup: &Startup, format: OutputFo
     // alive.
     let was_told_to_stop = started && ended.is_ok();
     runtime.shutdown_timeout(if was_told_to_stop { CLOSING_TIMEOUT } else { SHUTDOWN_TIMEOUT });
+    if started && ended.is_err() && node::recovers_by_restart(config) {
+        tracing::warn!("self-replacement: restarting to move the corrupt data aside");
+        drop(logging);
+        restart();
+    }
     ended
+}
+
+/// Runs the same command again in this process, so that nothing of the failed node stays in memory. Returns only if
+/// that fails; a supervisor's restart has the same effect.
+fn restart() {
+    if let Ok(binary) = std::env::current_exe() {
+        let _ = std::process::Command::new(binary).args(std::env::args_os().skip(1)).exec();
+    }
 }
 
 /// Logs the line that scripts and test frameworks for etcd wait for.

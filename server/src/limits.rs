@@ -154,6 +154,16 @@ pub const LEARNER_LAG_ENTRIES_MAX: u64 = 100;
 /// Changes of the membership that wait for their turn, and nodes that ask to join.
 pub const MEMBER_CHANGES_WAITING_MAX: usize = 16;
 
+/// Self-replacements of one member within [`SELF_REPLACEMENT_WINDOW`]. Each one copies the whole store.
+pub const SELF_REPLACEMENTS_MAX: usize = 3;
+
+/// For how long a self-replacement counts towards [`SELF_REPLACEMENTS_MAX`].
+pub const SELF_REPLACEMENT_WINDOW: Duration = Duration::from_secs(3600);
+
+/// How long a node with corrupt data waits for a quorum without it before it gives up moving the data aside. It serves
+/// no port meanwhile, so this stays below the usual limits of startup probes.
+pub const QUARANTINE_WAIT: Duration = Duration::from_secs(15);
+
 /// Linearizable reads that wait for the confirmation of leadership they share.
 pub const READS_WAITING_MAX: usize = 65_536;
 

@@ -5349,6 +5349,18 @@ pub struct HelloResponse {
     /// The members of `membership`, if the sender has no id yet (Route.from is 0). `joining`: it has never started.
     #[prost(message, repeated, tag = "20")]
     pub members: ::prost::alloc::vec::Vec<InitialMember>,
+    /// The incarnation of the member that the responding node, which lacks its data, asks to replace; 0: none.
+    #[prost(fixed64, tag = "21")]
+    pub replaces: u64,
+    /// Whether the responding node has cluster.self_replacement enabled.
+    #[prost(bool, tag = "22")]
+    pub allows_self_replacement: bool,
+    /// The members that have reached the limit of replacements, as far as the responding node has seen.
+    #[prost(uint32, repeated, tag = "23")]
+    pub replaced_too_often: ::prost::alloc::vec::Vec<u32>,
+    /// Why the responding node, as the leader, last rejected a request to replace the sender's id; empty: it did not.
+    #[prost(string, tag = "24")]
+    pub replacement_rejection: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogId {

@@ -11,7 +11,7 @@ use crate::limits;
 /// The peer address of an etcd member for which none is configured.
 pub const ETCD_PEER_ADDRESS_DEFAULT: &str = "localhost:2380";
 
-/// Keys of `[cluster]` by which a member is known as in etcd.
+/// Keys of `[cluster]` about this node as a member: how it is known, as in etcd, and how it is replaced.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct MemberConfig {
@@ -22,6 +22,9 @@ pub struct MemberConfig {
     /// `auto_node_id`: whether `node_id` and the IDs in `initial_cluster` count only for forming a new cluster. A node
     /// with data then takes its ID from its data directory, and one that joins an existing cluster asks the members.
     pub auto_id: bool,
+    /// `self_replacement`: whether a node that has lost its data, or finds it corrupt, asks the cluster to replace its
+    /// member, and whether this node grants such requests as the leader. Cannot be combined with `auto_id`.
+    pub self_replacement: bool,
 }
 
 /// Limits of etcd's API.
@@ -130,6 +133,11 @@ pub(super) fn validate(config: &RaftNodeConfig) -> Result<(), ConfigError> {
     for url in &member.client_urls {
         MemberUrl::parse(url)
             .map_err(|problem| invalid(config, URLS, problem, "write http://host:port or https://host:port"))?;
+    }
+    if member.self_replacement && member.auto_id {
+        let problem = "it cannot be combined with cluster.auto_node_id, which `d-engine etcd` sets".to_owned();
+        let remedy = "remove the setting, and replace members with `etcdctl member remove` and `etcdctl member add`";
+        return Err(invalid(config, "cluster.self_replacement", problem, remedy));
     }
     match &member.name {
         Some(name) if name.is_empty() || name.contains(['=', ',']) || name.contains(char::is_control) => {

@@ -49,6 +49,7 @@ keys! {
     "cluster.auto_node_id" => member.auto_id;
     "cluster.extra_listen_addresses" => extra_addresses.client;
     "cluster.plain_listen_addresses" => extra_addresses.plain;
+    "cluster.self_replacement" => member.self_replacement;
     "peer.listen_addresses" => peer.listen_addresses;
     "peer.cert_file" => peer.cert_file;
     "peer.key_file" => peer.key_file;

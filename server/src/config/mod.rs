@@ -81,7 +81,7 @@ pub struct RaftNodeConfig {
     /// `monitoring.etcd_metrics`
     // Not in `MonitoringConfig`, for the same reason.
     pub metrics: MetricsConfig,
-    /// `cluster.name`, `cluster.advertise_urls` and `cluster.auto_node_id`
+    /// `cluster.name`, `cluster.advertise_urls`, `cluster.auto_node_id` and `cluster.self_replacement`
     pub member: MemberConfig,
     /// `cluster.leader_priority`: leadership moves to the healthy voter with the highest priority. The default is 0.
     pub leader_priority: u32,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use super::{Machine, Node, NodeError, Parts};
+use super::{Machine, Node, NodeError, Parts, self_replacement};
 use crate::config::RaftNodeConfig;
 use crate::state_machine::StateMachine;
 use crate::state_machine::kv::KvStateMachine;
@@ -124,7 +124,10 @@ impl NodeBuilder {
 
     /// As [`start`](Self::start); with a port only if it `serves`.
     pub(crate) async fn start_serving(self, serves: bool) -> Result<Node, NodeError> {
-        let mut node = Node::assemble(self.config, self.parts, serves).await?;
+        let mut node = match self.parts.are_built_in() {
+            true => self_replacement::start(self.config, serves).await?,
+            false => Node::assemble(self.config, self.parts, serves).await?,
+        };
         if let Some(told_to_stop) = self.told_to_stop {
             node.told_to_stop = told_to_stop;
         }

@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::StorageError;
+use super::layout::QUARANTINE_DIRECTORY;
 use crate::refusal;
 
 const CHECK_THE_DISK: &str = "check the disk's health and free space, then restart the node";
@@ -158,7 +159,7 @@ impl Directory {
             for entry in fs::read_dir(&self.path)? {
                 let name = entry?.file_name().to_string_lossy().into_owned();
                 // A file system's own directory at the top of a volume.
-                if name != FORMAT_NEW && name != "lost+found" {
+                if name != FORMAT_NEW && name != "lost+found" && name != QUARANTINE_DIRECTORY {
                     names.push(name);
                 }
             }

@@ -15,6 +15,10 @@ pub(crate) const SNAPSHOT_DIRECTORY: &str = "snapshots";
 pub(crate) const PEER_ADDRESSES_FILE: &str = "PEER_ADDRESSES";
 /// The file that marks a data directory whose state is wrong, and says what was found.
 pub(crate) const DIVERGED_FILE: &str = "DIVERGED";
+/// The file by which a node with `cluster.self_replacement` tells its next start that it found corrupt data.
+pub(crate) const CORRUPT_FILE: &str = "CORRUPT";
+/// The corrupt data that such a node has last moved aside.
+pub(crate) const QUARANTINE_DIRECTORY: &str = "quarantine";
 /// The file by which an operator lets nodes form a new cluster although `cluster.initial_cluster_state` says that
 /// theirs exists. It lies on the volume itself, so a volume that is not mounted cannot have it.
 pub(crate) const NEW_CLUSTER_FILE: &str = "NEW_CLUSTER";

@@ -14,6 +14,7 @@ pub(crate) mod layout;
 pub(crate) mod log_engine;
 mod log_state;
 mod memory;
+pub(crate) mod quarantine;
 mod record;
 mod rocksdb_engine;
 mod rocksdb_options;

@@ -22,6 +22,7 @@ use tokio::sync::watch;
 use super::handshake::{
     GRACE_ROUNDS, Hellos, LocalMembership, Probe, Round, Stage, Standing, Step, Verdict, are_all_empty, next_step,
 };
+use super::replacement::SelfReplacement;
 use crate::config::Profile;
 use crate::config::consensus::Timings;
 use crate::consensus::election::{Leadership, Role};
@@ -53,6 +54,7 @@ pub(crate) struct Bootstrap {
     pub(crate) is_only_process: watch::Sender<bool>,
     /// The first message from a cluster that has another data directory as its member at this node's address.
     pub(crate) misdirected: OnceLock<v1::Route>,
+    pub(crate) self_replacement: SelfReplacement,
 }
 
 /// The nodes that are not there, with what was found at each of their addresses.
@@ -107,6 +109,10 @@ impl Bootstrap {
                 .get_node(&route.from)
                 .filter(|member| of_sender(member))
                 .map_or_else(String::new, |member| member.peer_address.clone()),
+            replaces: self.self_replacement.replaces(),
+            allows_self_replacement: self.self_replacement.is_enabled,
+            replaced_too_often: self.self_replacement.replaced_too_often(),
+            replacement_rejection: self.self_replacement.rejection(route.from),
         }
     }
 
@@ -141,7 +147,12 @@ impl Bootstrap {
         let mut stage = Stage::Starting;
         loop {
             let Some(local_membership) = self.local_membership(&raft).await else { return Ok(()) };
+            if local_membership.is_member && local_membership.may_be_successor {
+                // A new leader may have discarded the entry that records this node.
+                hellos.clear();
+            }
             let missing = self.ask(&peers, &local_membership, &mut hellos, stage, rounds).await?;
+            self.self_replacement.update_request(self.local.incarnation, local_membership.may_be_successor, &hellos);
             if local_membership.is_member {
                 self.refuse_double(&peers, &local_membership, &hellos).await?;
             }
@@ -168,7 +179,7 @@ impl Bootstrap {
                     self.form_cluster(&raft, &log, &hellos).await;
                 }
                 Step::FormCluster | Step::Wait => {
-                    if rounds % ROUNDS_PER_REPORT == ROUNDS_PER_REPORT - 1 {
+                    if rounds % ROUNDS_PER_REPORT == ROUNDS_PER_REPORT - 1 && self.self_replacement.replaces() == 0 {
                         self.report_waiting(&missing, are_all_empty(&hellos));
                     }
                 }
@@ -180,7 +191,7 @@ impl Bootstrap {
 
     /// Whether the nodes may take their cluster for a new one.
     async fn may_form_cluster(&self) -> bool {
-        let Some(file) = self.new_cluster_file.clone() else { return true };
+        let Some(file) = self.new_cluster_file.clone() else { return !self.self_replacement.was_ever_requested() };
         crate::work::spawn_blocking(move || file.exists()).await.unwrap_or(false)
     }
 
@@ -271,11 +282,18 @@ impl Bootstrap {
 
     /// Asks openraft's core, since its metrics are still empty right after the start. `None`: it has stopped.
     async fn local_membership(&self, raft: &Raft) -> Option<LocalMembership> {
-        let membership = raft.with_raft_state(|state| state.membership_state.effective().clone()).await.ok()?;
+        let memberships = raft.with_raft_state(|state| {
+            (state.membership_state.effective().clone(), state.membership_state.committed().clone())
+        });
+        let (membership, committed) = memberships.await.ok()?;
         let members: BTreeMap<u32, Member> = membership.nodes().map(|(id, member)| (*id, member.clone())).collect();
         let own = members.get(&self.local.node_id);
         let is_member = own.is_some_and(|member| member.incarnation == self.local.incarnation);
-        Some(LocalMembership { members, position: *membership.log_id(), is_member })
+        let is_voter = is_member && membership.voter_ids().any(|id| id == self.local.node_id);
+        let committed = committed.membership().get_node(&self.local.node_id);
+        let is_committed = committed.is_some_and(|member| member.incarnation == self.local.incarnation);
+        let may_be_successor = self.self_replacement.is_enabled && !is_voter && !is_committed;
+        Some(LocalMembership { members, position: *membership.log_id(), is_member, may_be_successor })
     }
 
     fn standing(&self, local_membership: &LocalMembership) -> Standing {

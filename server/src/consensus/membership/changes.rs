@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use d_engine_proto::{NodeId, v1};
-use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
+use openraft::{ChangeMembers, Precondition};
 
 use super::introduction::with_addresses;
 use super::manager::MembershipTask;
@@ -17,7 +17,7 @@ use super::request::{ChangeError, Job, MemberChange};
 use super::view::View;
 use crate::clock::Moment;
 use crate::consensus::requests::applied_by;
-use crate::consensus::types::Member;
+use crate::consensus::types::{LogId, Member, Types};
 
 impl MembershipTask {
     /// As [`change_now`](Self::change_now), but gives members the time to be heard: a leader that was just elected has
@@ -165,8 +165,17 @@ impl MembershipTask {
 
     /// Returns once the change is committed and visible in this node's membership.
     pub(super) async fn commit(&self, change: ChangeMembers<u32, Member>) -> Result<(), ChangeError> {
+        self.commit_if(change, None).await.map(drop)
+    }
+
+    /// As [`commit`](Self::commit), if the precondition holds. Returns the position of the new membership.
+    pub(super) async fn commit_if(
+        &self,
+        change: ChangeMembers<u32, Member>,
+        precondition: Option<Precondition<Types>>,
+    ) -> Result<LogId, ChangeError> {
         let interrupted = |reason: String| ChangeError::Interrupted { reason };
-        let position = match self.raft.change_membership(change, true).await {
+        let position = match self.raft.change_membership_if(change, true, precondition).await {
             Ok(response) => response.log_id,
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_)))) => {
                 return Err(ChangeError::InProgress);
@@ -179,7 +188,7 @@ impl MembershipTask {
         let mut metrics = self.raft.metrics();
         loop {
             if *metrics.borrow_watched().committed_membership_config.log_id() >= Some(position) {
-                return Ok(());
+                return Ok(position);
             }
             if WatchReceiver::changed(&mut metrics).await.is_err() {
                 return Err(interrupted("the node is shutting down".to_owned()));

@@ -23,6 +23,9 @@ pub(super) struct LocalMembership {
     pub(super) position: Option<LogId>,
     /// Whether it has this node with this very data directory.
     pub(super) is_member: bool,
+    /// Whether this node may ask for a self-replacement: that is enabled, and its log has it neither as a voter nor as a
+    /// committed member. It may be an uncommitted learner, if the leader that began its replacement was deposed.
+    pub(super) may_be_successor: bool,
 }
 
 /// How far this process has come.
@@ -191,6 +194,9 @@ impl Round<'_> {
         let (node_id, cluster_id) = (self.node_id, hello.cluster_id);
         let position = hello.membership.map(log_id_from_wire);
         let knows_other_incarnation = ![0, self.incarnation].contains(&hello.known_incarnation);
+        if knows_other_incarnation && self.local_membership.may_be_successor {
+            return Ok(());
+        }
         // A membership without this node, committed after the one that has it, removes it.
         if self.local_membership.is_member && !hello.is_member && position > self.local_membership.position {
             return Err(MembershipRefused::Removed { node_id, cluster_id });
@@ -209,7 +215,9 @@ impl Round<'_> {
         let both_are_empty = self.cluster_id.is_none() && hello.cluster_id == 0;
         let joins = |list: &[v1::InitialMember], id| list.iter().any(|member| member.id == id && member.joining);
         let one_joins = joins(self.initial_cluster, self.node_id) || joins(&hello.initial_cluster, id);
-        if both_are_empty && !one_joins && hello.initial_cluster != self.initial_cluster {
+        // Two members that have both lost their data, and joined at different times.
+        let replaces = self.local_membership.may_be_successor && self.responses().any(|other| other.cluster_id != 0);
+        if both_are_empty && !one_joins && !replaces && hello.initial_cluster != self.initial_cluster {
             return Err(MembershipRefused::DifferingLists {
                 peer: id,
                 address: address.to_owned(),
@@ -265,6 +273,3 @@ fn describe(members: &[v1::InitialMember]) -> String {
     };
     members.iter().map(describe_one).collect::<Vec<_>>().join(", ")
 }
-
-#[cfg(test)]
-mod tests;

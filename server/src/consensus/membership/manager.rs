@@ -7,7 +7,8 @@
 //!   vote,
 //! - records the new addresses of members that have moved, and adds fresh nodes that ask for it; a voter that has moved
 //!   is a learner until it has caught up (`identity` says why),
-//! - promotes learners that are to become voters and have caught up.
+//! - promotes learners that are to become voters and have caught up,
+//! - replaces a member whose empty successor asks for it (`replacement`).
 //!
 //! An id may be used again with another data directory, since a node campaigns only while the membership in its log
 //! names its own incarnation. Without this:
@@ -29,6 +30,7 @@ use tokio::time::Instant;
 use super::bootstrap::{Bootstrap, is_at};
 use super::introduction::{Introduction, is_waiting_for, with_addresses};
 use super::placement::is_moving;
+use super::replacement::Requests;
 use super::request::{ChangeError, Job};
 use super::view::View;
 use crate::consensus::election::{Leadership, SetBack, Succession, Transfer, UnresponsiveMembers, VoteWithholding};
@@ -96,6 +98,8 @@ enum Action {
     Move(u32, Member),
     Add(Member, u32),
     Promote(u32),
+    /// With the time for which this node has led.
+    ConsiderReplacement(Introduction, Duration),
 }
 
 impl MembershipTask {
@@ -103,6 +107,7 @@ impl MembershipTask {
         let (changes, requests) = mpsc::channel(MEMBER_CHANGES_WAITING_MAX);
         let (introductions, introduced) = mpsc::channel(MEMBER_CHANGES_WAITING_MAX);
         tokio::spawn(poison.guard("membership monitoring", self.clone().follow_membership(vote_withholding)));
+        tokio::spawn(poison.guard("self-replacement monitoring", self.clone().count_replacements()));
         tokio::spawn(poison.guard("the membership manager", self.run(requests, introduced, poison.clone())));
         MembershipManager { changes, introductions }
     }
@@ -156,6 +161,7 @@ impl MembershipTask {
         let mut round = tokio::time::interval(ROUND);
         round.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut arrivals: VecDeque<Introduction> = VecDeque::new();
+        let mut successors = Requests::default();
         let mut unresponsive = UnresponsiveMembers::default();
         let mut under_way: Option<tokio::task::JoinHandle<bool>> = None;
         let mut rest_until = Instant::now();
@@ -186,7 +192,9 @@ impl MembershipTask {
                     })));
                 }
                 Some(introduction) = introduced.recv() => {
-                    if let Some(arrival) = self.accept_introduction(introduction).await
+                    if self.may_be_successor(&introduction) {
+                        successors.push(introduction);
+                    } else if let Some(arrival) = self.accept_introduction(introduction).await
                         && arrivals.len() < MEMBER_CHANGES_WAITING_MAX
                     {
                         arrivals.push_back(arrival);
@@ -207,7 +215,11 @@ impl MembershipTask {
                     arrivals.clear();
                     continue;
                 };
-                if let Some(action) = self.next_action(&view, &mut arrivals) {
+                // Replacements come last: a rejected one is requested again and again.
+                let action = self.next_action(&view, &mut arrivals).or_else(|| {
+                    successors.pop(view.vote).map(|(node, led_for)| Action::ConsiderReplacement(node, led_for))
+                });
+                if let Some(action) = action {
                     let membership_task = self.clone();
                     let performing = async move { membership_task.perform(action, view).await };
                     under_way = Some(tokio::spawn(poison.guard(CHANGE, performing)));
@@ -285,6 +297,7 @@ impl MembershipTask {
     async fn perform(&self, action: Action, view: View) -> bool {
         let (name, done) = match action {
             Action::RetryTransfer => return self.transfer.run(None).await.is_ok(),
+            Action::ConsiderReplacement(node, led_for) => return self.consider_replacement(&view, node, led_for).await,
             Action::StepDown => {
                 tracing::info!("the leader is no longer a voter: transferring leadership");
                 let transferred = self.transfer.run(None).await.is_ok();

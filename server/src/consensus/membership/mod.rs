@@ -8,6 +8,7 @@ mod introduction;
 mod manager;
 mod placement;
 mod publication;
+mod replacement;
 mod request;
 mod view;
 
@@ -15,5 +16,6 @@ pub(crate) use bootstrap::Bootstrap;
 pub(crate) use introduction::Introduction;
 pub(crate) use manager::{MembershipManager, MembershipTask};
 pub(crate) use publication::publish;
+pub(crate) use replacement::SelfReplacement;
 pub(crate) use request::Job;
 pub use request::{ChangeError, MemberChange};

@@ -45,12 +45,14 @@ impl MembershipTask {
         }
     }
 
-    /// Whether a member runs at its recorded address. After an update, its streams at the old address may go on for a
-    /// while, so that it has caught up proves nothing.
+    /// Whether a member runs at its recorded address, and has the entry that records it. openraft's progress proves
+    /// neither: after an update, the streams to the old address may go on for a while, and after a self-replacement, the
+    /// progress is that of the lost data directory until the successor has rejected an append.
     pub(super) async fn has_arrived(&self, view: &View, id: u32) -> bool {
-        let Some(member) = view.members.get(&id).filter(|member| is_moving(member)) else { return true };
+        let is_in_doubt = |member: &&Member| is_moving(member) || self.bootstrap.self_replacement.is_enabled;
+        let Some(member) = view.members.get(&id).filter(is_in_doubt) else { return true };
         let hello = self.peers.hello(id, &member.peer_address, Vec::new(), None).await;
-        hello.is_ok_and(|hello| (hello.node_id, hello.incarnation) == (id, member.incarnation))
+        hello.is_ok_and(|hello| (hello.node_id, hello.incarnation) == (id, member.incarnation) && hello.was_added)
     }
 
     async fn relocate(&self, view: &View, id: u32, member: &Member, address: &str) -> Result<(), ChangeError> {

@@ -1,4 +1,4 @@
-//! Asks a cluster for its members, before this node has an id.
+//! Asks a cluster for its members, before this node has an id or can open its data.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,6 +31,13 @@ impl Inquiry {
             let failed = addresses.iter().zip(&answers).filter_map(|(at, answer)| Some((at, answer.as_ref().err()?)));
             failed.map(|(at, reason)| format!("{at}: {reason}")).collect::<Vec<_>>().join("; ")
         })
+    }
+
+    /// The responses of all members that follow a leader, starting from those at `addresses`. Fails as
+    /// [`members`](Self::members) does.
+    pub(crate) async fn survey(&self, addresses: &[String]) -> Result<Vec<v1::HelloResponse>, String> {
+        let members = self.members(addresses).await?;
+        Ok(join_all(members.iter().map(|member| self.ask(&member.address))).await.into_iter().flatten().collect())
     }
 
     async fn ask(&self, address: &str) -> Result<v1::HelloResponse, String> {

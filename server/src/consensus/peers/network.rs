@@ -370,11 +370,11 @@ impl Connection {
         Self { peers: peers.clone(), target, member: member.clone(), class, heartbeats: None, snapshot_failure: None }
     }
 
-    /// openraft keeps this client when a member that was added before it started gets its incarnation. That happens
-    /// once: no other incarnation ever replaces it here.
+    /// openraft keeps this client when a learner gets another incarnation: at the first start of one that was added
+    /// before, and by a self-replacement. A voter's incarnation never changes.
     fn learn_incarnation(&mut self) {
-        if !self.member.has_started()
-            && let Some(known) = self.peers.known_addresses.lock().get(&self.target)
+        if let Some(known) = self.peers.known_addresses.lock().get(&self.target)
+            && known.incarnation != self.member.incarnation
         {
             (self.member.incarnation, self.member.peer_address) = (known.incarnation, known.address.clone());
         }

@@ -1,0 +1,123 @@
+//! Decides whether a leader replaces a member now. Pure: `leader` gathers the evidence and makes the change.
+
+use d_engine_proto::v1;
+
+use crate::consensus::membership::view::View;
+use crate::limits::{SELF_REPLACEMENT_WINDOW, SELF_REPLACEMENTS_MAX};
+
+/// What the leader has just found out.
+pub(super) struct Evidence<'a> {
+    /// The member to replace.
+    pub(super) id: u32,
+    pub(super) leader_id: u32,
+    pub(super) cluster_id: u64,
+    /// Taken after the responses below had arrived.
+    pub(super) view: &'a View,
+    /// Whether the leader has led for long enough to have heard from every member that runs.
+    pub(super) has_listened: bool,
+    /// The response at the successor's address.
+    pub(super) successor: &'a v1::HelloResponse,
+    /// Whether that address is the member's, by the membership or by the leader's configuration.
+    pub(super) is_at_member_address: bool,
+    /// The response at the member's known address.
+    pub(super) incumbent: Option<&'a v1::HelloResponse>,
+    /// The responses of the other voters, without the leader.
+    pub(super) voters: &'a [v1::HelloResponse],
+    /// The members at the limit, by the leader's own count.
+    pub(super) replaced_too_often: &'a [u32],
+}
+
+/// Why a member is not replaced now.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Rejection {
+    #[error("the node does not ask to replace the member's current data directory")]
+    NotRequested,
+    #[error("the leader was just elected, and has not heard from all members yet")]
+    NewLeader,
+    #[error(
+        "the node is not at the member's peer address; start it there, or run `d-engine member replace` with the new \
+         address"
+    )]
+    OtherAddress,
+    #[error(
+        "the member still responds with its old data directory; if that process keeps running, stop one of the two"
+    )]
+    StillResponds,
+    #[error("another membership change is not committed yet")]
+    ChangeInProgress,
+    #[error("member {0} has to catch up and be promoted first; if it is permanently gone, remove it")]
+    OtherLearner(u32),
+    #[error(
+        "{responding} of the {voters} voters respond, which is no quorum; start the members that are down, and if a \
+         majority cannot return, follow docs/operating/disaster-recovery.md"
+    )]
+    NoQuorum { responding: usize, voters: usize },
+    #[error(
+        "the member was already replaced {SELF_REPLACEMENTS_MAX} times in the last {} minutes; find out why it loses \
+         its data, then wait or run `d-engine member replace`",
+        SELF_REPLACEMENT_WINDOW.as_secs() / 60
+    )]
+    TooOften,
+    #[error("{0}")]
+    Unfit(String),
+}
+
+pub(super) fn decide(evidence: &Evidence<'_>) -> Result<(), Rejection> {
+    let Evidence { id, view, successor, .. } = *evidence;
+    let member = view.members.get(&id).filter(|member| member.has_started()).ok_or(Rejection::NotRequested)?;
+    // It has this cluster's ID if an earlier leader recorded it, and was deposed before that entry was committed.
+    let is_of_this_cluster = [0, evidence.cluster_id].contains(&successor.cluster_id);
+    let is_successor = successor.node_id == id && ![0, member.incarnation].contains(&successor.incarnation);
+    if !is_successor || !is_of_this_cluster || successor.replaces != member.incarnation {
+        return Err(Rejection::NotRequested);
+    }
+    if !evidence.is_at_member_address {
+        return Err(Rejection::OtherAddress);
+    }
+    if !evidence.has_listened {
+        return Err(Rejection::NewLeader);
+    }
+    let responds = evidence.incumbent.is_some_and(|hello| hello.incarnation == member.incarnation);
+    if responds || view.live.contains_key(&id) {
+        return Err(Rejection::StillResponds);
+    }
+    check_quorum(evidence)?;
+    check_no_other_change(id, view)?;
+    let counts = evidence.voters.iter().map(|hello| &hello.replaced_too_often[..]);
+    if counts.chain([evidence.replaced_too_often]).any(|at_limit| at_limit.contains(&id)) {
+        return Err(Rejection::TooOften);
+    }
+    Ok(())
+}
+
+/// Checks that the other voters that follow this leader are a majority of all voters. They are then also a majority of
+/// the remaining voters, so both halves of the joint configuration commit without the member.
+fn check_quorum(evidence: &Evidence<'_>) -> Result<(), Rejection> {
+    let Evidence { id, leader_id, view, .. } = *evidence;
+    let follows = |voter: u32| {
+        let incarnation = view.members.get(&voter).map(|member| member.incarnation);
+        let mut responses = evidence.voters.iter();
+        view.live.contains_key(&voter)
+            && responses.any(|hello| {
+                (hello.node_id, Some(hello.incarnation), hello.leader_id) == (voter, incarnation, leader_id)
+            })
+    };
+    let responding = view.voters.iter().filter(|voter| **voter != id && (**voter == leader_id || follows(**voter)));
+    let (responding, voters) = (responding.count(), view.voters.len());
+    if 2 * responding <= voters {
+        return Err(Rejection::NoQuorum { responding, voters });
+    }
+    Ok(())
+}
+
+/// A promotable learner is a replacement, a move or an addition that is not finished. One that does not respond delays
+/// only voters: two learners that have both lost their data would otherwise wait for each other.
+fn check_no_other_change(id: u32, view: &View) -> Result<(), Rejection> {
+    if view.joint || !view.committed {
+        return Err(Rejection::ChangeInProgress);
+    }
+    let learners = view.members.iter().filter(|(other, member)| member.promotable && !view.voters.contains(other));
+    let mut others = learners.map(|(other, _)| *other).filter(|other| *other != id);
+    let other = others.find(|other| view.voters.contains(&id) || view.live.contains_key(other));
+    other.map_or(Ok(()), |other| Err(Rejection::OtherLearner(other)))
+}

@@ -1,0 +1,63 @@
+//! Limits how often a member is replaced.
+//!
+//! Every member counts the replacements that it sees, and the leader asks the voters before it replaces a member. So the
+//! count is lost only if all voters that respond have restarted since.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use openraft::async_runtime::watch::WatchReceiver;
+
+use crate::clock::Moment;
+use crate::consensus::membership::manager::MembershipTask;
+use crate::consensus::types::Member;
+use crate::limits::{SELF_REPLACEMENT_WINDOW, SELF_REPLACEMENTS_MAX};
+
+impl MembershipTask {
+    /// Follows the committed membership. Ends with openraft.
+    pub(crate) async fn count_replacements(self) {
+        let (local, state) = (&self.bootstrap.local, &self.bootstrap.self_replacement);
+        let incarnation = |members: &BTreeMap<u32, Member>, id| members.get(&id).map(|member| member.incarnation);
+        let mut metrics = self.raft.server_metrics();
+        let mut before = BTreeMap::new();
+        loop {
+            let committed = metrics.borrow_watched().committed_membership_config.clone();
+            let after = committed.nodes().map(|(id, member)| (*id, member.clone())).collect();
+            // The changes that a new node replays happened at unknown times.
+            if incarnation(&before, local.node_id) == Some(local.incarnation) {
+                state.history.lock().observe(&before, &after, Moment::now());
+            }
+            state.rejections.lock().retain(|id, _| incarnation(&before, *id) == incarnation(&after, *id));
+            before = after;
+            if WatchReceiver::changed(&mut metrics).await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+/// The times of each member's latest replacements, the oldest first.
+#[derive(Default)]
+pub(super) struct History(BTreeMap<u32, VecDeque<Moment>>);
+
+impl History {
+    /// Notes the members whose incarnation has changed. A member that an operator removes starts over.
+    pub(super) fn observe(&mut self, before: &BTreeMap<u32, Member>, after: &BTreeMap<u32, Member>, now: Moment) {
+        self.0.retain(|id, _| after.contains_key(id));
+        for (id, member) in after {
+            if before.get(id).is_some_and(|old| old.has_started() && old.incarnation != member.incarnation) {
+                let times = self.0.entry(*id).or_default();
+                if times.len() == SELF_REPLACEMENTS_MAX {
+                    times.pop_front();
+                }
+                times.push_back(now);
+            }
+        }
+    }
+
+    pub(super) fn at_limit(&self, now: Moment) -> Vec<u32> {
+        let is_at_limit = |times: &VecDeque<Moment>| {
+            times.iter().filter(|time| now.since(**time) < SELF_REPLACEMENT_WINDOW).count() >= SELF_REPLACEMENTS_MAX
+        };
+        self.0.iter().filter(|(_, times)| is_at_limit(times)).map(|(id, _)| *id).collect()
+    }
+}

@@ -1,0 +1,155 @@
+//! The leader's side: queues the nodes that may ask for a replacement, gathers the evidence, and changes the membership.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use d_engine_proto::v1;
+use futures_util::future::join_all;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::{ChangeMembers, Precondition, ServerState};
+
+use super::decision::{Evidence, Rejection, decide};
+use crate::clock::Moment;
+use crate::consensus::membership::introduction::{Introduction, with_addresses};
+use crate::consensus::membership::manager::MembershipTask;
+use crate::consensus::membership::request::ChangeError;
+use crate::consensus::membership::view::View;
+use crate::consensus::types::{Member, RaftVote};
+use crate::limits::MEMBER_CHANGES_WAITING_MAX;
+use crate::metrics::self_replacement::ReplacementStep;
+
+/// The nodes that have said hello under a member's ID with another data directory.
+#[derive(Default)]
+pub(crate) struct Requests {
+    waiting: VecDeque<Introduction>,
+    /// This node's leadership, and when it was first seen.
+    leading_since: Option<(RaftVote, Moment)>,
+}
+
+impl Requests {
+    /// If there is no room, the node will say hello again.
+    pub(crate) fn push(&mut self, node: Introduction) {
+        let is_new = self.waiting.iter().all(|other| (other.id, &other.addresses) != (node.id, &node.addresses));
+        if is_new && self.waiting.len() < MEMBER_CHANGES_WAITING_MAX {
+            self.waiting.push_back(node);
+        }
+    }
+
+    /// To be called regularly while this node leads. Returns the next node, and for how long this node has led.
+    pub(crate) fn pop(&mut self, vote: RaftVote) -> Option<(Introduction, Duration)> {
+        let now = Moment::now();
+        self.leading_since.take_if(|(known, _)| *known != vote);
+        let (_, since) = *self.leading_since.get_or_insert((vote, now));
+        Some((self.waiting.pop_front()?, now.since(since)))
+    }
+}
+
+impl MembershipTask {
+    /// Whether this node leads, and has to find out whether `node` asks to replace a member.
+    pub(crate) fn may_be_successor(&self, node: &Introduction) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let member = metrics.membership_config.membership().get_node(&node.id);
+        self.bootstrap.self_replacement.is_enabled
+            && metrics.state == ServerState::Leader
+            && member.is_some_and(|member| member.has_started() && member.incarnation != node.incarnation)
+    }
+
+    /// Replaces the member with the ID of `node`, if it may. Returns false if the leader should pause before its next
+    /// change.
+    pub(in crate::consensus::membership) async fn consider_replacement(
+        &self,
+        before: &View,
+        node: Introduction,
+        led_for: Duration,
+    ) -> bool {
+        let (id, state) = (node.id, &self.bootstrap.self_replacement);
+        let (view, successor) = match self.examine(before, &node, led_for).await {
+            Ok(granted) => granted,
+            // Neither needs an operator's attention.
+            Err(Rejection::NotRequested | Rejection::NewLeader) => return true,
+            Err(rejection) => {
+                let reason = rejection.to_string();
+                if state.rejections.lock().insert(id, reason.clone()).as_ref() != Some(&reason) {
+                    tracing::warn!(member = id, "self-replacement rejected for now: {reason}");
+                    state.metrics.count(ReplacementStep::Rejected);
+                }
+                return false;
+            }
+        };
+        state.rejections.lock().remove(&id);
+        let replaced = self.replace(&view, node.addresses.peer, successor).await;
+        if let Err(error) = &replaced {
+            tracing::warn!(member = id, %error, "self-replacement was interrupted; the leader will continue it");
+        }
+        replaced.is_ok()
+    }
+
+    /// Gathers fresh evidence, and returns the view and the successor's response by which the request is granted.
+    async fn examine(
+        &self,
+        before: &View,
+        node: &Introduction,
+        led_for: Duration,
+    ) -> Result<(View, v1::HelloResponse), Rejection> {
+        let (id, address, leader_id) = (node.id, &node.addresses.peer, self.bootstrap.local.node_id);
+        let known_address = |id: u32| before.members.get(&id).map(|member| self.peers.address_of(id, member));
+        let hello =
+            async |id: u32, address: Option<String>| self.peers.hello(id, &address?, Vec::new(), None).await.ok();
+        // A silent voter would delay the decision until its hello times out.
+        let voters =
+            before.voters.iter().filter(|voter| ![id, leader_id].contains(voter) && before.live.contains_key(voter));
+        let voters: Vec<_> = voters.map(|voter| hello(*voter, known_address(*voter))).collect();
+        let (successor, incumbent, voters) =
+            tokio::join!(hello(id, Some(address.clone())), hello(id, known_address(id)), join_all(voters));
+        let successor = successor.ok_or(Rejection::NotRequested)?;
+        let view = self.view().await.filter(|view| view.vote == before.vote).ok_or(Rejection::NewLeader)?;
+        decide(&Evidence {
+            id,
+            leader_id,
+            cluster_id: self.bootstrap.local.cluster_id().unwrap_or(0),
+            view: &view,
+            has_listened: led_for >= self.transfer.timings.liveness_timeout(),
+            successor: &successor,
+            is_at_member_address: known_address(id).as_ref() == Some(address)
+                || self.bootstrap.is_configured(id, address),
+            incumbent: incumbent.as_ref(),
+            voters: &voters.into_iter().flatten().collect::<Vec<_>>(),
+            replaced_too_often: &self.bootstrap.self_replacement.replaced_too_often(),
+        })?;
+        self.check_fitness(address, &successor).map_err(|unfit| Rejection::Unfit(unfit.to_string()))?;
+        Ok((view, successor))
+    }
+
+    /// Each step requires the membership that the step before it has left, so no other change can come in between.
+    async fn replace(&self, view: &View, address: String, successor: v1::HelloResponse) -> Result<(), ChangeError> {
+        let (id, metrics) = (successor.node_id, &self.bootstrap.self_replacement.metrics);
+        let mut member = view.members.get(&id).cloned().ok_or(ChangeError::NoMember { id: id.into() })?;
+        let set = |member: &Member| ChangeMembers::SetNodes(BTreeMap::from([(id, member.clone())]));
+        let after = |last_membership_log_id| Some(Precondition::LastMembershipLogId { last_membership_log_id });
+        let mut position = view.position;
+        if view.voters.contains(&id) {
+            member.promotable = true;
+            let demotion = ChangeMembers::Batch(vec![set(&member), ChangeMembers::RemoveVoters(BTreeSet::from([id]))]);
+            position = Some(self.commit_if(demotion, after(position)).await?);
+            tracing::warn!(member = id, "self-replacement: demoted a voter that has lost its data");
+            metrics.count(ReplacementStep::Demoted);
+        }
+        let addresses = v1::Addresses {
+            peer: address,
+            client: successor.client_address,
+            application: successor.application_address,
+        };
+        let learner = Member { incarnation: successor.incarnation, ..with_addresses(&member, addresses) };
+        self.commit_if(set(&learner), after(position)).await?;
+        tracing::warn!(
+            member = id,
+            lost = format_args!("{:016x}", member.incarnation),
+            new = format_args!("{:016x}", learner.incarnation),
+            promotable = learner.promotable,
+            "self-replacement: replaced a member with its empty successor, which catches up as a learner"
+        );
+        metrics.count(ReplacementStep::Replaced);
+        Ok(())
+    }
+}

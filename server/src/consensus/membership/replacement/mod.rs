@@ -1,0 +1,61 @@
+//! Self-replacement: a node without data takes the place of the member with its ID.
+//!
+//! ```text
+//! successor                                   leader
+//! hello ─────────────────────────────────────► "I know your ID by incarnation X"
+//! hello ─────────────────────────────────────► another incarnation under a member's ID: look into it
+//! "I replace X" ◄───────────────────────────── hello, at the member's address; also to the other voters
+//!                                              decides (`decision`)
+//!                                              demotes X to a promotable learner, by joint consensus
+//! catches up ◄──────────────────────────────── records the successor's incarnation in place of X
+//! votes                                        promotes it, like any learner that has caught up
+//! ```
+//!
+//! The request is the successor's *response*, which the leader fetches from the member's address when it decides. So a
+//! late or duplicated hello requests nothing, and only the process at that address can request anything.
+//!
+//! The ID never leaves the membership, and the member stays promotable. So any leader can continue after any step, and
+//! sees from the membership alone that a replacement is under way. The incarnation changes only after the demotion is
+//! committed: otherwise the empty successor would vote in place of a member that has acknowledged entries.
+
+mod decision;
+mod history;
+mod leader;
+mod successor;
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+
+use crate::clock::Moment;
+use crate::metrics::self_replacement::SelfReplacementMetrics;
+use history::History;
+pub(super) use leader::Requests;
+use successor::Request;
+
+/// This node's part in self-replacements: as a successor, as a leader, and as a witness.
+pub(crate) struct SelfReplacement {
+    /// `cluster.self_replacement`
+    pub(super) is_enabled: bool,
+    request: Mutex<Request>,
+    history: Mutex<History>,
+    /// Why this node last rejected a request, by the member's ID.
+    rejections: Mutex<BTreeMap<u32, String>>,
+    metrics: SelfReplacementMetrics,
+}
+
+impl SelfReplacement {
+    pub(crate) fn new(is_enabled: bool, metrics: SelfReplacementMetrics) -> Self {
+        Self { is_enabled, request: Mutex::default(), history: Mutex::default(), rejections: Mutex::default(), metrics }
+    }
+
+    /// The members that must not be replaced again yet.
+    pub(super) fn replaced_too_often(&self) -> Vec<u32> {
+        self.history.lock().at_limit(Moment::now())
+    }
+
+    /// Why this node last rejected a request to replace a member; empty if it did not.
+    pub(super) fn rejection(&self, id: u32) -> String {
+        self.rejections.lock().get(&id).cloned().unwrap_or_default()
+    }
+}

@@ -1,0 +1,81 @@
+//! The side of the node without data: finds out which incarnation it has to replace, and logs why it waits.
+
+use d_engine_proto::v1;
+
+use super::SelfReplacement;
+use crate::consensus::membership::handshake::Hellos;
+use crate::consensus::peers::wire::log_id_from_wire;
+use crate::metrics::self_replacement::ReplacementStep;
+
+/// What this process asks for.
+#[derive(Default)]
+pub(super) struct Request {
+    /// The incarnation to replace; 0: none.
+    replaces: u64,
+    was_ever_made: bool,
+    /// Why it waits, as last logged.
+    obstacle: String,
+}
+
+impl SelfReplacement {
+    /// The incarnation that this node asks to replace; 0: none.
+    pub(crate) fn replaces(&self) -> u64 {
+        self.request.lock().replaces
+    }
+
+    /// Whether this process has learned that its ID belongs to a cluster.
+    pub(crate) fn was_ever_requested(&self) -> bool {
+        self.request.lock().was_ever_made
+    }
+
+    /// Updates the request after a round of hellos. A node that is no `candidate` requests nothing.
+    pub(crate) fn update_request(&self, own_incarnation: u64, is_candidate: bool, hellos: &Hellos) {
+        let of_cluster = hellos.values().filter(|hello| hello.cluster_id != 0);
+        let newest = of_cluster.max_by_key(|hello| (hello.membership.map(log_id_from_wire), leads(hello)));
+        let request = &mut *self.request.lock();
+        let replaces = match newest {
+            _ if !is_candidate => 0,
+            Some(hello) if hello.known_incarnation == own_incarnation => 0,
+            Some(hello) => hello.known_incarnation,
+            None => request.replaces,
+        };
+        if replaces != request.replaces {
+            if replaces == 0 {
+                tracing::info!("self-replacement: the lost data directory is no longer a member");
+            } else {
+                tracing::warn!(
+                    lost = format_args!("{replaces:016x}"),
+                    "self-replacement: the cluster knows this node by a data directory that it does not have; asking \
+                     the leader to replace that member"
+                );
+                self.metrics.count(ReplacementStep::Requested);
+            }
+            *request = Request { replaces, was_ever_made: true, obstacle: String::new() };
+            self.metrics.set_waiting(replaces != 0);
+        }
+        let obstacle = obstacle(hellos);
+        if replaces != 0 && !obstacle.is_empty() && obstacle != request.obstacle {
+            tracing::warn!("self-replacement is waiting: {obstacle}");
+            obstacle.clone_into(&mut request.obstacle);
+        }
+    }
+}
+
+fn leads(hello: &v1::HelloResponse) -> bool {
+    hello.leader_id == hello.node_id
+}
+
+/// Why the request is not granted; empty if no reason is known.
+fn obstacle(hellos: &Hellos) -> &str {
+    match hellos.values().find(|hello| leads(hello)) {
+        None => {
+            "no leader responds; start the other members, and if a majority of the voters have lost their data, follow \
+             docs/operating/disaster-recovery.md"
+        }
+        Some(leader) if !leader.allows_self_replacement => {
+            "the leader does not have cluster.self_replacement enabled, or runs a release before 0.4.0; enable it on \
+             every member, or run `d-engine member replace`"
+        }
+        Some(leader) => &leader.replacement_rejection,
+    }
+}

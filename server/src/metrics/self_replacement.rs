@@ -1,0 +1,76 @@
+//! The metrics of `cluster.self_replacement`.
+
+use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+use super::add;
+
+/// A step of a self-replacement.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ReplacementStep {
+    /// This node has moved its corrupt data aside.
+    Quarantined,
+    /// This node has asked to replace a member.
+    Requested,
+    /// As the leader, this node has rejected a request, or has found another reason to reject it.
+    Rejected,
+    /// As the leader, this node has taken the vote from the lost member.
+    Demoted,
+    /// As the leader, this node has recorded the new data directory.
+    Replaced,
+}
+
+impl ReplacementStep {
+    const ALL: [Self; 5] = [Self::Quarantined, Self::Requested, Self::Rejected, Self::Demoted, Self::Replaced];
+
+    const fn labels(self) -> StepLabels {
+        let step = match self {
+            Self::Quarantined => "quarantined",
+            Self::Requested => "requested",
+            Self::Rejected => "rejected",
+            Self::Demoted => "demoted",
+            Self::Replaced => "replaced",
+        };
+        StepLabels { step }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct StepLabels {
+    step: &'static str,
+}
+
+/// Clones share their values.
+#[derive(Clone, Debug)]
+pub(crate) struct SelfReplacementMetrics {
+    steps: Family<StepLabels, Counter>,
+    waiting: Gauge,
+}
+
+impl SelfReplacementMetrics {
+    pub(super) fn register(registry: &mut Registry) -> Self {
+        let metrics = Self {
+            steps: add(registry, "self_replacement_steps", "Steps of self-replacements taken by this node"),
+            waiting: add(
+                registry,
+                "self_replacement_waiting",
+                "1 while this node waits to replace a member, otherwise 0",
+            ),
+        };
+        for step in ReplacementStep::ALL {
+            drop(metrics.steps.get_or_create(&step.labels()));
+        }
+        metrics
+    }
+
+    pub(crate) fn count(&self, step: ReplacementStep) {
+        self.steps.get_or_create(&step.labels()).inc();
+    }
+
+    pub(crate) fn set_waiting(&self, is_waiting: bool) {
+        self.waiting.set(is_waiting.into());
+    }
+}

@@ -1,0 +1,155 @@
+//! Moves a node's corrupt data aside, so that the node starts empty and the data can still be examined.
+//!
+//! ```text
+//! quarantine.partial/   being filled: the next start finishes the move, since half of the data must never be opened
+//! quarantine/           complete, with the layout of a data directory and a file REASON
+//! log/quarantine/       the log's files, if `log` is a mount point or a symbolic link; `snapshots` likewise
+//! ```
+//! Everything is renamed within its own file system, and the data directory itself stays, as it may be a mount point.
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
+use std::path::Path;
+
+use d_engine_proto::text;
+
+use super::directory::{DirectoryLock, create_durably, io_error, lock_directory};
+use super::layout::{
+    CORRUPT_FILE, DIVERGED_FILE, LOG_DIRECTORY, NEW_CLUSTER_FILE, QUARANTINE_DIRECTORY, SNAPSHOT_DIRECTORY,
+    STATE_DIRECTORY,
+};
+use super::{StorageError, crash_points};
+
+const PARTIAL: &str = "quarantine.partial";
+const REASON_FILE: &str = "REASON";
+/// The directories that may be on other file systems. The state cannot be: it is renamed when a snapshot is installed.
+const RELOCATABLE: [&str; 2] = [LOG_DIRECTORY, SNAPSHOT_DIRECTORY];
+
+/// Records, for the next start, that the running node has found corrupt data. Blocks.
+pub(crate) fn mark(root: &Path, reason: &str) -> Result<(), StorageError> {
+    write(&root.join(CORRUPT_FILE), reason).and_then(|()| sync(root))
+}
+
+/// What [`mark`] has recorded.
+pub(crate) fn marked(root: &Path) -> Option<String> {
+    fs::read_to_string(root.join(CORRUPT_FILE)).ok().map(|reason| reason.trim_end().to_owned())
+}
+
+/// Removes that record.
+pub(crate) fn unmark(root: &Path) -> Result<(), StorageError> {
+    let path = root.join(CORRUPT_FILE);
+    fs::remove_file(&path).map_err(|error| io_error("remove", &path, &error))
+}
+
+/// Moves the data in `root` aside, in place of any earlier copy. Blocks.
+///
+/// # Errors
+/// [`StorageError::Locked`] if a node uses the data; [`StorageError::Io`].
+pub(crate) fn move_aside(root: &Path, reason: &str) -> Result<(), StorageError> {
+    let _locks = lock(root)?;
+    for parent in RELOCATABLE.map(|name| root.join(name)).into_iter().chain([root.to_owned()]) {
+        let earlier = parent.join(QUARANTINE_DIRECTORY);
+        if earlier.exists() {
+            tracing::warn!(
+                directory = %text::path(&earlier),
+                "self-replacement: deleting the corrupt data that was moved aside earlier, because only one copy is kept"
+            );
+            fs::remove_dir_all(&earlier).map_err(|error| io_error("remove", &earlier, &error))?;
+            sync(&parent)?;
+        }
+    }
+    crash_points::reach("quarantine/cleared")?;
+    let partial = root.join(PARTIAL);
+    create(&partial)?;
+    write(&partial.join(REASON_FILE), reason)?;
+    finish(root)
+}
+
+/// Whether a move was interrupted.
+pub(crate) fn is_unfinished(root: &Path) -> bool {
+    root.join(PARTIAL).exists()
+}
+
+/// Finishes a move that was interrupted. Blocks, and fails as [`move_aside`] does.
+pub(crate) fn resume(root: &Path) -> Result<(), StorageError> {
+    let _locks = lock(root)?;
+    finish(root)
+}
+
+/// A running node holds the lock of its log. That of `root` excludes another move once the log is gone.
+fn lock(root: &Path) -> Result<Vec<DirectoryLock>, StorageError> {
+    [root, &root.join(LOG_DIRECTORY)].into_iter().filter(|path| path.exists()).map(lock_directory).collect()
+}
+
+fn finish(root: &Path) -> Result<(), StorageError> {
+    let partial = root.join(PARTIAL);
+    for name in names(root)?.into_iter().filter(|name| name.to_str().is_some_and(is_node_data)) {
+        crash_points::reach("quarantine/moving")?;
+        let path = root.join(&name);
+        let is_relocatable = RELOCATABLE.iter().any(|relocatable| name == *relocatable);
+        // Without the link, the new directory would be created on the wrong disk.
+        if is_relocatable && path.is_symlink() {
+            move_contents(&path)?;
+            continue;
+        }
+        match fs::rename(&path, partial.join(&name)) {
+            Err(error) if is_relocatable && is_mount_point(&error) => move_contents(&path)?,
+            renamed => renamed.map_err(|error| io_error("move aside", &path, &error))?,
+        }
+    }
+    sync(&partial)?;
+    sync(root)?;
+    crash_points::reach("quarantine/moved")?;
+    let complete = root.join(QUARANTINE_DIRECTORY);
+    fs::rename(&partial, &complete).map_err(|error| io_error("rename", &partial, &error))?;
+    sync(root)?;
+    tracing::warn!(
+        directory = %text::path(&complete),
+        "self-replacement: moved this node's corrupt data aside; delete that directory when you no longer need it"
+    );
+    Ok(())
+}
+
+fn is_mount_point(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::ResourceBusy | ErrorKind::CrossesDevices)
+}
+
+/// Other files, such as an audit log or the peers' addresses, stay in use.
+fn is_node_data(name: &str) -> bool {
+    // The state may be opened from any `state.NUMBER`: see `versions::generations`.
+    let generation = name.strip_prefix(STATE_DIRECTORY).and_then(|rest| rest.strip_prefix('.'));
+    generation.is_some_and(|number| number.parse::<u64>().is_ok())
+        || RELOCATABLE.contains(&name)
+        || [STATE_DIRECTORY, DIVERGED_FILE, CORRUPT_FILE, NEW_CLUSTER_FILE].contains(&name)
+}
+
+/// Empties a directory that cannot be moved into a subdirectory of its own.
+fn move_contents(directory: &Path) -> Result<(), StorageError> {
+    let aside = directory.join(QUARANTINE_DIRECTORY);
+    create(&aside)?;
+    for name in names(directory)?.into_iter().filter(|name| name != QUARANTINE_DIRECTORY && name != "lost+found") {
+        crash_points::reach("quarantine/moving-contents")?;
+        let path = directory.join(&name);
+        fs::rename(&path, aside.join(&name)).map_err(|error| io_error("move aside", &path, &error))?;
+    }
+    sync(&aside).and_then(|()| sync(directory))
+}
+
+fn names(directory: &Path) -> Result<Vec<OsString>, StorageError> {
+    let names = fs::read_dir(directory).and_then(|entries| entries.map(|entry| Ok(entry?.file_name())).collect());
+    names.map_err(|error| io_error("list", directory, &error))
+}
+
+fn create(directory: &Path) -> Result<(), StorageError> {
+    create_durably(directory).map_err(|error| io_error("create directory", directory, &error))
+}
+
+fn write(path: &Path, line: &str) -> Result<(), StorageError> {
+    let written = File::create(path).and_then(|mut file| writeln!(file, "{line}").and_then(|()| file.sync_all()));
+    written.map_err(|error| io_error("write to", path, &error))
+}
+
+fn sync(directory: &Path) -> Result<(), StorageError> {
+    File::open(directory).and_then(|file| file.sync_all()).map_err(|error| io_error("sync", directory, &error))
+}
