@@ -25,6 +25,7 @@
 //! membership             who belongs to the cluster
 //! handle                 the facade
 //! disk_space             more of the facade: what it takes to keep the disks from filling
+//! roles                  more of the facade: which members are reported as voters
 //! peer_service  start    what the peers may ask, and all of it put together
 //! offline                work on the data directory of a stopped node
 //! ```
@@ -41,6 +42,7 @@ mod offline;
 mod peer_service;
 mod peers;
 mod requests;
+mod roles;
 mod snapshots;
 mod start;
 #[cfg(test)]

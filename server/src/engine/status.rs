@@ -17,10 +17,10 @@ use crate::storage::disk_bytes;
 pub const VERSION: &str = crate::VERSION;
 
 impl Engine {
-    /// The members and the leader, as this node knows them.
+    /// The members and the leader, as this node knows them. A member is a voter once its promotion is committed.
     #[must_use]
     pub fn members(&self) -> v1::MembersResponse {
-        let membership = self.inner.consensus.membership();
+        let membership = self.inner.consensus.reported_membership();
         let members = membership
             .members
             .iter()
