@@ -173,13 +173,6 @@ async fn nodes_that_move_are_followed_by_clients_and_peers() {
             members.iter().any(|member| here(member) && member.peer_address == address && votes(member)).then_some(())
         })
         .await;
-        // Its promotion may still be in joint consensus, which needs both other voters: if one of them moved now, no quorum
-        // would be left to record that. Only a requested promotion tells when it is complete.
-        wait::until("a complete promotion", wait::PATIENCE, || async {
-            client.demote_member(NodeId(id)).await.ok()?;
-            client.promote_member(NodeId(id)).await.ok()
-        })
-        .await;
     }
     assert!(cluster.addresses().iter().all(|address| !before.contains(address)), "all have moved");
     client.put("after", "x").await.unwrap();
