@@ -9,8 +9,8 @@ use clap::{Arg, Args, Parser, Subcommand, ValueEnum, value_parser};
 use d_engine_cli_common::credentials::{self, UserArg};
 use d_engine_cli_common::encoding::Encoding;
 use d_engine_client::{Client, ClientBuilder, Consistency, Revision, TlsOptions};
-use d_engine_proto::text::parse_duration;
-use d_engine_proto::{text, variables};
+use d_engine_common::text::parse_duration;
+use d_engine_common::{text, variables};
 use d_engine_server::config::DEFAULT_LISTEN_ADDRESS;
 
 use crate::access::auth::AuthCommand;

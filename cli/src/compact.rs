@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args, value_parser};
 use d_engine_client::Revision;
-use d_engine_proto::text::parse_duration;
+use d_engine_common::text::parse_duration;
 use serde_json::json;
 
 use crate::args::{ClientArgs, OutputFormat, trimmed};

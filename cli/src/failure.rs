@@ -4,9 +4,9 @@ use std::process::ExitCode;
 
 use d_engine_cli_common::encoding::DecodeError;
 use d_engine_client::{Error, ErrorKind, Outcome};
-use d_engine_proto::program_log::last_message;
-use d_engine_proto::text::visible;
-use d_engine_proto::variables;
+use d_engine_common::program_log::last_message;
+use d_engine_common::text::visible;
+use d_engine_common::variables;
 use d_engine_server::backup::BackupError;
 
 use crate::args::ClientArgs;

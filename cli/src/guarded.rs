@@ -13,7 +13,7 @@ use std::time::Duration;
 use clap::Args;
 use d_engine_cli_common::units::format_duration;
 use d_engine_client::FencingToken;
-use d_engine_proto::text::parse_duration;
+use d_engine_common::text::parse_duration;
 use rustix::process::{Pid, Signal, getpid, kill_process, kill_process_group};
 use tokio::signal::unix::{SignalKind, signal};
 

@@ -18,7 +18,7 @@ use std::time::Duration;
 use clap::{ArgGroup, Args, Subcommand, value_parser};
 use d_engine_cli_common::units;
 use d_engine_client::{KeyRange, KeyValue, LeaseId, Revision};
-use d_engine_proto::text::{self, parse_duration};
+use d_engine_common::text::{self, parse_duration};
 use serde_json::json;
 
 use crate::args::{ClientArgs, OutputFormat, path, trimmed};

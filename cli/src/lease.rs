@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use d_engine_cli_common::units::{self, format_age, format_duration};
 use d_engine_client::{ErrorKind, LeaseId};
-use d_engine_proto::text::{parse_duration, trim};
+use d_engine_common::text::{parse_duration, trim};
 use serde_json::json;
 use tokio::time::Instant;
 

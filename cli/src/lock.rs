@@ -10,7 +10,7 @@ use d_engine_cli_common::units::format_duration;
 use d_engine_client::{
     ElectionLeader, Error, ErrorKind, FencingToken, Leadership, Lock, LockClaimant, LockGuard, LockStatus,
 };
-use d_engine_proto::text::{parse_duration, visible};
+use d_engine_common::text::{parse_duration, visible};
 use serde_json::json;
 use tokio::time::timeout;
 

@@ -5,8 +5,8 @@ use std::fmt::Display;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
-use d_engine_proto::program_log::{self, LastLines, NonBlocking};
-use d_engine_proto::text;
+use d_engine_common::program_log::{self, LastLines, NonBlocking};
+use d_engine_common::text;
 use d_engine_server::clock::unix_time;
 use d_engine_server::refusal;
 use tracing_appender::rolling::{InitError, RollingFileAppender, Rotation};

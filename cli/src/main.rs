@@ -49,8 +49,8 @@ use clap::Parser;
 use clap::error::ErrorKind;
 
 use args::{Cli, ClientArgs, Command, OutputFormat};
-use d_engine_proto::secret::hidden;
-use d_engine_proto::text::visible;
+use d_engine_common::secret::hidden;
+use d_engine_common::text::visible;
 use failure::Failure;
 use server::LogFormat;
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::builder::StyledStr;
 use clap::{Arg, Command, CommandFactory, Subcommand};
-use d_engine_proto::text;
+use d_engine_common::text;
 
 use crate::args::{Cli, path};
 use crate::failure::Failure;

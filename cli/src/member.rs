@@ -8,7 +8,7 @@ use d_engine_cli_common::members::member_role;
 use d_engine_client::{
     ChangeMember, ChangeMemberResponse, Client, Error, Leader, Member, MemberRole, Members, NodeId, Outcome,
 };
-use d_engine_proto::text;
+use d_engine_common::text;
 use d_engine_server::storage::allow_new_cluster;
 use serde::Serialize;
 use tonic::codegen::http::uri::Authority;

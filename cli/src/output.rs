@@ -4,7 +4,7 @@ use std::io::Write;
 
 use d_engine_cli_common::encoding::base64;
 use d_engine_client::{Header, KeyValue};
-use d_engine_proto::text::{is_unseen, visible};
+use d_engine_common::text::{is_unseen, visible};
 use serde::Serialize;
 
 use crate::failure::Failure;

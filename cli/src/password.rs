@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use console::Term;
-use d_engine_proto::{limits, text};
+use d_engine_common::text;
+use d_engine_proto::limits;
 
 use crate::failure::Failure;
 use crate::kv::read_text;

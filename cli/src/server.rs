@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum, value_parser};
-use d_engine_proto::text;
+use d_engine_common::text;
 use d_engine_server::config::{ConfigError, InitialMember, RaftNodeConfig};
 use d_engine_server::consensus::{MembershipRefused, StartError};
 use d_engine_server::engine::Engine;

@@ -1,6 +1,6 @@
 //! `d-engine server --check-config`: the effective configuration, printed as an equivalent file.
 
-use d_engine_proto::text::visible;
+use d_engine_common::text::visible;
 use d_engine_server::config::{RaftNodeConfig, Setting};
 
 use crate::args::OutputFormat;

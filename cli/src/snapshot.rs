@@ -13,7 +13,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum, value_parser};
 use d_engine_cli_common::units::{self, format_age, format_size};
 use d_engine_client::{Client, Snapshot};
-use d_engine_proto::text::{self, parse_duration};
+use d_engine_common::text::{self, parse_duration};
 use d_engine_proto::v1::ArchiveManifest;
 use d_engine_server::backup::{Archive, BackupError, NewNode, Restored, forget_users, recover, restore_archive};
 use d_engine_server::clock::unix_time;

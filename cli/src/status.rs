@@ -5,7 +5,7 @@ use std::time::Duration;
 use d_engine_cli_common::members::{self, NoStatus, Node, node_role};
 use d_engine_cli_common::units::{format_age, format_size};
 use d_engine_client::{Client, LogIndex, NodeId, NodeRole, NodeStatus};
-use d_engine_proto::text::visible;
+use d_engine_common::text::visible;
 use serde::Serialize;
 
 use crate::args::{ClientArgs, OutputFormat};

@@ -13,7 +13,7 @@ use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use clap::Args;
-use d_engine_proto::text::parse_duration;
+use d_engine_common::text::parse_duration;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getppid, kill_process, wait};
 use tokio::signal::unix::{SignalKind, signal};

@@ -6,7 +6,7 @@
 use std::sync::Once;
 
 use console::{Term, measure_text_width, truncate_str};
-use d_engine_proto::text::visible;
+use d_engine_common::text::visible;
 
 use crate::failure::Failure;
 use crate::output;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum, value_parser};
 use d_engine_cli_common::units::format_size;
 use d_engine_client::{Client, Error, ErrorKind};
-use d_engine_proto::text::{parse_duration, visible};
+use d_engine_common::text::{parse_duration, visible};
 use d_engine_proto::v1::TopResponse;
 use futures_util::future::join_all;
 use serde::Serialize;

@@ -8,7 +8,7 @@ use console::truncate_str;
 use d_engine_cli_common::encoding::from_base64;
 use d_engine_cli_common::units;
 use d_engine_client::{Compare, KeyRange, LeaseId, Op, Relation, Revision, Txn, TxnResponse, TxnResult};
-use d_engine_proto::text::{look_alike, trim, visible};
+use d_engine_common::text::{look_alike, trim, visible};
 use serde::Deserialize;
 use serde_json::{Value, json};
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use d_engine_cli_common::credentials::UserArg;
 use d_engine_client::{Client, Consistency, TlsOptions};
-use d_engine_proto::{text, variables};
+use d_engine_common::{text, variables};
 
 use crate::Failure;
 

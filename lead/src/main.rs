@@ -20,7 +20,7 @@ use std::io::IsTerminal;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use d_engine_proto::program_log::{self, LastLines};
+use d_engine_common::program_log::{self, LastLines};
 use tracing_subscriber::EnvFilter;
 
 /// Routes traffic to the one active replica, with or without Kubernetes.

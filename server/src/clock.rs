@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-pub use d_engine_proto::clock::Moment;
+pub use d_engine_common::clock::Moment;
 
 /// The wall clock, as the time since 1970: for dates that people see, such as that of a backup. Nothing else may depend
 /// on it.

@@ -6,7 +6,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use d_engine_proto::text;
+use d_engine_common::text;
 use rustix::fs::Access;
 
 /// Messages of the operating system, which RocksDB repeats, and what helps.

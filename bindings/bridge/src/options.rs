@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use d_engine_client::{Client, ClientBuilder, Error, TlsOptions};
-use d_engine_proto::secret;
+use d_engine_common::secret;
 
 use crate::runtime;
 

@@ -6,7 +6,7 @@ use std::fmt;
 use std::path::Path;
 
 use d_engine_client::ClientBuilder;
-use d_engine_proto::text;
+use d_engine_common::text;
 
 /// The text of `--user`. It may contain a password, so `Debug` hides what follows a colon.
 #[derive(Clone, PartialEq, Eq)]

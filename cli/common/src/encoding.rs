@@ -8,7 +8,7 @@ use std::fmt::Write;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::ValueEnum;
-use d_engine_proto::text::is_unseen;
+use d_engine_common::text::is_unseen;
 
 /// How keys and values are written on the command line and in tables.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]

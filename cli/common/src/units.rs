@@ -5,7 +5,7 @@ use std::time::Duration;
 /// Those that [`format_duration`] uses, with their milliseconds, the longest first.
 const UNITS: [(&str, u64); 4] = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000)];
 
-/// Formats a duration as [`parse_duration`](d_engine_proto::text::parse_duration) reads it.
+/// Formats a duration as [`parse_duration`](d_engine_common::text::parse_duration) reads it.
 #[must_use]
 pub fn format_duration(time: Duration) -> String {
     let mut left = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
@@ -55,7 +55,7 @@ pub fn keys(count: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use d_engine_proto::text::parse_duration;
+    use d_engine_common::text::parse_duration;
 
     use super::*;
 

@@ -6,7 +6,7 @@ use axum::Router;
 use axum::http::header;
 use axum::routing::get;
 use d_engine_cli_common::encoding::Encoding;
-use d_engine_proto::text::is_unseen;
+use d_engine_common::text::is_unseen;
 use maud::{DOCTYPE, Markup, html};
 
 use crate::app::App;

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use d_engine_proto::text::trim;
+use d_engine_common::text::trim;
 use maud::{Markup, html};
 
 use crate::page::{key_text, spaced};

@@ -8,7 +8,7 @@ pub(crate) mod user;
 use clap::Args;
 use d_engine_cli_common::encoding::{Encoding, base64};
 use d_engine_client::{Client, Header, KeyRange};
-use d_engine_proto::text::visible;
+use d_engine_common::text::visible;
 use d_engine_proto::v1;
 use d_engine_proto::v1::access_change::Change;
 use serde_json::json;

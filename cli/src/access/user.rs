@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use d_engine_client::Client;
+use d_engine_common::text::visible;
 use d_engine_proto::limits;
-use d_engine_proto::text::visible;
 use d_engine_proto::v1::access_change::Change;
 use d_engine_proto::v1::{self, password::Form};
 use serde_json::json;

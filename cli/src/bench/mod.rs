@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::{Args, value_parser};
 use d_engine_cli_common::units::format_duration;
 use d_engine_client::{Client, Consistency, ErrorKind, KeyRange, LeaseId, MemberRole};
-use d_engine_proto::text::{parse_duration, visible};
+use d_engine_common::text::{parse_duration, visible};
 use d_engine_server::config::ReadConsistencyConfig;
 use serde_json::json;
 use tokio::time::Instant;

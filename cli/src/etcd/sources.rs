@@ -7,7 +7,7 @@ use std::path::Path;
 use std::str::FromStr;
 use std::time::Duration;
 
-use d_engine_proto::{secret, text};
+use d_engine_common::{secret, text};
 use d_engine_server::config::MemberUrl;
 use serde_json::{Map, Value};
 

@@ -55,7 +55,7 @@ pub(super) fn translate(settings: &Settings, base: RaftNodeConfig) -> Result<Raf
     }
     let mut config = config.validate().map_err(invalid)?;
     warnings.extend(ignored.iter().map(|origin| format!("ignoring {origin}, which has no effect in d-engine")));
-    config.warnings.extend(warnings.iter().map(|warning| d_engine_proto::text::visible(warning)));
+    config.warnings.extend(warnings.iter().map(|warning| d_engine_common::text::visible(warning)));
     Ok(config)
 }
 

@@ -30,7 +30,7 @@ use clap::{Args, value_parser};
 use d_engine_cli_common::credentials::UserArg;
 use d_engine_cli_common::units;
 use d_engine_client::{Client, Revision, TlsOptions};
-use d_engine_proto::text;
+use d_engine_common::text;
 use d_engine_server::state_machine::kv::REVISION_GAP;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use d_engine_proto::text;
+use d_engine_common::text;
 
 use crate::failure::Failure;
 use crate::kv::read_text;

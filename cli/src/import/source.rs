@@ -281,7 +281,7 @@ impl Source {
                 return Err(EtcdError::Silent { endpoints: self.endpoints.join(", "), problem });
             }
             if is_first && self.has_answered.get() {
-                let line = d_engine_proto::text::visible(&problem);
+                let line = d_engine_common::text::visible(&problem);
                 let line =
                     format!("d-engine: etcd does not respond, retrying for {}: {line}", format_duration(PATIENCE));
                 self.bar.suspend(|| output::message(&line));

@@ -4,7 +4,7 @@ use std::io::{IsTerminal, Write, stderr, stdin, stdout};
 
 use d_engine_cli_common::units;
 use d_engine_client::{Client, KeyRange};
-use d_engine_proto::text::trim;
+use d_engine_common::text::trim;
 use rustix::process::{getpgrp, getpid};
 
 use crate::failure::Failure;

@@ -6,7 +6,7 @@ use std::fmt;
 use bytes::Bytes;
 use d_engine_cli_common::encoding::from_base64;
 use d_engine_cli_common::units;
-use d_engine_proto::text::trim;
+use d_engine_common::text::trim;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 

@@ -10,7 +10,7 @@ use std::process::Command;
 use bytes::Bytes;
 use clap::Args;
 use d_engine_client::Revision;
-use d_engine_proto::text;
+use d_engine_common::text;
 use serde_json::json;
 use tempfile::TempDir;
 

@@ -5,7 +5,7 @@
 //! The parser can therefore ignore all of those, and any bytes still round-trip.
 
 use d_engine_cli_common::encoding::Encoding;
-use d_engine_proto::text::{look_alike, trim};
+use d_engine_common::text::{look_alike, trim};
 
 use super::document::{Document, Place, json_bracket};
 

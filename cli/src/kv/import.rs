@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use d_engine_client::{Client, KeyRange, KeyValue};
-use d_engine_proto::text;
+use d_engine_common::text;
 use serde_json::{Value, json};
 use similar::{ChangeTag, TextDiff};
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, value_parser};
-use d_engine_proto::text::parse_duration;
+use d_engine_common::text::parse_duration;
 use serde_json::json;
 
 use crate::args::{ClientArgs, OutputFormat, trimmed};

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, value_parser};
 use d_engine_cli_common::units::{self, format_size};
-use d_engine_proto::text;
+use d_engine_common::text;
 use d_engine_server::backup::{Archive, BackupError, NewNode};
 use d_engine_server::migration::{
     Checksum, EtcdData, MigrationError, Pass, RestoreOptions, SIGNATURE_BYTES, etcd_member_directory, is_etcd_snapshot,

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, value_parser};
-use d_engine_proto::{NodeId, text};
+use d_engine_common::text;
+use d_engine_proto::NodeId;
 use d_engine_server::config::{ConfigError, DEFAULT_LISTEN_ADDRESS, RaftNodeConfig};
 
 use crate::args::{trimmed, word};

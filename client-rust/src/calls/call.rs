@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use d_engine_proto::clock::Moment;
+use d_engine_common::clock::Moment;
 use d_engine_proto::{ErrorCode, LeaseId, limits, v1};
 use tokio::time::Instant;
 use tracing::Instrument;

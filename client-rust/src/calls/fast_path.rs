@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use d_engine_proto::clock::Moment;
+use d_engine_common::clock::Moment;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 

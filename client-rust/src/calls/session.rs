@@ -17,7 +17,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use d_engine_proto::clock::Moment;
+use d_engine_common::clock::Moment;
 use d_engine_proto::{SessionId, defaults, limits, v1};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;

@@ -6,7 +6,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use d_engine_proto::{DEFAULT_ADDRESS, defaults, text, variables};
+use d_engine_common::{text, variables};
+use d_engine_proto::{DEFAULT_ADDRESS, defaults};
 use tokio::runtime::Handle;
 
 use super::handle::Client;

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use d_engine_proto::{secret, variables};
+use d_engine_common::{secret, variables};
 
 /// A normalized endpoint, `host:port`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]

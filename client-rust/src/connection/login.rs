@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use d_engine_proto::{DetailedStatus, ErrorCode, WILL_LOG_IN, secret, text, v1, variables};
+use d_engine_common::{secret, text, variables};
+use d_engine_proto::{DetailedStatus, ErrorCode, WILL_LOG_IN, v1};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tonic::client::Grpc;

@@ -3,8 +3,8 @@
 use std::ffi::OsString;
 use std::io;
 
-use d_engine_proto::net::TcpStream;
-use d_engine_proto::variables;
+use d_engine_common::net::TcpStream;
+use d_engine_common::variables;
 
 use super::transport::Io;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use d_engine_proto::net::Dialer;
+use d_engine_common::net::Dialer;
 use tonic::transport::Channel;
 
 use super::address::Address;

@@ -17,7 +17,7 @@ use std::future::IntoFuture;
 use std::sync::Arc;
 use std::time::Duration;
 
-use d_engine_proto::clock::Moment;
+use d_engine_common::clock::Moment;
 use d_engine_proto::{DetailedStatus, ErrorCode, LeaseId, v1};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, Stream, stream};

@@ -5,7 +5,7 @@
 //! without that marker, such as that of an etcd client, counts as a claim for a single permit.
 
 use bytes::Bytes;
-use d_engine_proto::text::visible;
+use d_engine_common::text::visible;
 use d_engine_proto::{Epoch, LeaseId};
 
 use super::fencing::FencingToken;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use axum::http::Uri;
 use clap::Args;
-use d_engine_proto::net;
-use d_engine_proto::text::parse_duration;
+use d_engine_common::net;
+use d_engine_common::text::parse_duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 

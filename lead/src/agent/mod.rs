@@ -23,7 +23,7 @@ use std::time::Duration;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use d_engine_client::{CancellationToken, Election, ErrorKind, FencingToken, Leadership};
-use d_engine_proto::text::parse_duration;
+use d_engine_common::text::parse_duration;
 use tokio::sync::watch;
 
 use crate::{Failure, client, command, http, port, signals};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use d_engine_proto::text;
+use d_engine_common::text;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kube::ResourceExt;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use d_engine_proto::text;
+use d_engine_common::text;
 use futures_util::StreamExt;
 use k8s_openapi::api::discovery::v1::{EndpointPort, EndpointSlice};
 use kube::runtime::WatchStreamExt;

@@ -13,7 +13,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use clap::Args;
-use d_engine_proto::text::parse_duration;
+use d_engine_common::text::parse_duration;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::task::JoinSet;
 

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use d_engine_proto::net;
+use d_engine_common::net;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::http::Uri;
 use d_engine_client::Client;
-use d_engine_proto::text;
+use d_engine_common::text;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 

@@ -89,7 +89,7 @@ fn compiled_protos(proto: &Path) -> Vec<(PathBuf, Vec<u8>)> {
         let servers = "#[cfg(feature = \"server\")]";
         // A large part of a rare answer: otherwise, every answer to a call would take as much room.
         let builder = builder.boxed(".d_engine.v1.StatusResponse.load");
-        // `proto/src/secret.rs` has what they show instead.
+        // `proto/src/redaction.rs` has what they show instead.
         let builder = builder.skip_debug(
             ["LoginRequest", "LoginResponse", "Password", "Password.form"].map(|name| format!(".d_engine.v1.{name}")),
         );

@@ -16,7 +16,7 @@ mod tests;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use d_engine_proto::text;
+use d_engine_common::text;
 
 pub(crate) use archive::padding;
 pub use archive::{Archive, FORMAT_VERSION};

@@ -4,7 +4,8 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use d_engine_proto::{NodeId, text, v1};
+use d_engine_common::text;
+use d_engine_proto::{NodeId, v1};
 
 use super::{BackupError, archive, io_error};
 use crate::VERSION;

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use d_engine_proto::text;
+use d_engine_common::text;
 
 use super::source::Place;
 use super::{CONFIG_PATH_VARIABLE, path};

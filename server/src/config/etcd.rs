@@ -98,7 +98,7 @@ impl MemberUrl {
     /// # Errors
     /// What is wrong with it, without any password that it contains.
     pub fn parse(url: &str) -> Result<Self, String> {
-        let shown = || d_engine_proto::secret::hidden(url);
+        let shown = || d_engine_common::secret::hidden(url);
         let (scheme, address) = url.split_once("://").unwrap_or_default();
         let is_tls = match scheme.to_ascii_lowercase().as_str() {
             "http" => false,

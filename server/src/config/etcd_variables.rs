@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use d_engine_proto::text;
+use d_engine_common::text;
 
 use super::{ClientAuth, ConfigError, InitialClusterState, Place, RaftNodeConfig};
 use crate::storage::layout::LOG_DIRECTORY;

@@ -1,6 +1,6 @@
 //! The configuration in force: every key with its value and where that came from, and a line for the log.
 
-use d_engine_proto::text;
+use d_engine_common::text;
 use serde::{Serialize, Serializer};
 
 use super::{ENVIRONMENT_PREFIX, ElectionConfig, InitialClusterState, RaftNodeConfig, keys, source};

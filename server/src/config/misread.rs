@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use d_engine_proto::{secret, text};
+use d_engine_common::{secret, text};
 use toml::de::DeTable;
 
 use super::source::as_toml;

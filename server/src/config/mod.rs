@@ -658,7 +658,7 @@ impl RaftNodeConfig {
             std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().filter(|_| !value.is_empty()));
         let mut ignored: Vec<_> = names.filter(|name| name == CONFIG_PATH_VARIABLE || is_key(name)).collect();
         ignored.sort();
-        ignored.extend(etcd_variables::from_environment().iter().map(|(name, _)| d_engine_proto::text::visible(name)));
+        ignored.extend(etcd_variables::from_environment().iter().map(|(name, _)| d_engine_common::text::visible(name)));
         if !ignored.is_empty() {
             self.mistaken.push(format!("{origin} ignores the environment: {} has no effect", ignored.join(", ")));
         }

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use d_engine_proto::{secret, text};
+use d_engine_common::{secret, text};
 
 /// The path without the white space around it. If there is a file or directory with the name exactly as written, that
 /// is used: earlier versions kept every character, and created directories with such names.

@@ -4,7 +4,7 @@ use std::fmt;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use d_engine_proto::text;
+use d_engine_common::text;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use toml::Spanned;

@@ -1,6 +1,6 @@
 //! The rules that no single key can be checked for, and what follows from other keys.
 
-use d_engine_proto::{secret, text};
+use d_engine_common::{secret, text};
 use rustls::pki_types::ServerName;
 
 use super::address::Address;

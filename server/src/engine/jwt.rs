@@ -171,5 +171,5 @@ fn number(claims: &Claims, claim: &'static str) -> Result<Option<u64>, Rejection
 fn shown(value: Option<&Value>) -> String {
     const CHARACTERS_MAX: usize = 200;
     let Some(value) = value else { return "missing".to_owned() };
-    d_engine_proto::text::visible(&value.to_string().chars().take(CHARACTERS_MAX).collect::<String>())
+    d_engine_common::text::visible(&value.to_string().chars().take(CHARACTERS_MAX).collect::<String>())
 }

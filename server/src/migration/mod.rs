@@ -17,7 +17,7 @@ mod wal;
 
 use std::path::{Path, PathBuf};
 
-use d_engine_proto::text;
+use d_engine_common::text;
 
 pub use bolt::{SIGNATURE_BYTES, is_etcd_snapshot};
 pub use restore::{Migrated, RestoreOptions};

@@ -15,7 +15,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use d_engine_proto::{text, v1};
+use d_engine_common::text;
+use d_engine_proto::v1;
 use prost::Message;
 
 use super::NodeError;

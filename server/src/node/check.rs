@@ -4,7 +4,7 @@ use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
-use d_engine_proto::text;
+use d_engine_common::text;
 use rustix::fs::{Access, AtFlags, CWD};
 
 use super::NodeError;

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use d_engine_proto::net::TcpListener;
+use d_engine_common::net::TcpListener;
 use futures_util::future::{BoxFuture, FutureExt, TryFutureExt, try_join_all};
 use tokio::sync::watch;
 

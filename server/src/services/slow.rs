@@ -8,7 +8,7 @@ use std::iter::once;
 use std::mem;
 use std::time::{Duration, Instant};
 
-use d_engine_proto::text;
+use d_engine_common::text;
 use parking_lot::Mutex;
 use tracing::field::display;
 

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use d_engine_proto::text;
+use d_engine_common::text;
 use serde::{Deserialize, Serialize};
 
 use super::{RocksDBStorageEngine, SegmentStorageEngine, StorageEngine, StorageError};

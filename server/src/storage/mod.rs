@@ -27,7 +27,8 @@ pub mod versions;
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use d_engine_proto::{LogIndex, NodeId, Term, text};
+use d_engine_common::text;
+use d_engine_proto::{LogIndex, NodeId, Term};
 
 pub use directory::disk_bytes;
 pub(crate) use directory::{DiskSpace, create_durably, disk_space, io_error};

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use d_engine_proto::{text, v1};
+use d_engine_common::text;
+use d_engine_proto::v1;
 use parking_lot::Mutex;
 use serde::Deserialize;
 

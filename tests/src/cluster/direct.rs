@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use d_engine_client::KeyRange;
+use d_engine_common::net::connector;
 use d_engine_proto::etcdserverpb as etcd;
-use d_engine_proto::net::connector;
 use d_engine_proto::v1::{
     self, Consistency, GetRequest, GetResponse, PutRequest, PutResponse, RangeRequest, ReadOptions, StatusRequest,
     StatusResponse, cluster_client::ClusterClient, kv_client::KvClient, lease_client::LeaseClient,

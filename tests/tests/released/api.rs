@@ -14,6 +14,10 @@ use super::folder::{RECORD, promised, repository, run};
 /// The crates that users name in their manifests.
 const CRATES: [&str; 4] = ["d_engine", "d_engine_client", "d_engine_proto", "d_engine_server"];
 
+/// An internal crate, of which only what [`PROTO`] re-exports is promised.
+const COMMON: &str = "d_engine_common";
+const PROTO: &str = "d_engine_proto";
+
 #[test]
 pub(crate) fn every_released_function_and_type_is_there() {
     let today = match list() {
@@ -33,7 +37,8 @@ fn list() -> Result<Vec<(&'static str, BTreeSet<String>)>, String> {
     let rustdoc = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/rustdoc-json");
     let mut cargo = cargo();
     cargo.args(["test", "--doc", "--workspace", "--locked", "--quiet"]).current_dir(repository());
-    cargo.env("RUSTDOC", rustdoc).env("RUSTDOC_CRATES", CRATES.join(" ")).env("RUSTDOC_JSON", directory.path());
+    let listed = format!("{} {COMMON}", CRATES.join(" "));
+    cargo.env("RUSTDOC", rustdoc).env("RUSTDOC_CRATES", listed).env("RUSTDOC_JSON", directory.path());
     run(&mut cargo);
     let items = |name: &'static str| {
         let file = directory.path().join(format!("{name}.json"));
@@ -42,14 +47,34 @@ fn list() -> Result<Vec<(&'static str, BTreeSet<String>)>, String> {
         let api = Builder::from_rustdoc_json(file).omit_blanket_impls(true);
         let api = api.build().map_err(|error| error.to_string())?;
         let promised = api.items().map(ToString::to_string).filter(|item| !is_implied(item));
-        Ok((name, promised.map(|item| without_homes(name, &item)).collect()))
+        Ok((name, promised.map(|item| without_homes(name, &item)).collect::<BTreeSet<_>>()))
     };
     let mut crates: Vec<_> = CRATES.into_iter().map(items).collect::<Result<_, String>>()?;
+    expand_common(&mut crates, &items(COMMON)?.1);
     // A release promises a type once, under each of its names.
     if std::env::var_os(RECORD).is_none() {
         expand_moved(&mut crates);
     }
     Ok(crates)
+}
+
+/// Lists the items of [`COMMON`] under the names that they were released with. For a re-export from another crate,
+/// rustdoc gives only the name, so the signatures come from `common`.
+fn expand_common(crates: &mut [(&'static str, BTreeSet<String>)], common: &BTreeSet<String>) {
+    for (name, items) in crates {
+        if *name == PROTO {
+            let exported = items.iter().filter_map(|item| item.strip_prefix("pub use "));
+            let homes: Vec<String> = exported.map(|path| path.replace(PROTO, COMMON)).collect();
+            items.extend(common.iter().filter(|item| homes.iter().any(|home| belongs_to(item, home))).cloned());
+        }
+        *items = items.iter().map(|item| item.replace(COMMON, PROTO)).collect();
+    }
+}
+
+/// Whether an item of [`COMMON`] is the one at the path `home`, or a member or an implementation of it.
+fn belongs_to(item: &str, home: &str) -> bool {
+    let rest = item.find(COMMON).and_then(|subject| item[subject..].strip_prefix(home));
+    rest.is_some_and(|rest| !rest.starts_with(|c: char| c.is_alphanumeric() || c == '_'))
 }
 
 /// A type that a crate takes from another one of ours offers there what it does at home.

@@ -7,7 +7,7 @@ use std::fs;
 use super::folder::{files_below, promised, repository};
 
 /// Where the programs and the client have them.
-const SOURCES: [&str; 5] = ["cli/src", "client-rust/src", "lead/src", "proto/src", "server/src"];
+const SOURCES: [&str; 6] = ["cli/src", "client-rust/src", "common/src", "lead/src", "proto/src", "server/src"];
 const BEGINNINGS: [&str; 3] = ["D_ENGINE_", "d-engine/", "zen-lead.io/"];
 
 #[test]

@@ -28,6 +28,7 @@ fn dependencies(package: &str) -> Vec<String> {
 #[test]
 fn dependencies_run_one_way() {
     let forbidden = [
+        ("d-engine-common", &["d-engine-proto", "d-engine-client", "d-engine-server", "prost", "tonic"][..]),
         ("d-engine-proto", &["d-engine-client", "d-engine-server", "openraft", "rocksdb"][..]),
         ("d-engine-client", &["d-engine-server", "openraft", "rocksdb", "librocksdb-sys"][..]),
         ("d-engine-server", &["d-engine-client", "d-engine-cli", "clap"][..]),
@@ -112,6 +113,14 @@ fn prose_and_the_rightful_owner_may_name_it() {
     let files = [("server/src/lib.rs", "mod consensus;"), ("server/src/consensus/mod.rs", "use openraft::Raft;")];
     let files = files.map(|(path, text)| SourceFile { path: path.to_owned(), text: text.to_owned() });
     assert_eq!(check(&files), []);
+}
+
+#[test]
+fn common_code_is_not_imported_through_the_protocol() {
+    is_refused("cli/src/main.rs", "use d_engine_proto::clock::Moment;", "import `clock` from `d_engine_common`");
+    is_refused("cli/src/main.rs", "use d_engine_proto::{Revision, text, v1};", "import `text` from `d_engine_common`");
+    is_accepted("cli/src/main.rs", "use d_engine_common::text;\nuse d_engine_proto::{Revision, v1};");
+    is_accepted("tests/released/f600031/programs.rs", "use d_engine_proto::text;");
 }
 
 #[test]

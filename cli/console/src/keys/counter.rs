@@ -2,7 +2,7 @@
 
 use axum::extract::{Form, State};
 use axum::response::Response;
-use d_engine_proto::text::trim;
+use d_engine_common::text::trim;
 use maud::{Markup, html};
 use serde::Deserialize;
 

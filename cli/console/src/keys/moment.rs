@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use d_engine_client::Revision;
-use d_engine_proto::text::{parse_duration, trim};
+use d_engine_common::text::{parse_duration, trim};
 use maud::{Markup, html};
 
 use crate::clock::{time_of_day, words};

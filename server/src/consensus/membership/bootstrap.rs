@@ -14,7 +14,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use d_engine_proto::{PEER_PROTOCOL_VERSION, text, v1};
+use d_engine_common::text;
+use d_engine_proto::{PEER_PROTOCOL_VERSION, v1};
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;

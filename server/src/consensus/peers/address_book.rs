@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use d_engine_proto::net::Dialer;
-use d_engine_proto::text;
+use d_engine_common::net::Dialer;
+use d_engine_common::text;
 use parking_lot::Mutex;
 
 use crate::storage::layout::PEER_ADDRESSES_FILE;

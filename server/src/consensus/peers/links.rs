@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use d_engine_proto::net::{Dialed, Dialer, TcpStream};
+use d_engine_common::net::{Dialed, Dialer, TcpStream};
 use d_engine_proto::v1;
 use d_engine_proto::v1::peer_client::PeerClient;
 use futures_util::future::BoxFuture;

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
-use d_engine_proto::text;
+use d_engine_common::text;
 use serde_json::json;
 
 use super::now;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwap;
-use d_engine_proto::text;
+use d_engine_common::text;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 

@@ -6,7 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use d_engine_proto::text;
+use d_engine_common::text;
 
 use super::disk::{self, SegmentFile};
 use super::frame::{self, FIRST_FRAME, Found, SEGMENT_HEADER_BYTES, SegmentHeader, Stored, Tail};

@@ -14,7 +14,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
-use d_engine_proto::text;
+use d_engine_common::text;
 
 use crate::storage::StorageError;
 use crate::storage::crash_points;

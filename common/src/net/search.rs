@@ -6,12 +6,13 @@
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
+use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use hyper_util::client::legacy::connect::dns::Name;
 use tokio::net::{TcpListener, TcpStream};
-use tonic::codegen::{BoxFuture, Service};
+use tower_service::Service;
 
 /// The shortest timeout that `/etc/resolv.conf` can set for a name server.
 const NAME_SERVER_TIMEOUT_MIN: Duration = Duration::from_secs(1);
@@ -40,7 +41,7 @@ pub struct Resolver;
 impl Service<Name> for Resolver {
     type Response = std::vec::IntoIter<SocketAddr>;
     type Error = io::Error;
-    type Future = BoxFuture<Self::Response, io::Error>;
+    type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))

@@ -7,9 +7,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use http::Uri;
 use hyper_util::rt::TokioIo;
-use tonic::codegen::Service;
-use tonic::codegen::http::Uri;
+use tower_service::Service;
 use turmoil::net::{TcpListener, TcpStream};
 
 use super::Dialed;
