@@ -18,7 +18,7 @@ use d_engine_proto::v1::{
 use futures_util::FutureExt;
 use prost::Message;
 
-use super::caller::Caller;
+use super::auth::caller::Caller;
 use super::operation::answer_to;
 use super::writes::revision_of;
 use super::{Deadline, Engine, EngineError, Inner, TURN, counters, deadline_exceeded};

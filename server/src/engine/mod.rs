@@ -9,35 +9,28 @@
 //! | lease | the leader's lease is valid, and all that any member may show is applied; else as linearizable |
 //! | eventual | none |
 //!
-//! Writes, and reads of the first two kinds, then wait until everything due has expired: see `expiry`.
+//! Writes, and reads of the first two kinds, then wait until everything due has expired: see `lease::expiry`.
 
-mod audit;
+mod auth;
 mod availability;
 mod backup;
-mod caller;
 mod check;
 mod counters;
 mod custom;
 mod disk;
 mod error;
 mod etcd;
-mod expiry;
 mod forwarding;
-mod jwt;
-mod lease_keeper;
-mod leases;
+mod lease;
 mod local;
-mod login;
 mod maintenance;
 mod members;
 mod operation;
 mod pipeline;
 mod read_rule;
 mod reads;
-mod renewals;
 mod responses;
 mod revision_times;
-mod rights;
 mod sessions;
 mod size;
 mod status;
@@ -57,11 +50,11 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
-pub(crate) use caller::Caller;
+pub(crate) use auth::caller::Caller;
+pub(crate) use auth::jwt::Issuer;
 pub(crate) use check::refuse_if_marked;
 pub use custom::CustomEngine;
 pub use error::EngineError;
-pub(crate) use jwt::Issuer;
 pub(crate) use operation::{OPERATIONS, decode, encode};
 pub(crate) use pipeline::{Answered, ENVELOPE_BYTES, Message, Pipeline};
 pub(crate) use responses::{Cost, Permit, Responses, SMALL_RESPONSE_BYTES_MAX};
@@ -72,14 +65,14 @@ use crate::limits::RANGES_AT_ONCE_MAX;
 use crate::metrics::Metrics;
 use crate::state_machine::kv::{KvStateMachine, Store};
 use crate::watch::{Hub, HubSettings};
-use audit::Audit;
+use auth::audit::Audit;
+use auth::login::Logins;
 use backup::Backups;
 use check::Checks;
 use disk::Disks;
-use expiry::Expirer;
-use lease_keeper::LeaseKeeper;
-use login::Logins;
-use renewals::Renewals;
+use lease::expiry::Expirer;
+use lease::keeper::LeaseKeeper;
+use lease::renewals::Renewals;
 use revision_times::{Compactor, RevisionTimes};
 
 /// When a call must have its answer.

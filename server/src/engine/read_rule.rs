@@ -5,7 +5,7 @@
 
 use d_engine_proto::{Revision, v1};
 
-use super::expiry::is_due;
+use super::lease::expiry::is_due;
 use crate::state_machine::StoreTime;
 use crate::state_machine::kv::Store;
 

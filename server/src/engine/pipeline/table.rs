@@ -11,7 +11,7 @@ use tracing::Span;
 use super::calls::Call;
 use crate::consensus::Ticket;
 use crate::engine::Deadline;
-use crate::engine::audit::Event;
+use crate::engine::auth::audit::Event;
 use crate::engine::operation::Query;
 use crate::limits::{PIPELINE_BYTES_MAX, PIPELINE_OPERATIONS_MAX, PIPELINE_RETURNING_MAX};
 use crate::trace;

@@ -3,7 +3,7 @@
 //!
 //! A lease ends when an entry's store time reaches its deadline. Once it has been renewed, the leader keeps it in its
 //! memory: the deadline here is then only the earliest possible end, and the leader's review decides
-//! (`engine::lease_keeper`).
+//! (`engine::lease::keeper`).
 
 use std::fmt;
 use std::ops::Bound;

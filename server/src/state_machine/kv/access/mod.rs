@@ -119,7 +119,7 @@ impl Access {
         self.logins.get(&number)
     }
 
-    /// Whether a password has the hash of 0.3.0, whose salt has no version before it: see `engine/login/hash.rs`.
+    /// Whether a password has the hash of 0.3.0, whose salt has no version before it: see `engine/auth/login/hash.rs`.
     pub(crate) fn is_legacy_hash(password: &v1::StoredPassword) -> bool {
         password.salt.len() <= LEGACY_SALT_BYTES
     }

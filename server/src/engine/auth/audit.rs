@@ -17,17 +17,17 @@ use d_engine_proto::{ErrorCode, NodeId, Revision};
 use serde_json::{Map, Value, json};
 use x509_cert::der::DateTime;
 
-use super::operation::method_of_command;
-use super::{Engine, EngineError};
 use crate::clock::unix_time;
 use crate::config::AuditScope;
+use crate::engine::operation::method_of_command;
+use crate::engine::{Engine, EngineError};
 use crate::limits::{AUDIT_KEY_BYTES_MAX, AUDIT_KEYS_MAX, AUDIT_LINES_WAITING_MAX};
 use crate::metrics::Metrics;
 use crate::state_machine::kv::{Denied, Keys, KvError, Touch, Touches, keys_of_command};
 use writer::{Losses, Writer};
 
 /// The audit log of one node.
-pub(super) struct Audit {
+pub(in crate::engine) struct Audit {
     scope: AuditScope,
     node: NodeId,
     lines: SyncSender<Vec<u8>>,
@@ -46,7 +46,12 @@ impl Audit {
     ///
     /// # Errors
     /// Those of the operating system.
-    pub(super) fn open(path: &Path, scope: AuditScope, node: NodeId, metrics: Arc<Metrics>) -> io::Result<Self> {
+    pub(in crate::engine) fn open(
+        path: &Path,
+        scope: AuditScope,
+        node: NodeId,
+        metrics: Arc<Metrics>,
+    ) -> io::Result<Self> {
         let (lines, waiting) = sync_channel(AUDIT_LINES_WAITING_MAX);
         let losses = Arc::new(Losses::new(metrics));
         let writer = Writer::open(path, Arc::clone(&losses))?;
@@ -81,7 +86,7 @@ impl Engine {
     }
 
     /// What the audit log has of a command; `None`: there is no such log.
-    pub(super) fn audited_command(&self, command: &Command) -> Option<Box<Event>> {
+    pub(in crate::engine) fn audited_command(&self, command: &Command) -> Option<Box<Event>> {
         let audit = self.inner.audit.get()?;
         let is_own = matches!(command, Command::Tick(_) | Command::StateCheck(_) | Command::LeaseRenewals(_));
         if is_own {
@@ -100,7 +105,7 @@ impl Engine {
     /// The same for a call that changes nothing in the store.
     // Inlined, so that a read costs nothing more without such a log.
     #[inline(always)]
-    pub(super) fn audited(&self, call: &'static str, keys: Option<&dyn Touches>) -> Option<Box<Event>> {
+    pub(in crate::engine) fn audited(&self, call: &'static str, keys: Option<&dyn Touches>) -> Option<Box<Event>> {
         let audit = self.inner.audit.get()?;
         Some(Box::new(self.event(audit, call, keys, AuditScope::All)))
     }
@@ -171,7 +176,7 @@ impl Engine {
     }
 
     /// Writes the line of a call that has ended.
-    pub(super) fn write_event(&self, event: Option<Box<Event>>, outcome: Result<Revision, &EngineError>) {
+    pub(in crate::engine) fn write_event(&self, event: Option<Box<Event>>, outcome: Result<Revision, &EngineError>) {
         let (Some(audit), Some(event)) = (self.inner.audit.get(), event) else { return };
         let is_denied = outcome.is_err_and(is_denial);
         // Such a client only asks whether it has to authenticate.

@@ -142,7 +142,7 @@ mod tests {
 
     async fn attempt(throttle: &Throttle, address: &str, number: usize, is_right: bool) -> Seen {
         let source = throttle.source(Some(address.parse().unwrap()));
-        let fingerprint = crate::engine::caller::sha256(&number.to_le_bytes());
+        let fingerprint = crate::engine::auth::caller::sha256(&number.to_le_bytes());
         match source.admit(fingerprint, Instant::now() + Duration::from_secs(60)).await {
             Ok(Some(turn)) if is_right => turn.succeeded(),
             Ok(Some(turn)) => turn.failed(),

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use d_engine_proto::WILL_LOG_IN;
 use ring::digest::{SHA256, digest};
 
-use super::Engine;
 use super::jwt::{Issuer, Rejection, Verified, is_jwt};
 use super::login::Token;
 use crate::consensus::Flow;
+use crate::engine::Engine;
 use crate::state_machine::kv::{Access, Author, Denied};
 use crate::tls::{Caller as Connection, Identity, Permissions};
 
@@ -60,7 +60,7 @@ impl Caller {
     }
 
     /// Whoever another member has found to be the author.
-    pub(super) fn forwarded(author: Author) -> Option<Arc<Self>> {
+    pub(in crate::engine) fn forwarded(author: Author) -> Option<Arc<Self>> {
         (author != Author::TRUSTED).then(|| Arc::new(Self { file: None, claim: Claim::Checked(author), address: None }))
     }
 
@@ -70,7 +70,7 @@ impl Caller {
     }
 
     /// Who a caller was found to be, by [`forwarded`](Self::forwarded).
-    pub(super) fn checked_author(&self) -> Author {
+    pub(in crate::engine) fn checked_author(&self) -> Author {
         if let Claim::Checked(author) = self.claim { author } else { Author::default() }
     }
 
@@ -80,7 +80,7 @@ impl Caller {
     }
 
     /// The name of the user, or that in the certificate, and how it is known.
-    pub(super) fn name(&self, access: &Access) -> (Option<String>, &'static str) {
+    pub(in crate::engine) fn name(&self, access: &Access) -> (Option<String>, &'static str) {
         let user = || Some(access.login(self.login(access).ok()?.0)?.name.to_string());
         match &self.claim {
             Claim::Nobody | Claim::WillLogIn => (None, "nobody"),
@@ -98,7 +98,7 @@ impl Caller {
     }
 
     /// Returns when the key that signed the caller's JWT is removed; never for other callers.
-    pub(super) async fn jwt_key_removed(&self) {
+    pub(in crate::engine) async fn jwt_key_removed(&self) {
         match &self.claim {
             Claim::Jwt(Ok(token)) => token.key_removed().await,
             _ => std::future::pending().await,
@@ -110,7 +110,7 @@ impl Caller {
         matches!(&self.claim, Claim::Token(Some(token)) if token.is_provisional())
     }
 
-    pub(super) fn address(&self) -> Option<IpAddr> {
+    pub(in crate::engine) fn address(&self) -> Option<IpAddr> {
         self.address.map(|address| address.ip())
     }
 
@@ -146,7 +146,7 @@ impl Caller {
 
 impl Engine {
     /// The flow of the caller's writes.
-    pub(super) fn flow(&self) -> Flow {
+    pub(in crate::engine) fn flow(&self) -> Flow {
         self.caller.as_ref().and_then(|caller| caller.address).map_or(Flow::Local, Flow::Connection)
     }
 

@@ -1,4 +1,4 @@
-//! Renewals of leases. Most are confirmed from the leader's memory, see [`lease_keeper`](super::lease_keeper). The
+//! Renewals of leases. Most are confirmed from the leader's memory, see [`keeper`](super::keeper). The
 //! others go through the log: all that wait, from whatever stream or request, share one command.
 //!
 //! Like the proposer, this never waits for more to arrive: an idle node proposes a renewal at once, a busy one gathers
@@ -13,8 +13,8 @@ use futures_util::future::try_join;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
 
-use super::{Deadline, Engine, EngineError, Inner, undecided};
 use crate::consensus::{Poison, ProposeError, Proposed};
+use crate::engine::{Deadline, Engine, EngineError, Inner, undecided};
 use crate::limits::{CALL_TIMEOUT_DEFAULT, RENEWALS_IN_FLIGHT_MAX, RENEWALS_PER_COMMAND_MAX, RENEWALS_WAITING_MAX};
 use crate::metrics::Metrics;
 
@@ -28,7 +28,7 @@ const APPLY_TIMEOUT: Duration = Duration::from_millis(50);
 type Answer = Result<Vec<u64>, EngineError>;
 
 /// The queue of renewals.
-pub(super) struct Renewals {
+pub(in crate::engine) struct Renewals {
     queue: mpsc::Sender<Renewal>,
     metrics: Arc<Metrics>,
 }
@@ -40,7 +40,12 @@ struct Renewal {
 }
 
 impl Renewals {
-    pub(super) fn start(engine: Weak<Inner>, metrics: Arc<Metrics>, poison: &Poison, tasks: &mut JoinSet<()>) -> Self {
+    pub(in crate::engine) fn start(
+        engine: Weak<Inner>,
+        metrics: Arc<Metrics>,
+        poison: &Poison,
+        tasks: &mut JoinSet<()>,
+    ) -> Self {
         let (queue, waiting) = mpsc::channel(RENEWALS_WAITING_MAX);
         tasks.spawn(poison.guard(NAME, gather(engine, waiting)));
         Self { queue, metrics }
@@ -50,7 +55,7 @@ impl Renewals {
 impl Engine {
     /// Renews leases, at most [`RENEWALS_PER_COMMAND_MAX`], and answers in their order; a time to live of 0 means that
     /// there is no such lease. Repeating it is harmless.
-    pub(super) async fn renew(
+    pub(in crate::engine) async fn renew(
         &self,
         leases: Vec<u64>,
         deadline: Deadline,

@@ -17,9 +17,9 @@ use d_engine_proto::v1::command::Command;
 use d_engine_proto::v1::{self, AccessMode, answer::Reply, operation::Request};
 
 use super::caller::Caller;
-use super::operation::keys_of;
-use super::{Deadline, Engine, EngineError};
 use crate::clock::unix_time;
+use crate::engine::operation::keys_of;
+use crate::engine::{Deadline, Engine, EngineError};
 use crate::state_machine::kv::{Author, Denied, Keys, KvError, Need, Right, Store, Touch, Touches, keys_of_command};
 use crate::tls::{Forbidden, Permissions};
 
@@ -47,7 +47,7 @@ impl Engine {
     }
 
     /// Whether the caller has yet to be checked against `tls.access_file`.
-    pub(super) fn has_file(&self) -> bool {
+    pub(in crate::engine) fn has_file(&self) -> bool {
         self.caller.as_ref().is_some_and(|caller| caller.file.is_some())
     }
 
@@ -95,7 +95,11 @@ impl Engine {
     /// Checks an operation on keys.
     // Inlined, so that a read costs no more than this comparison while nobody is limited.
     #[inline(always)]
-    pub(super) fn permit_touches(&self, store: &Store, operation: &dyn Touches) -> Result<Author, EngineError> {
+    pub(in crate::engine) fn permit_touches(
+        &self,
+        store: &Store,
+        operation: &dyn Touches,
+    ) -> Result<Author, EngineError> {
         if store.access().mode() == AccessMode::Off && !self.has_file() {
             return Ok(Author::default());
         }
@@ -110,7 +114,7 @@ impl Engine {
     }
 
     /// Checks what needs a single right.
-    pub(super) fn permit_need(&self, need: Need<'_>) -> Result<Author, EngineError> {
+    pub(in crate::engine) fn permit_need(&self, need: Need<'_>) -> Result<Author, EngineError> {
         self.inner.kv.with_store(|store| {
             let author =
                 self.permit(store, |file| check_need(file, store, need), |login| store.check_login(login, need))?;
@@ -131,7 +135,7 @@ impl Engine {
 
     /// Checks a command, and returns who sends it. A provisional token is enough, since its author is checked again when
     /// the command is applied.
-    pub(super) fn permit_command(&self, command: &Command) -> Result<Author, EngineError> {
+    pub(in crate::engine) fn permit_command(&self, command: &Command) -> Result<Author, EngineError> {
         if !self.inner.kv.has_users() && !self.has_file() {
             return Ok(Author::default());
         }
@@ -154,7 +158,7 @@ impl Engine {
     }
 
     /// Checks an operation that another member is to do.
-    pub(super) fn permit_request(&self, request: &Request) -> Result<Author, EngineError> {
+    pub(in crate::engine) fn permit_request(&self, request: &Request) -> Result<Author, EngineError> {
         match keys_of(request) {
             Some(operation) => self.inner.kv.with_store(|store| self.permit_touches(store, operation)),
             None => self.permit_other(request),
@@ -162,7 +166,7 @@ impl Engine {
     }
 
     /// Checks an operation that neither reads nor writes keys.
-    pub(super) fn permit_other(&self, request: &Request) -> Result<Author, EngineError> {
+    pub(in crate::engine) fn permit_other(&self, request: &Request) -> Result<Author, EngineError> {
         match request {
             Request::Login(_) | Request::Cancel(_) => Ok(Author::default()),
             // Every client may list the members, and see whether they serve.
@@ -178,7 +182,7 @@ impl Engine {
 
     /// Checks the renewal of leases. A user needs the right to end them; by the file, everybody who has a table may renew
     /// any.
-    pub(super) fn permit_renewal(&self, leases: &[u64]) -> Result<Author, EngineError> {
+    pub(in crate::engine) fn permit_renewal(&self, leases: &[u64]) -> Result<Author, EngineError> {
         self.inner.kv.with_store(|store| {
             let by_user = |login| {
                 store.check_login(login, Need::Name)?;
@@ -189,7 +193,7 @@ impl Engine {
     }
 
     /// Checks a list of leases, which a user may have who may read all of their keys.
-    pub(super) fn permit_leases(&self, store: &Store, leases: &[LeaseId]) -> Result<(), EngineError> {
+    pub(in crate::engine) fn permit_leases(&self, store: &Store, leases: &[LeaseId]) -> Result<(), EngineError> {
         let by_user = |login| {
             store.check_login(login, Need::Name)?;
             leases.iter().try_for_each(|lease| store.check_login(login, Need::Lease(Right::Read, *lease)))
@@ -199,7 +203,7 @@ impl Engine {
 
     /// Checks the keys that an answer names. The check of the request would not suffice: the lease may get keys while a
     /// read waits.
-    pub(super) fn permit_lease_keys(&self, lease: &v1::LeaseTimeToLiveResponse) -> Result<(), EngineError> {
+    pub(in crate::engine) fn permit_lease_keys(&self, lease: &v1::LeaseTimeToLiveResponse) -> Result<(), EngineError> {
         if lease.keys.is_empty() || self.caller.is_none() {
             return Ok(());
         }
@@ -222,7 +226,7 @@ impl Engine {
     }
 
     /// Checks what could not be checked before the answer was there.
-    pub(super) fn permit_reply(&self, reply: &Reply) -> Result<(), EngineError> {
+    pub(in crate::engine) fn permit_reply(&self, reply: &Reply) -> Result<(), EngineError> {
         match reply {
             Reply::LeaseTimeToLive(lease) => self.permit_lease_keys(lease),
             _ => Ok(()),
@@ -231,7 +235,7 @@ impl Engine {
 
     /// Returns once this node knows all keys of a lease that the caller wants to end, if `tls.access_file` decides about
     /// that: only this node has the file, so the check is not repeated when the command is applied.
-    pub(super) async fn know_lease(&self, command: &Command, deadline: Deadline) -> Result<(), EngineError> {
+    pub(in crate::engine) async fn know_lease(&self, command: &Command, deadline: Deadline) -> Result<(), EngineError> {
         let Command::LeaseRevoke(v1::LeaseRevokeRequest { lease, .. }) = command else { return Ok(()) };
         let Some(file) = self.caller.as_ref().and_then(|caller| caller.file.as_ref()) else { return Ok(()) };
         if file.allow(Need::Admin) || !file.allow(Need::Name) {

@@ -11,8 +11,8 @@ use futures_util::future::{Either, ready};
 use futures_util::{Stream, StreamExt, stream};
 use tokio::sync::Semaphore;
 
-use super::{Deadline, Engine, EngineError};
 use crate::clock::milliseconds;
+use crate::engine::{Deadline, Engine, EngineError};
 use crate::limits::{CALL_TIMEOUT_DEFAULT, KEEP_ALIVES_PER_STREAM_MAX, KEEP_ALIVES_TOGETHER_MAX};
 use crate::state_machine::StoreTime;
 use crate::state_machine::kv::{KvError, LeaseView, ReadPoint, Store};
@@ -145,7 +145,7 @@ impl Engine {
     }
 
     /// As [`lease_time_to_live`](Self::lease_time_to_live), with at most `bytes_max` bytes of keys.
-    pub(super) async fn time_to_live(
+    pub(in crate::engine) async fn time_to_live(
         &self,
         request: v1::LeaseTimeToLiveRequest,
         bytes_max: u64,

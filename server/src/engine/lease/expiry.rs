@@ -1,7 +1,7 @@
 //! Makes sure that leases and sessions end on time.
 //!
 //! Every log entry carries store time, and first expires what is due by then; leases that the leader renews in memory
-//! end by its proposal, see [`lease_keeper`](super::lease_keeper). When no entries flow, the leader's [`Expirer`]
+//! end by its proposal, see [`keeper`](super::keeper). When no entries flow, the leader's [`Expirer`]
 //! proposes a tick. Until that is applied, a due key is still in memory; so writes, and reads that promise the present,
 //! wait for it:
 //! ```text
@@ -20,21 +20,21 @@ use prost::Message;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
-use super::lease_keeper::LeaseKeeper;
-use super::{Deadline, Engine, EngineError, deadline_exceeded};
+use super::keeper::LeaseKeeper;
 use crate::consensus::{Consensus, EntryNeeds, Flow, StartError};
+use crate::engine::{Deadline, Engine, EngineError, deadline_exceeded};
 use crate::limits::{LEASE_REVIEW_LEAD, STORE_TIME_LOST_MAX, TICK_PAUSE_MAX, TICK_PAUSE_MIN};
 use crate::state_machine::StoreTime;
 use crate::state_machine::kv::KvStateMachine;
 
 /// Whether something is due at `now`; `due` is the earliest deadline.
-pub(super) fn is_due(due: Option<StoreTime>, now: StoreTime) -> bool {
+pub(in crate::engine) fn is_due(due: Option<StoreTime>, now: StoreTime) -> bool {
     due.is_some_and(|due| due <= now)
 }
 
 impl Engine {
     /// Waits until everything that is due now has expired. Does nothing on a node that does not lead.
-    pub(super) async fn wait_for_expiry_now(&self, deadline: Deadline) -> Result<(), EngineError> {
+    pub(in crate::engine) async fn wait_for_expiry_now(&self, deadline: Deadline) -> Result<(), EngineError> {
         match self.due_now() {
             Some(now) => self.wait_for_expiry(now, deadline).await,
             None => Ok(()),
@@ -42,14 +42,18 @@ impl Engine {
     }
 
     /// The current store time, if something is due. `None` on a node that does not lead, or is handing leadership over.
-    pub(super) fn due_now(&self) -> Option<StoreTime> {
+    pub(in crate::engine) fn due_now(&self) -> Option<StoreTime> {
         let due = self.inner.kv.due()?;
         let now = self.inner.consensus.store_time().filter(|now| due <= *now)?;
         (!self.inner.consensus.is_handing_over()).then_some(now)
     }
 
     /// Waits until everything that is due at `now` has expired.
-    pub(super) async fn wait_for_expiry(&self, now: StoreTime, deadline: Deadline) -> Result<(), EngineError> {
+    pub(in crate::engine) async fn wait_for_expiry(
+        &self,
+        now: StoreTime,
+        deadline: Deadline,
+    ) -> Result<(), EngineError> {
         let mut due = self.inner.kv.due_changes();
         let mut leader = self.inner.consensus.leader_changes();
         self.inner.expirer.poke();
@@ -70,12 +74,12 @@ impl Engine {
 }
 
 /// The handle of the task that proposes ticks.
-pub(super) struct Expirer {
+pub(in crate::engine) struct Expirer {
     poked: Arc<Notify>,
 }
 
 impl Expirer {
-    pub(super) fn start(
+    pub(in crate::engine) fn start(
         consensus: Consensus,
         kv: Arc<KvStateMachine>,
         lease_keeper: Arc<LeaseKeeper>,

@@ -21,21 +21,21 @@ use d_engine_proto::v1::{self, AccessMode};
 
 pub(super) use token::Token;
 
-use super::{Deadline, Engine, EngineError, TURN, deadline_exceeded};
+use crate::engine::{Deadline, Engine, EngineError, TURN, deadline_exceeded};
 use crate::limits::{CALL_TIMEOUT_DEFAULT, LOGIN_FAILURE_PAUSE, LOGIN_QUORUM_TIMEOUT};
 use provisional::Confirmation;
 use throttle::Throttle;
 use verifier::{Match, Verifier};
 
 /// What one member keeps for logins.
-pub(super) struct Logins {
+pub(in crate::engine) struct Logins {
     throttle: Throttle,
     verifier: Verifier,
     confirmation: Arc<Confirmation>,
 }
 
 impl Logins {
-    pub(super) fn new() -> Self {
+    pub(in crate::engine) fn new() -> Self {
         Self { throttle: Throttle::default(), verifier: Verifier::new(), confirmation: Arc::default() }
     }
 }

@@ -9,7 +9,7 @@ use d_engine_proto::v1::StoredPassword;
 use ring::hmac::{self, HMAC_SHA256};
 
 use super::hash::Secret;
-use crate::engine::caller::sha256;
+use crate::engine::auth::caller::sha256;
 
 const PROVISIONAL_PREFIX: &str = "p";
 

@@ -40,7 +40,7 @@ use crate::state_machine::StoreTime;
 use crate::state_machine::kv::{KvStateMachine, LeaseView, Store, revoked_lease};
 
 /// The leases that this node keeps alive while it leads.
-pub(super) struct LeaseKeeper {
+pub(in crate::engine) struct LeaseKeeper {
     consensus: Consensus,
     kv: Arc<KvStateMachine>,
     /// Lock order: this before the store.
@@ -48,7 +48,7 @@ pub(super) struct LeaseKeeper {
 }
 
 /// Leases as they were before a renewal of them was proposed.
-pub(super) struct HandOver {
+pub(in crate::engine) struct HandOver {
     term: u64,
     /// No later than the store time of the renewal's entry.
     began: StoreTime,
@@ -59,7 +59,7 @@ pub(super) struct HandOver {
 type Grant = (StoreTime, Duration);
 
 impl LeaseKeeper {
-    pub(super) fn new(consensus: Consensus, kv: Arc<KvStateMachine>) -> Self {
+    pub(in crate::engine) fn new(consensus: Consensus, kv: Arc<KvStateMachine>) -> Self {
         Self { consensus, kv, memory: Mutex::default() }
     }
 
@@ -73,7 +73,7 @@ impl LeaseKeeper {
     }
 
     /// Renews leases, and returns their times to live in their order; 0: only the log can tell.
-    pub(super) fn renew(&self, leases: &[u64]) -> Vec<u64> {
+    pub(in crate::engine) fn renew(&self, leases: &[u64]) -> Vec<u64> {
         let mut ttls_ms = vec![0; leases.len()];
         let mut revoked = BTreeSet::new();
         if self.consensus.read_by_lease().is_none() {
@@ -129,7 +129,7 @@ impl LeaseKeeper {
     }
 
     /// When a lease is due, as far as this node knows.
-    pub(super) fn deadline(&self, lease: &LeaseView<'_>) -> StoreTime {
+    pub(in crate::engine) fn deadline(&self, lease: &LeaseView<'_>) -> StoreTime {
         self.now().map_or(lease.deadline, |(memory, _)| memory.deadline(lease))
     }
 
@@ -149,7 +149,7 @@ impl LeaseKeeper {
     }
 
     /// The review of the leases that are due by the log, or soon will be; `None` if it has nothing to say.
-    pub(super) fn review(&self) -> Option<v1::LeaseReview> {
+    pub(in crate::engine) fn review(&self) -> Option<v1::LeaseReview> {
         let (memory, now) = self.now()?;
         let leases = self.kv.with_store(|store| memory.review(store, now));
         (!leases.is_empty()).then_some(v1::LeaseReview { term: memory.term, leases })

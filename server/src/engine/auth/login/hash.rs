@@ -21,7 +21,7 @@ use d_engine_proto::{ErrorCode, limits};
 use ring::rand::SystemRandom;
 
 use crate::engine::EngineError;
-use crate::engine::caller::sha256;
+use crate::engine::auth::caller::sha256;
 use crate::state_machine::kv::{Access, AccessError};
 
 /// The default cost of etcd: 50 to 100 ms of a core.

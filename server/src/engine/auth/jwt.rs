@@ -16,9 +16,9 @@ use std::time::Duration;
 
 use serde_json::{Map, Value};
 
-use super::Engine;
 use crate::clock::unix_time;
 use crate::config::JwtConfig;
+use crate::engine::Engine;
 use crate::state_machine::kv::{Access, Author};
 use key_file::{KeyFile, KeyFileError};
 pub(super) use rejection::Rejection;
@@ -109,7 +109,7 @@ impl Issuer {
 
 impl Verified {
     /// The user that the token stands for at this moment.
-    pub(super) fn author(&self, access: &Access) -> Result<Author, Rejection> {
+    pub(in crate::engine) fn author(&self, access: &Access) -> Result<Author, Rejection> {
         self.check_at(unix_time().as_secs())?;
         let user = access.user(&self.user).ok_or_else(|| Rejection::UnknownUser { user: self.user.clone() })?;
         match self.revision {
