@@ -15,14 +15,13 @@ mod manual;
 #[path = "commands/process.rs"]
 mod process;
 mod shell;
-#[path = "../../client-rust/tests/support/mod.rs"]
-mod support;
 #[path = "commands/top.rs"]
 mod top;
 
 use std::fs::File;
 use std::process::{Command, Stdio};
 
+use d_engine_fake_nodes as support;
 use serde_json::{Value, json};
 use shell::{PROGRAM, Server, code_and_message, ended, run};
 use support::{Behaviour, cluster, nobody};

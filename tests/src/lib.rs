@@ -13,6 +13,7 @@ pub mod cluster;
 pub mod faults;
 pub mod judge;
 pub mod load;
-pub mod seed;
 pub mod source;
 pub mod wait;
+
+pub use d_engine_test_seed as seed;

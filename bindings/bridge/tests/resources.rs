@@ -1,12 +1,6 @@
 //! Resources behind handles: how they end, and how they are released. The nodes are fakes.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a failed step ends the test")]
 
-#[allow(unused_imports, reason = "other tests use them")]
-#[path = "../../../client-rust/tests/support/fake_store.rs"]
-mod fake_store;
-#[path = "../../../client-rust/tests/support/mod.rs"]
-mod support;
-
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
@@ -14,11 +8,11 @@ use std::time::Duration;
 use d_engine_bridge::messages::{Claim, ClientReply, ClientRequest, Done, Handle, OpenWatch, Operation, Reply, Update};
 use d_engine_bridge::{Backlog, ClientCore, Core, Queue, Request, Submission};
 use d_engine_client::{Bytes, CancellationToken, ErrorKind, Revision};
+use d_engine_fake_nodes::fake_store::{self, FakeStore, put};
+use d_engine_fake_nodes::{Behaviour, PATIENCE, client, cluster, eventually};
 use d_engine_proto::v1::{self, answer, operation};
-use fake_store::{FakeStore, put};
 use futures_util::FutureExt;
 use parking_lot::Mutex;
-use support::{Behaviour, PATIENCE, client, cluster, eventually};
 
 /// Longer than any test.
 const TTL_MS: u64 = 3_600_000;

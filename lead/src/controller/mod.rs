@@ -12,8 +12,6 @@ mod annotations;
 mod claims;
 mod companion;
 mod error;
-#[cfg(test)]
-pub(crate) mod fake;
 mod kube_api;
 mod metrics;
 mod pods;

@@ -112,10 +112,10 @@ fn find(slices: &[&EndpointSlice], port: Option<&str>, active: Option<&Active>) 
 mod tests {
     use std::time::Duration;
 
+    use d_engine_fake_kubernetes::Fake;
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::controller::fake::Fake;
 
     #[test]
     fn a_service_may_have_a_namespace_and_a_port() {

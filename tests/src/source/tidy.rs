@@ -204,6 +204,7 @@ pub fn check(files: &[SourceFile]) -> Vec<Violation> {
         edges(file, &mut violations);
         parts(file, &mut violations);
         common_imports(file, &mut violations);
+        foreign_modules(file, &mut violations);
         left_overs(file, &mut violations);
         length(file, &mut violations);
         sleeping_tests(file, &mut violations);
@@ -312,6 +313,17 @@ fn named_after<'a>(text: &'a str, root: &str) -> Vec<&'a str> {
         None => vec![rest],
     });
     paths.filter_map(|path| path.trim_start().split(|c: char| !c.is_alphanumeric() && c != '_').next()).collect()
+}
+
+/// A module that is included from another directory is compiled again there, with that crate's lints and dependencies.
+fn foreign_modules(file: &SourceFile, violations: &mut Vec<Violation>) {
+    for (line, text) in code(file).filter(|_| has_extension(file, "rs")) {
+        let is_attribute = text.trim_start().starts_with("#[");
+        if is_attribute && names(text, "path = \"") && text.contains("../") {
+            let rule = "`#[path]` leaves its directory: use an ordinary module, or a crate in tests/support".to_owned();
+            violations.push(Violation { path: file.path.clone(), line, rule });
+        }
+    }
 }
 
 /// Whether a file contains only tests.

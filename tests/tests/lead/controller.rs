@@ -1,20 +1,15 @@
 //! The controller as a process, with its decisions and elections in d-engine. The Kubernetes API is a fake.
 
-#[path = "../../../lead/src/controller/fake.rs"]
-#[expect(dead_code, reason = "the controller's own tests use the rest")]
-mod fake;
-
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use d_engine_client::Client;
+use d_engine_fake_kubernetes::Fake;
 use d_engine_tests::cluster::process::{Process, bound_to_this_thread, built};
 use d_engine_tests::cluster::{Cluster, http};
 use d_engine_tests::wait::{self, PATIENCE};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
-
-use fake::Fake;
 
 const RECORD: &str = "/lead/v1/test/default/x";
 

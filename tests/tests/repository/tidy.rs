@@ -124,6 +124,14 @@ fn common_code_is_not_imported_through_the_protocol() {
 }
 
 #[test]
+fn a_module_from_another_directory_is_seen() {
+    is_refused("cli/tests/a.rs", "#[path = \"../../lead/tests/b.rs\"]\nmod b;", "leaves its directory");
+    is_refused("cli/tests/a.rs", "#[cfg_attr(unix, path = \"a/../../b.rs\")]\nmod b;", "leaves its directory");
+    is_accepted("cli/tests/a.rs", "#[path = \"a/b.rs\"]\nmod b;");
+    is_accepted("cli/tests/a.rs", "let path = \"../b.rs\";");
+}
+
+#[test]
 fn a_left_over_marker_is_seen() {
     is_refused("server/src/lib.rs", concat!("to", "do!()"), "left-over");
     is_refused("server/src/lib.rs", concat!("// FIX", "ME later"), "left-over");

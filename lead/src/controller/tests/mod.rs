@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use d_engine_fake_kubernetes::Fake;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::runtime::reflector;
 use serde_json::{Value, json};
@@ -17,7 +18,6 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use super::claims::Sources;
-use super::fake::Fake;
 use super::kube_api::KubeApi;
 use super::metrics::Metrics;
 use super::store::Store;

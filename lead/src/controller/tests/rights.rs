@@ -1,5 +1,6 @@
 //! The role of the manifests gives the permissions that the controller uses, and no others.
 
+use d_engine_fake_kubernetes::Right;
 use serde::Deserialize;
 
 use super::*;
@@ -53,6 +54,6 @@ async fn the_role_gives_every_right_that_is_needed_and_no_other() {
         }
     }
     let needed = stage.fake.rights();
-    assert_eq!(needed.difference(&given).collect::<Vec<_>>(), Vec::<&super::super::fake::Right>::new(), "missing");
-    assert_eq!(given.difference(&needed).collect::<Vec<_>>(), Vec::<&super::super::fake::Right>::new(), "needless");
+    assert_eq!(needed.difference(&given).collect::<Vec<_>>(), Vec::<&Right>::new(), "missing");
+    assert_eq!(given.difference(&needed).collect::<Vec<_>>(), Vec::<&Right>::new(), "needless");
 }

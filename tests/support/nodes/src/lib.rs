@@ -1,12 +1,19 @@
 //! Fake nodes: they run real gRPC on loopback ports, and serve, refuse, garble or never answer calls, and break streams,
 //! as a test tells them. `fake_store` has the helpers for tests of watches, caches and locks.
 
-#![allow(dead_code, clippy::unwrap_used, clippy::panic, clippy::expect_used)]
+#![allow(clippy::unwrap_used, clippy::panic, clippy::expect_used, reason = "a failed step ends the test")]
+#![allow(
+    missing_docs,
+    missing_debug_implementations,
+    clippy::new_without_default,
+    reason = "only tests use this crate"
+)]
 
-pub(crate) mod leases;
-pub(crate) mod pipeline;
-pub(crate) mod store;
-pub(crate) mod watches;
+pub mod fake_store;
+mod leases;
+pub mod pipeline;
+pub mod store;
+pub mod watches;
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
@@ -34,7 +41,7 @@ use watches::Break;
 
 /// How a node answers calls for keys, and renewals of leases.
 #[derive(Clone, Debug, Default)]
-pub(crate) enum Behaviour {
+pub enum Behaviour {
     /// Serves them.
     #[default]
     Serve,
@@ -53,70 +60,70 @@ pub(crate) enum Behaviour {
 }
 
 /// What another client does in between.
-pub(crate) type Interference = Box<dyn FnOnce(&mut Store) + Send>;
+pub type Interference = Box<dyn FnOnce(&mut Store) + Send>;
 
 /// The state of a fake node. A test may change it at any time.
 #[derive(Default)]
-pub(crate) struct Script {
-    pub(crate) behaviour: Behaviour,
-    pub(crate) header: v1::ResponseHeader,
-    pub(crate) members: Vec<v1::Member>,
+pub struct Script {
+    pub behaviour: Behaviour,
+    pub header: v1::ResponseHeader,
+    pub members: Vec<v1::Member>,
     /// The delay of its answers to requests for the members.
-    pub(crate) members_after: Duration,
-    pub(crate) leader: Option<v1::LeaderHint>,
+    pub members_after: Duration,
+    pub leader: Option<v1::LeaderHint>,
     /// The state it shares with the nodes of its cluster.
-    pub(crate) store: Arc<Mutex<Store>>,
+    pub store: Arc<Mutex<Store>>,
     /// Refuses to register sessions with this error. Otherwise it registers them whatever its behaviour, except that a
     /// node that does not lead refuses.
-    pub(crate) no_sessions: Option<DetailedStatus>,
-    pub(crate) manner: Manner,
+    pub no_sessions: Option<DetailedStatus>,
+    pub manner: Manner,
     /// The highest revision that its reads and watches show.
-    pub(crate) applied_max: u64,
+    pub applied_max: u64,
     /// One for each of the next streams of watches.
-    pub(crate) breaks: VecDeque<Break>,
+    pub breaks: VecDeque<Break>,
     /// The largest number of events in one answer. A revision with more is split.
-    pub(crate) events_max: usize,
+    pub events_max: usize,
     /// How many revisions before the requested one are sent again.
-    pub(crate) repeats: u64,
+    pub repeats: u64,
     /// Whether bookmarks are sent for revisions without events.
-    pub(crate) bookmarks: bool,
+    pub bookmarks: bool,
     /// If set, ranges with another consistency are refused.
-    pub(crate) only_consistency: Option<v1::Consistency>,
+    pub only_consistency: Option<v1::Consistency>,
     /// Run once, right after the last page of a range was read: what happens between list and watch.
-    pub(crate) after_list: Option<Interference>,
+    pub after_list: Option<Interference>,
     /// Whether messages that keep leases alive get no answer.
-    pub(crate) deaf: bool,
+    pub deaf: bool,
     /// Whether new watches get no answer.
-    pub(crate) mute: bool,
+    pub mute: bool,
     /// Requests received, by method.
-    pub(crate) puts: u32,
-    pub(crate) gets: u32,
-    pub(crate) renewals: u32,
+    pub puts: u32,
+    pub gets: u32,
+    pub renewals: u32,
     /// Messages of pipelines, and the operations and cancellations in them.
-    pub(crate) messages: u32,
-    pub(crate) operations: u32,
-    pub(crate) cancels: u32,
+    pub messages: u32,
+    pub operations: u32,
+    pub cancels: u32,
     /// The `grpc-timeout` of the last request.
-    pub(crate) timeout: Option<String>,
+    pub timeout: Option<String>,
     /// The `traceparent` of the last put.
-    pub(crate) traceparent: Option<String>,
+    pub traceparent: Option<String>,
     /// Ranges read to their end.
-    pub(crate) lists: usize,
+    pub lists: usize,
     /// The minimum revision of each page that was read at the current revision.
-    pub(crate) min_revisions: Vec<u64>,
+    pub min_revisions: Vec<u64>,
     /// Streams of watches that are open.
-    pub(crate) open_streams: usize,
+    pub open_streams: usize,
     /// The requests for watches, and how many were cancelled.
-    pub(crate) creates: Vec<v1::WatchCreate>,
-    pub(crate) watches_cancelled: usize,
+    pub creates: Vec<v1::WatchCreate>,
+    pub watches_cancelled: usize,
     /// Events sent, repetitions included.
-    pub(crate) sent: usize,
+    pub sent: usize,
 }
 
 /// A fake node. Dropping it is like killing its process: its connections break at once.
-pub(crate) struct FakeNode {
-    pub(crate) address: String,
-    pub(crate) script: Arc<Mutex<Script>>,
+pub struct FakeNode {
+    pub address: String,
+    pub script: Arc<Mutex<Script>>,
     /// A runtime of its own, so that all its tasks end with it.
     runtime: Option<Runtime>,
 }
@@ -124,19 +131,19 @@ pub(crate) struct FakeNode {
 #[derive(Clone)]
 struct Service(Arc<Mutex<Script>>);
 
-pub(crate) const CLUSTER: u64 = 0xc1;
+pub const CLUSTER: u64 = 0xc1;
 
 impl FakeNode {
-    pub(crate) fn start(id: u32) -> Self {
+    pub fn start(id: u32) -> Self {
         Self::start_at(id, &any_port())
     }
 
-    pub(crate) fn start_at(id: u32, address: &str) -> Self {
+    pub fn start_at(id: u32, address: &str) -> Self {
         Self::start_with(id, address, Store::new())
     }
 
     /// Starts a node that shares the state of others.
-    pub(crate) fn start_with(id: u32, address: &str, store: Arc<Mutex<Store>>) -> Self {
+    pub fn start_with(id: u32, address: &str, store: Arc<Mutex<Store>>) -> Self {
         let listener = bind(address);
         let address = listener.local_addr().unwrap().to_string();
         let script = Arc::new(Mutex::new(Script {
@@ -157,23 +164,23 @@ impl FakeNode {
         Self { address, script, runtime: Some(serve(listener, server)) }
     }
 
-    pub(crate) fn set(&self, change: impl FnOnce(&mut Script)) {
+    pub fn set(&self, change: impl FnOnce(&mut Script)) {
         change(&mut self.script.lock());
     }
 
-    pub(crate) fn seen<T>(&self, look: impl FnOnce(&Script) -> T) -> T {
+    pub fn seen<T>(&self, look: impl FnOnce(&Script) -> T) -> T {
         look(&self.script.lock())
     }
 
-    pub(crate) fn id(&self) -> u32 {
+    pub fn id(&self) -> u32 {
         self.script.lock().header.node_id
     }
 
-    pub(crate) fn behave(&self, behaviour: Behaviour) {
+    pub fn behave(&self, behaviour: Behaviour) {
         self.script.lock().behaviour = behaviour;
     }
 
-    pub(crate) fn hint(&self, term: u64) -> v1::LeaderHint {
+    pub fn hint(&self, term: u64) -> v1::LeaderHint {
         v1::LeaderHint {
             node_id: self.id(),
             client_address: self.address.clone(),
@@ -182,20 +189,20 @@ impl FakeNode {
         }
     }
 
-    pub(crate) fn puts(&self) -> u32 {
+    pub fn puts(&self) -> u32 {
         self.script.lock().puts
     }
 
-    pub(crate) fn gets(&self) -> u32 {
+    pub fn gets(&self) -> u32 {
         self.script.lock().gets
     }
 
-    pub(crate) fn renewals(&self) -> u32 {
+    pub fn renewals(&self) -> u32 {
         self.script.lock().renewals
     }
 
     /// The state it shares with the nodes of its cluster.
-    pub(crate) fn store(&self) -> Arc<Mutex<Store>> {
+    pub fn store(&self) -> Arc<Mutex<Store>> {
         Arc::clone(&self.script.lock().store)
     }
 }
@@ -222,7 +229,7 @@ fn bind(address: &str) -> std::net::TcpListener {
 
 /// An address to bind. On Linux it has a loopback address of its own, so that no other test gets the port once it is
 /// closed.
-pub(crate) fn any_port() -> String {
+pub fn any_port() -> String {
     let [a, b, c, ..] = RandomState::new().hash_one(()).to_le_bytes();
     if cfg!(target_os = "linux") {
         format!("127.{}.{b}.{}:0", 1 + a % 254, 1 + c % 254)
@@ -232,12 +239,12 @@ pub(crate) fn any_port() -> String {
 }
 
 /// An address that nobody listens on.
-pub(crate) fn nobody() -> String {
+pub fn nobody() -> String {
     std::net::TcpListener::bind(any_port()).unwrap().local_addr().unwrap().to_string()
 }
 
 /// Starts a proxy before the node at `target`. `join` gets each connection to it, and one to the node.
-pub(crate) async fn proxy(target: String, mut join: impl FnMut(TcpStream, TcpStream) + Send + 'static) -> String {
+pub async fn proxy(target: String, mut join: impl FnMut(TcpStream, TcpStream) + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move {
@@ -251,7 +258,7 @@ pub(crate) async fn proxy(target: String, mut join: impl FnMut(TcpStream, TcpStr
 }
 
 /// Serves whoever connects to `listener`, on a runtime of its own.
-pub(crate) fn serve(listener: std::net::TcpListener, server: Router) -> Runtime {
+pub fn serve(listener: std::net::TcpListener, server: Router) -> Runtime {
     listener.set_nonblocking(true).unwrap();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     runtime.spawn(async move {
@@ -262,7 +269,7 @@ pub(crate) fn serve(listener: std::net::TcpListener, server: Router) -> Runtime 
 }
 
 /// Starts `count` nodes that know each other, with the first as leader of term 1.
-pub(crate) fn cluster(count: u32) -> Vec<FakeNode> {
+pub fn cluster(count: u32) -> Vec<FakeNode> {
     let nodes: Vec<_> = (1..=count).map(FakeNode::start).collect();
     let store = nodes[0].store();
     for node in &nodes[1..] {
@@ -274,7 +281,7 @@ pub(crate) fn cluster(count: u32) -> Vec<FakeNode> {
 }
 
 /// Tells every node of all members.
-pub(crate) fn introduce(nodes: &[FakeNode]) {
+pub fn introduce(nodes: &[FakeNode]) {
     let member = |node: &FakeNode| v1::Member {
         id: node.id(),
         role: v1::MemberRole::Voter.into(),
@@ -290,7 +297,7 @@ pub(crate) fn introduce(nodes: &[FakeNode]) {
 }
 
 /// Tells every node that the one at `leader` leads `term`; the others refuse writes and name it.
-pub(crate) fn elect(nodes: &[FakeNode], leader: usize, term: u64) {
+pub fn elect(nodes: &[FakeNode], leader: usize, term: u64) {
     let hint = nodes[leader].hint(term);
     for (index, node) in nodes.iter().enumerate() {
         let behaviour =
@@ -302,43 +309,38 @@ pub(crate) fn elect(nodes: &[FakeNode], leader: usize, term: u64) {
     }
 }
 
-pub(crate) fn refusal(code: ErrorCode, outcome: v1::Outcome, retry_safe: bool) -> DetailedStatus {
+pub fn refusal(code: ErrorCode, outcome: v1::Outcome, retry_safe: bool) -> DetailedStatus {
     let detail =
         v1::ErrorDetail { code: code.number(), outcome: outcome.into(), retry_safe, ..v1::ErrorDetail::default() };
     DetailedStatus { message: code.meaning().to_owned(), detail }
 }
 
-pub(crate) fn not_leader(leader: Option<v1::LeaderHint>) -> DetailedStatus {
+pub fn not_leader(leader: Option<v1::LeaderHint>) -> DetailedStatus {
     let mut status = refusal(ErrorCode::NotLeader, v1::Outcome::NotApplied, true);
     status.detail.leader = leader;
     status
 }
 
 /// A client that starts from these nodes.
-pub(crate) fn client(seeds: &[&FakeNode], timeout: Duration) -> Client {
+pub fn client(seeds: &[&FakeNode], timeout: Duration) -> Client {
     builder(seeds, timeout).build().unwrap()
 }
 
-pub(crate) fn builder(seeds: &[&FakeNode], timeout: Duration) -> ClientBuilder {
+pub fn builder(seeds: &[&FakeNode], timeout: Duration) -> ClientBuilder {
     let endpoints = seeds.iter().map(|node| node.address.clone());
-    Client::builder().endpoints(endpoints).call_timeout(timeout).pipelined(pipelined())
-}
-
-/// Whether the tests of this binary use the pipeline: `tests/unary` repeats most of them with unary calls.
-pub(crate) fn pipelined() -> bool {
-    !module_path!().starts_with("unary::")
+    Client::builder().endpoints(endpoints).call_timeout(timeout)
 }
 
 /// A generous bound on everything a test waits for.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
+pub const PATIENCE: Duration = Duration::from_secs(120);
 
 /// The number of tasks that the runtime of this test has.
-pub(crate) fn tasks() -> usize {
+pub fn tasks() -> usize {
     tokio::runtime::Handle::current().metrics().num_alive_tasks()
 }
 
 /// Waits until `condition` holds.
-pub(crate) async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
+pub async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     let waiting = async {
         while !condition() {
             tokio::time::sleep(Duration::from_millis(5)).await;

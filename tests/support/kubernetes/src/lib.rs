@@ -1,6 +1,9 @@
 //! A fake of the Kubernetes API, in memory: for the faults that a real one does not make on request, and for answers
 //! within microseconds. It refuses what a real one refuses, as far as the controller could send it.
 
+#![allow(clippy::unwrap_used, clippy::panic, clippy::expect_used, reason = "a failed step ends the test")]
+#![allow(missing_docs, clippy::new_without_default, reason = "only tests use this crate")]
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -21,13 +24,13 @@ const PACE: Duration = Duration::from_millis(20);
 
 /// The API, and what is stored in it.
 #[derive(Clone, Debug)]
-pub(crate) struct Fake {
+pub struct Fake {
     state: Arc<Mutex<Store>>,
     changed: watch::Sender<u64>,
 }
 
 /// A permission, as roles name it: verb, API group, resource.
-pub(crate) type Right = (String, String, String);
+pub type Right = (String, String, String);
 
 #[derive(Debug, Default)]
 struct Store {
@@ -60,18 +63,18 @@ struct Change {
 
 /// A request that is held up, as if its sender was paused.
 #[derive(Debug, Default)]
-pub(crate) struct Hold {
+pub struct Hold {
     arrived: Notify,
     released: Notify,
 }
 
 impl Hold {
     /// Waits until the request is there.
-    pub(crate) async fn arrived(&self) {
+    pub async fn arrived(&self) {
         tokio::time::timeout(PATIENCE, self.arrived.notified()).await.expect("the request comes");
     }
 
-    pub(crate) fn release(&self) {
+    pub fn release(&self) {
         self.released.notify_one();
     }
 }
@@ -110,17 +113,17 @@ impl Target {
 type Refusal = (StatusCode, String);
 
 impl Fake {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         Self { state: Arc::default(), changed: watch::channel(0).0 }
     }
 
     /// A client of its own, which can be told from others.
-    pub(crate) fn client(&self, name: &'static str) -> kube::Client {
+    pub fn client(&self, name: &'static str) -> kube::Client {
         kube::Client::new(self.router(name), "default")
     }
 
     /// The API as this client sees it, to be served.
-    pub(crate) fn router(&self, client: &'static str) -> Router {
+    pub fn router(&self, client: &'static str) -> Router {
         Router::new().fallback(answer).with_state((self.clone(), client))
     }
 
@@ -129,37 +132,37 @@ impl Fake {
     }
 
     /// Refuses the next requests of this kind with this status.
-    pub(crate) fn refuse(&self, verb: &'static str, resource: &'static str, code: StatusCode, times: usize) {
+    pub fn refuse(&self, verb: &'static str, resource: &'static str, code: StatusCode, times: usize) {
         self.lock().refusals.extend(std::iter::repeat_n((verb, resource, code), times));
     }
 
     /// Holds up the next request of this kind from this client.
-    pub(crate) fn hold(&self, client: &'static str, verb: &'static str, resource: &'static str) -> Arc<Hold> {
+    pub fn hold(&self, client: &'static str, verb: &'static str, resource: &'static str) -> Arc<Hold> {
         let hold = Arc::new(Hold::default());
         self.lock().holds.push(((client, verb, resource), Arc::clone(&hold)));
         hold
     }
 
     /// From here on no watch reports changes.
-    pub(crate) fn lose_changes(&self) {
+    pub fn lose_changes(&self) {
         self.lock().loses_changes = true;
     }
 
     /// Ends all watches. Clients resume them where they were.
-    pub(crate) fn end_watches(&self) {
+    pub fn end_watches(&self) {
         self.lock().watches_since += 1;
         self.changed.send_modify(|changes| *changes += 1);
     }
 
     /// The present watches report nothing more, and do not end, as if their server had died. New ones work.
-    pub(crate) fn silence_watches(&self) {
+    pub fn silence_watches(&self) {
         let mut store = self.lock();
         store.watches_since += 1;
         store.silent_before = store.watches_since;
     }
 
     /// Ends all watches. Clients that have missed changes have to list everything anew.
-    pub(crate) fn forget_changes(&self) {
+    pub fn forget_changes(&self) {
         let mut store = self.lock();
         store.forgotten = store.changes.len();
         store.watches_since += 1;
@@ -168,12 +171,12 @@ impl Fake {
     }
 
     /// Every permission that was needed so far.
-    pub(crate) fn rights(&self) -> BTreeSet<Right> {
+    pub fn rights(&self) -> BTreeSet<Right> {
         self.lock().rights.clone()
     }
 
     /// Creates or replaces an object, as users and other controllers do.
-    pub(crate) fn put(&self, resource: &str, object: Value) {
+    pub fn put(&self, resource: &str, object: Value) {
         let name = object["metadata"]["name"].as_str().expect("a name").to_owned();
         let key = [resource.to_owned(), "default".to_owned(), name];
         let mut store = self.lock();
@@ -189,24 +192,24 @@ impl Fake {
         self.changed.send_modify(|changes| *changes += 1);
     }
 
-    pub(crate) fn remove(&self, resource: &str, name: &str) {
+    pub fn remove(&self, resource: &str, name: &str) {
         self.lock().remove(&[resource.to_owned(), "default".to_owned(), name.to_owned()]);
         self.changed.send_modify(|changes| *changes += 1);
     }
 
     /// `Null` if there is none.
-    pub(crate) fn get(&self, resource: &str, name: &str) -> Value {
+    pub fn get(&self, resource: &str, name: &str) -> Value {
         let key = [resource.to_owned(), "default".to_owned(), name.to_owned()];
         self.lock().objects.get(&key).cloned().unwrap_or_default()
     }
 
-    pub(crate) fn all(&self, resource: &str) -> Vec<Value> {
+    pub fn all(&self, resource: &str) -> Vec<Value> {
         let store = self.lock();
         store.objects.iter().filter(|([of, ..], _)| of == resource).map(|(_, object)| object.clone()).collect()
     }
 
     /// Every change of the objects of a resource: the name, and what it became.
-    pub(crate) fn history(&self, resource: &str) -> Vec<(String, Option<Value>)> {
+    pub fn history(&self, resource: &str) -> Vec<(String, Option<Value>)> {
         let store = self.lock();
         let changes = store.changes.iter().filter(|change| change.resource == resource);
         let name = |change: &Change| {
@@ -217,7 +220,7 @@ impl Fake {
     }
 
     /// Waits until something holds.
-    pub(crate) async fn until(&self, what: &str, holds: impl Fn(&Self) -> bool) {
+    pub async fn until(&self, what: &str, holds: impl Fn(&Self) -> bool) {
         let mut changed = self.changed.subscribe();
         let waiting = async {
             while !holds(self) {

@@ -15,7 +15,7 @@ use super::store::refused_at;
 
 /// How a stream of watches ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum How {
+pub enum How {
     /// Without a status.
     End,
     /// With a status that no d-engine server writes.
@@ -28,10 +28,10 @@ pub(crate) enum How {
 
 /// When and how a stream of watches breaks.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Break {
+pub struct Break {
     /// The number of answers before the break.
-    pub(crate) after: usize,
-    pub(crate) how: How,
+    pub after: usize,
+    pub how: How,
 }
 
 #[tonic::async_trait]

@@ -12,11 +12,11 @@ use tokio::sync::watch;
 
 use super::refusal;
 
-pub(crate) type Map = BTreeMap<Bytes, v1::KeyValue>;
+pub type Map = BTreeMap<Bytes, v1::KeyValue>;
 
 /// What happens to one key.
 #[derive(Clone, Debug)]
-pub(crate) enum Change {
+pub enum Change {
     /// With the value and the lease.
     Put(Bytes, Bytes, u64),
     Delete(Bytes),
@@ -24,31 +24,31 @@ pub(crate) enum Change {
 
 /// The replicated state. It keeps all events, so that a test can compare what a client saw with what happened.
 #[derive(Debug, Default)]
-pub(crate) struct Store {
+pub struct Store {
     keys: Map,
     /// The events of each revision, from 1 on.
     events: Vec<Vec<v1::WatchEvent>>,
     /// Wakes watches.
-    pub(crate) changed: watch::Sender<()>,
+    pub changed: watch::Sender<()>,
     /// The oldest revision that can be read.
-    pub(crate) compacted: u64,
+    pub compacted: u64,
     /// The registered sessions that have not expired.
-    pub(crate) sessions: BTreeMap<u64, Session>,
-    pub(crate) registered: u64,
+    pub sessions: BTreeMap<u64, Session>,
+    pub registered: u64,
     /// Time to live of new sessions.
-    pub(crate) session_ttl_ms: u64,
-    pub(crate) session_renewals: u32,
+    pub session_ttl_ms: u64,
+    pub session_renewals: u32,
     /// Leases by id, with their time to live in milliseconds.
-    pub(crate) leases: BTreeMap<u64, u64>,
-    pub(crate) granted: u64,
+    pub leases: BTreeMap<u64, u64>,
+    pub granted: u64,
     /// How many repeated calls got the answer kept in their session.
-    pub(crate) repeats: u32,
+    pub repeats: u32,
     /// Calls that carried a session, in the order of their arrival, copies included.
-    pub(crate) calls: Vec<v1::SessionCall>,
+    pub calls: Vec<v1::SessionCall>,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Session {
+pub struct Session {
     acknowledged_through: u64,
     /// By sequence: the request, and its encoded answer.
     answers: BTreeMap<u64, (Vec<u8>, Kept)>,
@@ -79,24 +79,24 @@ fn size(answer: &Kept) -> usize {
     answer.as_ref().map_or(0, Vec::len)
 }
 
-pub(crate) fn refused(code: ErrorCode) -> DetailedStatus {
+pub fn refused(code: ErrorCode) -> DetailedStatus {
     refused_at(code, 0)
 }
 
 /// A refusal that names a revision.
-pub(crate) fn refused_at(code: ErrorCode, revision: u64) -> DetailedStatus {
+pub fn refused_at(code: ErrorCode, revision: u64) -> DetailedStatus {
     let mut status = refusal(code, v1::Outcome::NotApplied, false);
     status.detail.revision = revision;
     status
 }
 
 impl Store {
-    pub(crate) fn new() -> Arc<Mutex<Self>> {
+    pub fn new() -> Arc<Mutex<Self>> {
         Arc::new(Mutex::new(Self { session_ttl_ms: 60_000, ..Self::default() }))
     }
 
     /// Applies a mutation as the real store does: only once if it is under a session, otherwise every time it arrives.
-    pub(crate) fn mutate<R, A>(
+    pub fn mutate<R, A>(
         &mut self,
         mut request: R,
         session: impl Fn(&mut R) -> &mut Option<v1::SessionCall>,
@@ -136,12 +136,12 @@ impl Store {
         answer
     }
 
-    pub(crate) fn revision(&self) -> u64 {
+    pub fn revision(&self) -> u64 {
         self.events.len() as u64
     }
 
     /// Applies changes as one revision, if they change anything.
-    pub(crate) fn apply(&mut self, changes: &[Change]) -> u64 {
+    pub fn apply(&mut self, changes: &[Change]) -> u64 {
         let revision = self.revision() + 1;
         let mut events = Vec::new();
         for change in changes {
@@ -168,7 +168,7 @@ impl Store {
         self.revision()
     }
 
-    pub(crate) fn compact(&mut self, revision: u64) {
+    pub fn compact(&mut self, revision: u64) {
         self.compacted = revision;
         self.changed.send_replace(());
     }
@@ -186,17 +186,13 @@ impl Store {
         keys
     }
 
-    pub(crate) fn list(&self, range: &v1::KeyRange, revision: u64) -> Vec<v1::KeyValue> {
+    pub fn list(&self, range: &v1::KeyRange, revision: u64) -> Vec<v1::KeyValue> {
         self.at(revision).into_values().filter(|kv| inside(range, &kv.key)).collect()
     }
 
     /// The keys that a read shows. The header has the last revision that the node has applied, and gets the one that is
     /// read.
-    pub(crate) fn read(
-        &self,
-        read: Option<v1::ReadOptions>,
-        header: &mut v1::ResponseHeader,
-    ) -> Result<Map, DetailedStatus> {
+    pub fn read(&self, read: Option<v1::ReadOptions>, header: &mut v1::ResponseHeader) -> Result<Map, DetailedStatus> {
         let read = read.unwrap_or_default();
         if read.min_revision > header.revision {
             return Err(refused_at(ErrorCode::Behind, header.revision));
@@ -214,7 +210,7 @@ impl Store {
     }
 
     /// The events of a revision that a watch has to deliver.
-    pub(crate) fn events(&self, create: &v1::WatchCreate, revision: u64) -> Vec<v1::WatchEvent> {
+    pub fn events(&self, create: &v1::WatchCreate, revision: u64) -> Vec<v1::WatchEvent> {
         let range = create.range.as_ref().unwrap();
         let mut events = self.events[usize::try_from(revision).unwrap() - 1].clone();
         events.retain_mut(|event| {
@@ -228,15 +224,15 @@ impl Store {
         events
     }
 
-    pub(crate) fn version(&self, key: &str) -> u64 {
+    pub fn version(&self, key: &str) -> u64 {
         self.keys.get(key.as_bytes()).map_or(0, |kv| kv.version)
     }
 
-    pub(crate) fn keys_of(&self, lease: u64) -> Vec<Bytes> {
+    pub fn keys_of(&self, lease: u64) -> Vec<Bytes> {
         self.keys.values().filter(|kv| kv.lease == lease).map(|kv| kv.key.clone()).collect()
     }
 
-    pub(crate) fn put(&mut self, put: v1::PutRequest) -> Result<v1::PutResponse, DetailedStatus> {
+    pub fn put(&mut self, put: v1::PutRequest) -> Result<v1::PutResponse, DetailedStatus> {
         if put.lease != 0 && !self.leases.contains_key(&put.lease) {
             return Err(refused(ErrorCode::LeaseNotFound));
         }
@@ -245,24 +241,21 @@ impl Store {
         Ok(v1::PutResponse { header: None, previous, lease: put.lease })
     }
 
-    pub(crate) fn delete(&mut self, delete: v1::DeleteRequest) -> Result<v1::DeleteResponse, DetailedStatus> {
+    pub fn delete(&mut self, delete: v1::DeleteRequest) -> Result<v1::DeleteResponse, DetailedStatus> {
         let previous = self.keys.get(&delete.key).cloned();
         self.apply(&[Change::Delete(delete.key)]);
         let deleted = previous.is_some();
         Ok(v1::DeleteResponse { header: None, deleted, previous: previous.filter(|_| delete.return_previous) })
     }
 
-    pub(crate) fn delete_range(
-        &mut self,
-        delete: v1::DeleteRangeRequest,
-    ) -> Result<v1::DeleteRangeResponse, DetailedStatus> {
+    pub fn delete_range(&mut self, delete: v1::DeleteRangeRequest) -> Result<v1::DeleteRangeResponse, DetailedStatus> {
         let previous = self.list(&delete.range.unwrap(), self.revision());
         self.apply(&previous.iter().map(|kv| Change::Delete(kv.key.clone())).collect::<Vec<_>>());
         Ok(v1::DeleteRangeResponse { header: None, deleted: previous.len() as u64, previous })
     }
 
     /// Supports what a proclamation needs: comparisons of the create revision, then puts.
-    pub(crate) fn txn(&mut self, txn: v1::TxnRequest) -> Result<v1::TxnResponse, DetailedStatus> {
+    pub fn txn(&mut self, txn: v1::TxnRequest) -> Result<v1::TxnResponse, DetailedStatus> {
         let succeeded = txn.compare.iter().all(|compare| {
             let created = self.keys.get(&compare.key).map_or(0, |kv| kv.create_revision);
             compare.target == Some(v1::compare::Target::CreateRevision(created))
@@ -278,7 +271,7 @@ impl Store {
         Ok(v1::TxnResponse { header: None, succeeded, results })
     }
 
-    pub(crate) fn grant(&mut self, grant: v1::LeaseGrantRequest) -> Result<v1::LeaseGrantResponse, DetailedStatus> {
+    pub fn grant(&mut self, grant: v1::LeaseGrantRequest) -> Result<v1::LeaseGrantResponse, DetailedStatus> {
         self.granted += 1;
         let lease = if grant.lease == 0 { self.granted } else { grant.lease };
         if self.leases.contains_key(&lease) {
@@ -289,7 +282,7 @@ impl Store {
     }
 
     /// Ends a lease and deletes its keys.
-    pub(crate) fn revoke(&mut self, revoke: v1::LeaseRevokeRequest) -> Result<v1::LeaseRevokeResponse, DetailedStatus> {
+    pub fn revoke(&mut self, revoke: v1::LeaseRevokeRequest) -> Result<v1::LeaseRevokeResponse, DetailedStatus> {
         self.leases.remove(&revoke.lease).ok_or_else(|| refused(ErrorCode::LeaseNotFound))?;
         let keys: Vec<_> = self.keys_of(revoke.lease).into_iter().map(Change::Delete).collect();
         self.apply(&keys);
@@ -297,6 +290,6 @@ impl Store {
     }
 }
 
-pub(crate) fn inside(range: &v1::KeyRange, key: &Bytes) -> bool {
+pub fn inside(range: &v1::KeyRange, key: &Bytes) -> bool {
     *key >= range.start && (range.end.is_empty() || *key < range.end)
 }

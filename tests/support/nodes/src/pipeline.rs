@@ -21,7 +21,7 @@ use super::{Service, refusal};
 
 /// How a pipeline behaves.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Manner {
+pub enum Manner {
     #[default]
     Serve,
     /// The node has no pipeline.
