@@ -135,6 +135,19 @@ groups:
         annotations:
           summary: "A member's state diverged from the cluster's, and the member has stopped"
           description: "d-engine status names the member. Save a snapshot, then remove the member, empty its data directory and add it again: docs/operating/troubleshooting.md."
+      - alert: DEngineMemberReplaced
+        expr: sum by (namespace) (increase(d_engine_self_replacement_steps_total{job="d-engine",step="replaced"}[1h])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "A member lost its data or found it corrupt, and was replaced automatically"
+          description: "The leader's log names the member. Find out what happened to its volume, and examine and delete any directory named quarantine in its data directory: docs/operating/membership.md."
+      - alert: DEngineSelfReplacementBlocked
+        expr: d_engine_self_replacement_waiting{job="d-engine"} == 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has no data, and the cluster does not replace its member"
+          description: "The node's log says why it waits, and what to do: docs/operating/membership.md."
       - alert: DEngineStatesNotCompared
         expr: sum by (namespace) (increase(d_engine_state_checks_total{job="d-engine",outcome!="incomplete"}[1h])) == 0
         for: 15m

@@ -176,3 +176,65 @@ fn check_spare(id: u32, address: &str, identity: Option<Identity>, hellos: &[v1:
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use d_engine_proto::{LogIndex, NodeId};
+
+    use super::*;
+
+    #[test]
+    fn only_corrupt_files_and_a_diverged_state_count_as_corruption() {
+        let path = || PathBuf::from("/data/log");
+        let corrupt = |path| StorageError::Corrupt { what: "log".into(), path, message: String::new() };
+        let errors: [(NodeError, bool); 9] = [
+            (corrupt(path()).into(), true),
+            (StartError::Storage(corrupt(path()).into()).into(), true),
+            (StartError::MarkedDiverged { found: String::new() }.into(), true),
+            (corrupt("the data directory".into()).into(), false),
+            (StorageError::Io { action: "write", path: path(), message: "the disk is full".into() }.into(), false),
+            (StorageError::NewerFormat { path: path(), found: 2, supported: 1 }.into(), false),
+            (StorageError::Locked { path: path() }.into(), false),
+            (StartError::StateWithoutLog { applied: LogIndex(1), last: LogIndex(0) }.into(), false),
+            (StartError::OtherNodesDirectory { expected: NodeId(1), found: NodeId(2) }.into(), false),
+        ];
+        for (error, expected) in errors {
+            assert_eq!(is_corruption(&error, Path::new("/data")), expected, "{error}");
+        }
+    }
+
+    #[test]
+    fn data_is_spare_only_if_a_quorum_without_it_would_replace_the_member() {
+        type Row = (fn(&mut Vec<v1::HelloResponse>, &mut Identity), &'static str);
+        let rows: [Row; 9] = [
+            (|_, _| {}, ""),
+            (|hellos, _| drop(hellos.remove(0)), "no leader"),
+            (|hellos, _| drop(hellos.remove(1)), "1 of the 3 voters"),
+            (|hellos, _| hellos[0].members[1].learner = true, "1 of the 2 voters"),
+            (|hellos, _| drop(hellos[0].members.pop()), "no member 3"),
+            (|hellos, _| hellos[0].allows_self_replacement = false, "does not have"),
+            (|hellos, _| hellos[1].replaced_too_often = vec![3], "the limit"),
+            (|_, identity| identity.cluster_id = Some(8), "another node or cluster"),
+            (|_, identity| identity.node_id = NodeId(2), "another node or cluster"),
+        ];
+        for (change, expected) in rows {
+            let member = |id| v1::InitialMember { id, address: format!("n{id}"), ..Default::default() };
+            let hello = |node_id| v1::HelloResponse {
+                node_id,
+                cluster_id: 7,
+                leader_id: 1,
+                allows_self_replacement: true,
+                members: (1..=3).map(member).collect(),
+                ..Default::default()
+            };
+            let mut hellos = vec![hello(1), hello(2)];
+            let mut identity = Identity { node_id: NodeId(3), incarnation: 33, cluster_id: Some(7) };
+            change(&mut hellos, &mut identity);
+            let obstacle = check_spare(3, "n3", Some(identity), &hellos).err().unwrap_or_default();
+            assert!(
+                obstacle.contains(expected) && obstacle.is_empty() == expected.is_empty(),
+                "{expected}: {obstacle}"
+            );
+        }
+    }
+}

@@ -153,3 +153,58 @@ fn write(path: &Path, line: &str) -> Result<(), StorageError> {
 fn sync(directory: &Path) -> Result<(), StorageError> {
     File::open(directory).and_then(|file| file.sync_all()).map_err(|error| io_error("sync", directory, &error))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::crash_points::tests::interrupted;
+
+    const FILES: [&str; 5] = ["log/FORMAT", "log/1.segment", "state/FORMAT", "state.2/FORMAT", "snapshots/one"];
+
+    fn fill(root: &Path, content: &str) {
+        for file in FILES.map(|file| root.join(file)) {
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, content).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_move_survives_a_crash_at_any_point_and_replaces_the_earlier_copy() {
+        for (passing, has_own_disk) in (0..10).flat_map(|passing| [(passing, false), (passing, true)]) {
+            let (root, disk) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+            let root = root.path();
+            if has_own_disk {
+                std::os::unix::fs::symlink(disk.path(), root.join("log")).unwrap();
+            }
+            fs::write(root.join("audit.log"), "").unwrap();
+            fill(root, "earlier");
+            move_aside(root, "first").unwrap();
+            fill(root, "later");
+            let (moved, _) = interrupted(passing, || move_aside(root, "second"));
+            if is_unfinished(root) {
+                resume(root).unwrap();
+            } else if moved.is_err() {
+                assert!(FILES.iter().all(|file| root.join(file).exists()), "nothing has moved yet");
+                move_aside(root, "second").unwrap();
+            }
+            for file in FILES {
+                let aside = match file.strip_prefix("log/").filter(|_| has_own_disk) {
+                    Some(name) => disk.path().join("quarantine").join(name),
+                    None => root.join("quarantine").join(file),
+                };
+                assert_eq!(fs::read_to_string(aside).unwrap(), "later", "{file} after {passing} crash points");
+                assert!(!root.join(file).exists(), "{file} after {passing} crash points");
+            }
+            assert!(root.join("audit.log").exists());
+        }
+    }
+
+    #[test]
+    fn the_data_of_a_running_node_is_not_moved() {
+        let root = tempfile::tempdir().unwrap();
+        fill(root.path(), "");
+        let _running = lock_directory(&root.path().join("log")).unwrap();
+        assert!(matches!(move_aside(root.path(), ""), Err(StorageError::Locked { .. })));
+        assert!(!is_unfinished(root.path()));
+    }
+}

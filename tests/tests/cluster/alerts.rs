@@ -52,7 +52,9 @@ async fn command(cluster: &Cluster, arguments: &[&str]) {
 #[test]
 fn every_alert_is_seen_firing() {
     let rules = std::fs::read_to_string(rules()).unwrap();
-    let tests = [include_str!("alerts.rs"), include_str!("../faults/divergence.rs")].concat();
+    let tests =
+        [include_str!("alerts.rs"), include_str!("self_replacement.rs"), include_str!("../faults/divergence.rs")]
+            .concat();
     let alerts: Vec<&str> = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
     assert!(alerts.len() > 10, "{alerts:?}");
     for alert in alerts {

@@ -12,6 +12,7 @@ mod kubernetes;
 mod leader_priority;
 mod membership;
 mod prometheus;
+mod self_replacement;
 mod snapshots;
 mod succession;
 mod supervised;

@@ -273,3 +273,6 @@ fn describe(members: &[v1::InitialMember]) -> String {
     };
     members.iter().map(describe_one).collect::<Vec<_>>().join(", ")
 }
+
+#[cfg(test)]
+mod tests;

@@ -121,3 +121,6 @@ fn check_no_other_change(id: u32, view: &View) -> Result<(), Rejection> {
     let other = others.find(|other| view.voters.contains(&id) || view.live.contains_key(other));
     other.map_or(Ok(()), |other| Err(Rejection::OtherLearner(other)))
 }
+
+#[cfg(test)]
+mod tests;

@@ -61,3 +61,34 @@ impl History {
         self.0.iter().filter(|(_, times)| is_at_limit(times)).map(|(id, _)| *id).collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    fn with(incarnation: u64) -> BTreeMap<u32, Member> {
+        BTreeMap::from([(3, Member { incarnation, ..Member::default() })])
+    }
+
+    fn minute(minute: u64) -> Moment {
+        Moment::default() + Duration::from_secs(60 * minute)
+    }
+
+    #[test]
+    fn a_member_is_replaced_three_times_in_any_hour() {
+        let mut history = History::default();
+        // Its first start is no replacement.
+        for incarnation in 0..4 {
+            assert!(history.at_limit(minute(10 * incarnation)).is_empty());
+            history.observe(&with(incarnation), &with(incarnation + 1), minute(10 * incarnation));
+        }
+        assert_eq!(history.at_limit(minute(69)), [3]);
+        assert!(history.at_limit(minute(70)).is_empty());
+        history.observe(&with(4), &with(5), minute(70));
+        assert_eq!(history.at_limit(minute(79)), [3]);
+        history.observe(&with(5), &BTreeMap::new(), minute(79));
+        assert!(history.at_limit(minute(79)).is_empty(), "an operator has removed it");
+    }
+}

@@ -1,0 +1,206 @@
+//! Each row changes one situation: node 1 restarts as a member of cluster 7, and members 2 and 3 respond.
+
+use super::*;
+
+struct Situation {
+    cluster_id: Option<u64>,
+    initial_cluster: Vec<v1::InitialMember>,
+    local_membership: LocalMembership,
+    stage: Stage,
+    number: u32,
+    /// The first one is evaluated.
+    probes: Vec<Probe>,
+}
+
+type Row = (&'static str, fn(&mut Situation), &'static str);
+
+fn address(id: u32) -> String {
+    format!("n{id}:9081")
+}
+
+fn incarnation(id: u32) -> u64 {
+    u64::from(id) * 11
+}
+
+fn position(index: u64) -> Option<v1::LogId> {
+    (index > 0).then_some(v1::LogId { term: 1, index })
+}
+
+impl Situation {
+    fn new() -> Self {
+        let initial = |id| v1::InitialMember { id, address: address(id), learner: false, joining: false };
+        let initial_cluster: Vec<_> = (1..=3).map(initial).collect();
+        let member = |id| (id, Member { peer_address: address(id), incarnation: incarnation(id), ..Member::default() });
+        let hello = |id| v1::HelloResponse {
+            protocol_version: PEER_PROTOCOL_VERSION,
+            node_id: id,
+            incarnation: incarnation(id),
+            process: id.into(),
+            cluster_id: 7,
+            initial_cluster: initial_cluster.clone(),
+            known_incarnation: incarnation(1),
+            is_member: true,
+            membership: position(5),
+            ..Default::default()
+        };
+        let probes = (2..=3).map(|id| Probe { id, address: address(id), response: Ok(hello(id)) }).collect();
+        let (members, position) = ((1..=3).map(member).collect(), position(5).map(log_id_from_wire));
+        let local_membership = LocalMembership { members, position, is_member: true, may_be_successor: false };
+        Self { cluster_id: Some(7), initial_cluster, local_membership, stage: Stage::Starting, number: 0, probes }
+    }
+
+    fn hello(&mut self) -> &mut v1::HelloResponse {
+        self.probes[0].response.as_mut().unwrap()
+    }
+
+    /// Node 1 has no data, and node 2 knows it by this incarnation, in the membership at this index.
+    fn empty(&mut self, known_incarnation: u64, index: u64) -> &mut Self {
+        (self.cluster_id, self.local_membership) = (None, LocalMembership::default());
+        self.knows(known_incarnation, index)
+    }
+
+    fn knows(&mut self, known_incarnation: u64, index: u64) -> &mut Self {
+        let hello = self.hello();
+        (hello.known_incarnation, hello.is_member, hello.membership) = (known_incarnation, false, position(index));
+        self
+    }
+
+    /// Nodes 1 and 2 have no data, and different lists.
+    fn differing_lists(&mut self) -> &mut Self {
+        self.empty(0, 0).hello().cluster_id = 0;
+        self.hello().initial_cluster.pop();
+        self
+    }
+
+    /// Node 2 belongs to another cluster, and node 3 does not respond in this round.
+    fn stranger_and_silence(&mut self, number: u32) {
+        self.hello().cluster_id = 8;
+        self.probes[1].response = Err("down".to_owned());
+        self.number = number;
+    }
+
+    /// This process responds as node 2 at another address, which is now the configured one.
+    fn second_address(&mut self, process: u64) -> &mut Self {
+        let response = Ok(v1::HelloResponse { process, ..self.hello().clone() });
+        self.initial_cluster[1].address = address(9);
+        self.probes.insert(0, Probe { id: 2, address: address(9), response });
+        self
+    }
+
+    fn decide(&self) -> Result<Verdict, MembershipRefused> {
+        let members = self.local_membership.members.iter();
+        let round = Round {
+            node_id: 1,
+            incarnation: incarnation(1),
+            cluster_id: self.cluster_id,
+            initial_cluster: &self.initial_cluster,
+            local_membership: &self.local_membership,
+            known_addresses: members.map(|(id, member)| (*id, member.peer_address.clone())).collect(),
+            stage: self.stage,
+            number: self.number,
+            earlier: &Hellos::new(),
+            probes: &self.probes,
+        };
+        let Probe { id, address, response } = &self.probes[0];
+        round.decide(*id, address, response.as_ref().unwrap())
+    }
+}
+
+fn check(rows: &[Row]) {
+    for (name, change, expected) in rows {
+        let mut situation = Situation::new();
+        change(&mut situation);
+        let decision = format!("{:?}", situation.decide());
+        assert!(decision.starts_with(expected), "{name}: {decision}");
+    }
+}
+
+#[test]
+fn a_member_is_the_process_at_its_known_address() {
+    check(&[
+        ("nothing has changed", |_| {}, "Ok(Expected"),
+        ("it has lost its data", |s| s.hello().incarnation = 99, "Ok(OtherIncarnation"),
+        ("one process has two addresses", |s| _ = s.second_address(2), "Ok(Expected"),
+        ("its old address is silent", |s| s.second_address(9).probes[1].response = Err(String::new()), "Ok(Moved"),
+        ("the original still runs", |s| _ = s.second_address(9), r#"Ok(Duplicate { original: "n2:9081""#),
+        ("this node is a copy too", |s| s.second_address(9).initial_cluster[0].address = address(8), "Err(InUse"),
+    ]);
+}
+
+#[test]
+fn an_unexpected_node_stops_only_a_node_that_may_be_misconfigured() {
+    check(&[
+        ("another ID, and node 3 responds", |s| s.hello().node_id = 4, "Ok(AddressConflict"),
+        ("another cluster, and node 3 responds", |s| s.hello().cluster_id = 8, "Ok(AddressConflict"),
+        ("node 3 may be starting", |s| s.stranger_and_silence(GRACE_ROUNDS - 1), "Ok(AddressConflict"),
+        ("node 3 stays silent", |s| s.stranger_and_silence(GRACE_ROUNDS), "Err(OtherCluster"),
+        ("configured for another cluster", |s| s.second_address(9).hello().cluster_id = 8, "Err(OtherCluster"),
+        ("this node is empty", |s| s.empty(0, 5).hello().node_id = 4, "Err(OtherNode"),
+        ("an older protocol", |s| s.hello().protocol_version -= 1, "Err(OtherProtocol"),
+        ("once confirmed", |s| (s.stage, s.hello().protocol_version) = (Stage::Confirmed, 0), "Ok(StaleAddress"),
+        ("not configured", |s| (s.initial_cluster[1].address, s.hello().node_id) = (address(9), 4), "Ok(StaleAddress"),
+    ]);
+}
+
+#[test]
+fn only_the_newest_membership_stops_a_removed_or_wiped_node() {
+    check(&[
+        ("removed later", |s| _ = s.knows(0, 6), "Err(Removed"),
+        ("replaced later", |s| _ = s.knows(10, 6), "Err(Removed"),
+        ("the peer lags behind this node", |s| _ = s.knows(10, 4), "Ok(Expected"),
+        ("wiped", |s| _ = s.empty(10, 5), "Err(LostDirectory"),
+        ("wiped, but the peer lags behind node 3", |s| _ = s.empty(10, 4), "Ok(Expected"),
+        ("never added", |s| _ = s.empty(0, 5), "Ok(Expected"),
+    ]);
+}
+
+#[test]
+fn a_possible_successor_keeps_running_unless_it_was_removed() {
+    fn enable(situation: &mut Situation) {
+        situation.local_membership.may_be_successor = true;
+    }
+    check(&[
+        ("wiped", |s| enable(s.empty(10, 5)), "Ok(Expected"),
+        ("its replacement was not committed", |s| enable(s.knows(10, 6)), "Ok(Expected"),
+        ("removed", |s| enable(s.knows(0, 6)), "Err(Removed"),
+        ("the peer is wiped too", |s| enable(s.differing_lists()), "Ok(Expected"),
+    ]);
+}
+
+#[test]
+fn empty_nodes_need_the_same_list_unless_one_joins() {
+    check(&[
+        ("both are empty", |s| _ = s.differing_lists(), "Err(DifferingLists"),
+        ("this node joins", |s| s.differing_lists().initial_cluster[0].joining = true, "Ok(Expected"),
+        ("the peer joins", |s| s.differing_lists().hello().initial_cluster[1].joining = true, "Ok(Expected"),
+        ("the peer has a cluster", |s| s.differing_lists().hello().cluster_id = 7, "Ok(Expected"),
+    ]);
+}
+
+#[test]
+fn another_protocol_version_is_reported_with_both_versions() {
+    for theirs in [PEER_PROTOCOL_VERSION - 1, PEER_PROTOCOL_VERSION + 1] {
+        let mut situation = Situation::new();
+        situation.hello().protocol_version = theirs;
+        let message = situation.decide().unwrap_err().to_string();
+        let versions = format!("uses peer protocol {theirs}, but this node uses {PEER_PROTOCOL_VERSION}");
+        assert!(message.contains(&versions) && message.contains("upgrade the older"), "{message}");
+    }
+}
+
+#[test]
+fn only_the_founder_forms_a_cluster_and_only_of_empty_nodes() {
+    for (standing, cluster_id, missing, expected) in [
+        (Standing::Founder, 0, 0, Step::FormCluster),
+        (Standing::Founder, 0, 1, Step::Wait),
+        (Standing::Founder, 7, 0, Step::Wait),
+        (Standing::Outside, 0, 0, Step::Wait),
+        (Standing::Recorded, 7, 0, Step::Confirm),
+        (Standing::Recorded, 7, 1, Step::Retry),
+        (Standing::Unrecorded, 7, 0, Step::Announce),
+        (Standing::Unrecorded, 7, 1, Step::Retry),
+    ] {
+        let hellos = Hellos::from([(2, v1::HelloResponse { cluster_id, ..Default::default() })]);
+        assert_eq!(next_step(standing, &hellos, missing), expected, "{standing:?} {cluster_id} {missing}");
+    }
+}

@@ -1,0 +1,247 @@
+//! With `cluster.self_replacement`, a member that has lost its data, or finds it corrupt, is replaced without an
+//! operator, and only when that is safe.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+
+use d_engine_client::{Client, MemberRole};
+use d_engine_server::storage::versions::{Change, KeyVersion, ScanOrder, Submission, VersionStore};
+use d_engine_tests::cluster::transports::Transport;
+use d_engine_tests::cluster::{Cluster, Node, Shape};
+use d_engine_tests::faults::nemesis;
+use d_engine_tests::load::callers::Load;
+use d_engine_tests::wait;
+use serde_json::json;
+
+use crate::{every_node_shows, is_refused};
+
+const SETTING: &str = "D_ENGINE__CLUSTER__SELF_REPLACEMENT";
+const WAITING: &str = "d_engine_self_replacement_waiting";
+
+fn step(name: &str) -> String {
+    format!("d_engine_self_replacement_steps_total{{step=\"{name}\"}}")
+}
+
+async fn prepare(nodes: u32) -> Cluster {
+    let mut cluster = Cluster::prepare(Shape { nodes, ..Shape::default() }).await;
+    for id in 1..=nodes {
+        cluster.node_mut(id).set_environment(SETTING, "true");
+    }
+    cluster
+}
+
+/// A cluster in which every node has the key `key`.
+async fn start(nodes: u32) -> Cluster {
+    let mut cluster = prepare(nodes).await;
+    cluster.start_all().await;
+    cluster.client(wait::PATIENCE).put("key", "value").await.unwrap();
+    every_node_shows(&cluster, "key", "value").await;
+    cluster
+}
+
+fn wipe(node: &mut Node) {
+    node.kill();
+    node.lose_data();
+    node.start();
+}
+
+/// Checks the leader's own membership, since a follower's may be stale.
+async fn until_all_vote(cluster: &Cluster) {
+    wait::until("all members to vote", wait::PATIENCE, || async {
+        let leader = cluster.node(cluster.leader_now(&[]).await?).address.to_string();
+        let members = Client::builder().endpoints([leader]).build().unwrap().members().await.ok()?.members;
+        let voters = members.iter().filter(|member| member.role == MemberRole::Voter);
+        (voters.count() == cluster.nodes().len()).then_some(())
+    })
+    .await;
+}
+
+async fn until_replaced(cluster: &mut Cluster, id: u32) {
+    cluster.node_mut(id).ready().await;
+    until_all_vote(cluster).await;
+}
+
+fn corrupt(directory: &Path) {
+    fs::write(directory.join("FORMAT"), "d-engine raft-log many").unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_volume_is_wiped_in_turn_without_a_failed_request_or_a_lost_write() {
+    let mut cluster = start(3).await;
+    let load = Load::start(Transport::Pipeline, &cluster.addresses(), wait::PATIENCE).await;
+    // The leader first.
+    let leader = cluster.leader(&[]).await;
+    for id in (0..3).map(|offset| (leader - 1 + offset) % 3 + 1) {
+        load.goes_on().await;
+        cluster.node_mut(id).set_environment("D_ENGINE__CLUSTER__INITIAL_CLUSTER_STATE", "existing");
+        wipe(cluster.node_mut(id));
+        until_replaced(&mut cluster, id).await;
+        cluster.node(id).until_metric(&step("requested"), |count| count >= 1.0).await;
+        cluster.node(id).until_metric(WAITING, |waiting| waiting == 0.0).await;
+    }
+    load.has_succeeded().await;
+    every_node_shows(&cluster, "key", "value").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_empty_nodes_of_three_form_and_repair_nothing() {
+    let mut cluster = start(3).await;
+    for id in [1, 2] {
+        cluster.node_mut(id).kill();
+        cluster.node(id).lose_data();
+    }
+    for id in [1, 2] {
+        cluster.node_mut(id).start();
+    }
+    for id in [1, 2] {
+        cluster.node(id).until_metric(WAITING, |waiting| waiting == 1.0).await;
+        cluster.node(id).until_logged("disaster-recovery.md").await;
+    }
+    cluster.check_alive();
+    assert_eq!(cluster.node(1).output().matches("formed the cluster").count(), 1);
+    assert_eq!(cluster.node(3).metric(&step("demoted")).await, Some(0.0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_in_a_crash_loop_is_replaced_three_times_and_then_needs_an_operator() {
+    let mut cluster = start(3).await;
+    for _ in 0..3 {
+        wipe(cluster.node_mut(3));
+        until_replaced(&mut cluster, 3).await;
+    }
+    // The other member remembers the count, whichever of the two leads.
+    cluster.node_mut(1).restart().await;
+    wipe(cluster.node_mut(3));
+    cluster.node(3).until_logged("already replaced 3 times in the last 60 minutes").await;
+
+    let client = cluster.client(wait::PATIENCE);
+    nemesis::remove(&client, 3).await;
+    nemesis::add(&client, 3, &cluster.node(3).address.to_string()).await;
+    until_replaced(&mut cluster, 3).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_without_the_setting_replaces_nobody() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.node_mut(3).set_environment(SETTING, "true");
+    every_node_is_a_member(&cluster).await;
+    wipe(cluster.node_mut(3));
+    cluster.node(3).until_logged("the leader does not have cluster.self_replacement enabled").await;
+}
+
+async fn every_node_is_a_member(cluster: &Cluster) {
+    for node in cluster.nodes() {
+        node.until_caught_up().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn corrupt_data_is_moved_aside_and_only_one_copy_is_kept() {
+    let mut cluster = start(3).await;
+    let (data, other_disk) = (cluster.node(3).data(), cluster.directory().join("other disk"));
+    cluster.node_mut(3).kill();
+    corrupt(&data.join("state"));
+    cluster.node_mut(3).start();
+    until_replaced(&mut cluster, 3).await;
+    assert!(data.join("quarantine/log/FORMAT").exists());
+    assert_eq!(cluster.node(3).metric(&step("quarantined")).await, Some(1.0));
+
+    cluster.node_mut(3).kill();
+    fs::rename(data.join("log"), &other_disk).unwrap();
+    std::os::unix::fs::symlink(&other_disk, data.join("log")).unwrap();
+    corrupt(&other_disk);
+    cluster.node_mut(3).start();
+    until_replaced(&mut cluster, 3).await;
+    cluster.node(3).until_logged("deleting the corrupt data that was moved aside earlier").await;
+    assert!(data.join("log").is_symlink() && !data.join("quarantine/log").exists());
+    assert_eq!(fs::read_to_string(other_disk.join("quarantine/FORMAT")).unwrap(), "d-engine raft-log many");
+    every_node_shows(&cluster, "key", "value").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_diverged_member_replaces_itself_without_a_supervisor() {
+    let mut cluster = start(3).await;
+    cluster.node_mut(3).stop().await;
+    let data = cluster.node(3).data();
+    alter_newest_value(&data.join("state"));
+    cluster.node_mut(3).start();
+    let client = cluster.client(wait::PATIENCE);
+    wait::until("the divergence to be found", wait::PATIENCE, || async {
+        if cluster.node(3).output().contains("diverged from the cluster's") {
+            return Some(());
+        }
+        // It fails during an election.
+        let _ = client.check().await;
+        None
+    })
+    .await;
+    cluster.node(3).until_metric(&step("quarantined"), |count| count == 1.0).await;
+    until_replaced(&mut cluster, 3).await;
+    assert!(data.join("quarantine/DIVERGED").exists());
+    every_node_shows(&cluster, "key", "value").await;
+}
+
+/// Flips one bit in the state of a stopped node, with valid checksums.
+fn alter_newest_value(state: &Path) {
+    let versions = VersionStore::open(state).unwrap();
+    let recovered = versions.recovered().clone();
+    let found = versions.scan(b"", None, recovered.revision, ScanOrder::Descending).advance().unwrap().unwrap();
+    let mut value = found.value().to_vec();
+    value[0] ^= 1;
+    let change = Change::put(KeyVersion::new(found.key(), &value, *found), None);
+    versions.submit(Submission { changes: Arc::new(vec![change]), records: Vec::new(), state: recovered }).unwrap();
+    versions.flush().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn corrupt_data_that_the_cluster_needs_stays_in_place() {
+    for nodes in [1, 2] {
+        let mut cluster = start(nodes).await;
+        let data = cluster.node(1).data();
+        cluster.node_mut(1).kill();
+        corrupt(&data.join("state"));
+        is_refused(&mut cluster, 1, &["cannot start", "corrupt"]).await;
+        assert!(data.join("log/FORMAT").exists() && !data.join("quarantine").exists());
+    }
+}
+
+#[tokio::test]
+async fn named_members_that_take_their_id_from_the_cluster_reject_the_setting() {
+    let mut cluster = prepare(1).await;
+    cluster.node_mut(1).set_environment("D_ENGINE__CLUSTER__NAME", "first");
+    cluster.node_mut(1).set_environment("D_ENGINE__CLUSTER__AUTO_NODE_ID", "true");
+    is_refused(&mut cluster, 1, &["cannot be combined with cluster.auto_node_id"]).await;
+}
+
+/// The tests above see these series on real nodes.
+#[test]
+fn alerts_report_a_replacement_and_a_node_that_keeps_waiting() {
+    let series = |name: &str, values: &str| json!({ "series": name, "values": values });
+    let firing = |time: &str, alerts: &[&str]| {
+        let samples = alerts.iter().map(|alert| json!({ "labels": format!("{{alertname=\"{alert}\"}}"), "value": 1 }));
+        let expr = "group by (alertname) (ALERTS{alertstate=\"firing\",alertname=~\".*Replace.*\"})";
+        json!({ "expr": expr, "eval_time": time, "exp_samples": samples.collect::<Vec<_>>() })
+    };
+    let test = json!({
+        "rule_files": [crate::alerts::rules()],
+        "tests": [{
+            "interval": "1m",
+            "input_series": [
+                series(&format!("{WAITING}{{job=\"d-engine\"}}"), "1x20 0x80"),
+                series(&step("replaced").replace('{', "{job=\"d-engine\","), "0x20 1x80"),
+            ],
+            "promql_expr_test": [
+                firing("2m", &[]),
+                firing("15m", &["DEngineSelfReplacementBlocked"]),
+                firing("25m", &["DEngineMemberReplaced"]),
+                firing("95m", &[]),
+            ],
+        }],
+    });
+    let file = tempfile::Builder::new().suffix(".yaml").tempfile().unwrap();
+    fs::write(&file, test.to_string()).unwrap();
+    let output = Command::new("promtool").args(["test", "rules"]).arg(file.path()).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
+}
