@@ -10,6 +10,7 @@ use d_engine_server::consensus::{Consensus, Membership, Role};
 use d_engine_server::storage::LogPosition;
 
 use crate::machine::Machine;
+use crate::replacement::Rules;
 use crate::{clock, trace};
 
 /// What is remembered of one cluster in order to check it.
@@ -27,6 +28,8 @@ pub(crate) struct Invariants {
     stored: BTreeMap<u64, Option<LogPosition>>,
     /// By how many nanoseconds store time was behind the time of the run, when a leader last had its lease.
     store_time_lag: Option<i128>,
+    /// While a fault provokes a self-replacement.
+    pub(crate) replacement: Option<Rules>,
 }
 
 impl Invariants {
@@ -53,6 +56,9 @@ impl Invariants {
             known = known.max(progress.committed);
             if node.role() != Role::Leader {
                 continue;
+            }
+            if let Some(rules) = &mut self.replacement {
+                rules.check(&node.membership())?;
             }
             if self.one_leader_in_a_term(node)? {
                 self.members = node.membership();

@@ -31,6 +31,10 @@ pub(crate) struct Machine {
     pub(crate) joins: Cell<bool>,
     /// Whether its node may end by itself.
     pub(crate) may_end: Cell<bool>,
+    /// How often it has lost its data.
+    pub(crate) losses: Cell<usize>,
+    /// A member that its next start's configuration lists at another address.
+    pub(crate) misplaced: Cell<Option<(u32, String)>>,
     pub(crate) starts: Arc<AtomicU64>,
     /// While the node runs.
     node: RefCell<Option<Consensus>>,
@@ -47,6 +51,8 @@ impl Machine {
             told_to_stop: Notify::new(),
             joins: Cell::new(false),
             may_end: Cell::new(false),
+            losses: Cell::new(0),
+            misplaced: Cell::new(None),
             starts: Arc::default(),
             node: RefCell::new(None),
         };
@@ -60,7 +66,10 @@ impl Machine {
     /// Runs a node until it is told to stop, or must end.
     pub(crate) async fn run(self: Rc<Self>) -> turmoil::Result {
         self.starts.fetch_add(1, Ordering::SeqCst);
-        let config = self.settings.get().config(self.id, self.directory.clone(), self.joins.get());
+        let mut config = self.settings.get().config(self.id, self.directory.clone(), self.joins.get());
+        if let Some((id, address)) = self.misplaced.take() {
+            config.cluster.initial_cluster[id as usize - 1].address = address;
+        }
         let disk = self.disk.mount();
         let mount = disk.mount;
         let run = async {
@@ -122,11 +131,27 @@ impl Machine {
 
     /// The data is gone, as when the machine is replaced. The node must have ended.
     pub(crate) fn lose_data(&self) {
+        self.losses.set(self.losses.get() + 1);
         self.disk.replace(&MemoryStorageEngine::new());
         if self.image.take().is_some() {
             fs::remove_dir_all(self.directory.with_extension("image")).expect("the image can be removed");
         }
         fs::remove_dir_all(&self.directory).expect("the directory can be removed");
+    }
+
+    /// The machine is empty until it gets the returned log back with [`mount`](Self::mount). The node must have ended.
+    pub(crate) fn unmount(&self) -> MemoryStorageEngine {
+        let log = self.disk.image();
+        self.disk.replace(&MemoryStorageEngine::new());
+        fs::rename(&self.directory, self.directory.with_extension("volume")).expect("the directory can be moved");
+        log
+    }
+
+    /// The node must have ended.
+    pub(crate) fn mount(&self, log: &MemoryStorageEngine) {
+        self.disk.replace(log);
+        fs::remove_dir_all(&self.directory).expect("the directory can be removed");
+        fs::rename(self.directory.with_extension("volume"), &self.directory).expect("the directory can be moved");
     }
 
     /// Takes the log that a release or a restore has written into the data directory.

@@ -4,6 +4,7 @@
 //! seeds                tries one seed after the other, each in a process of its own
 //! run                  simulates one seed, step by step
 //! nemesis  operator    what goes wrong, and what an operator does meanwhile
+//! replacement          what goes wrong in a cluster that replaces its members by itself
 //! neighbours           two clients that random ones are no substitute for
 //! cluster  invariants  all machines, and what must hold for them at every step
 //! machine  disk        one of them
@@ -30,6 +31,8 @@ mod nemesis;
 mod operator;
 #[cfg(simulation)]
 mod released;
+#[cfg(simulation)]
+mod replacement;
 #[cfg(simulation)]
 mod run;
 #[cfg(simulation)]

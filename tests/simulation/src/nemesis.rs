@@ -27,15 +27,19 @@ pub(crate) async fn follow_schedule(cluster: &Cluster, end: Duration) {
             Target::Leader => cluster.leader(),
         };
         let hit = Hit { cluster, victim, lasting };
-        tokio::join!(hit.inflict(fault), hit.restart_another(fault));
+        if cluster.settings.has_self_replacement && fastrand::u8(..5) == 0 {
+            hit.provoke_replacement().await;
+        } else {
+            tokio::join!(hit.inflict(fault), hit.restart_another(fault));
+        }
     }
     trace::say("no more faults");
 }
 
 /// Where a fault begins, and for how long.
-struct Hit<'a> {
-    cluster: &'a Cluster,
-    victim: u32,
+pub(crate) struct Hit<'a> {
+    pub(crate) cluster: &'a Cluster,
+    pub(crate) victim: u32,
     lasting: Duration,
 }
 
@@ -91,7 +95,7 @@ impl Hit<'_> {
     }
 
     /// The node so many places after the victim.
-    fn after(&self, places: u32) -> u32 {
+    pub(crate) fn after(&self, places: u32) -> u32 {
         (self.victim - 1 + places) % self.cluster.settings.nodes + 1
     }
 
@@ -219,7 +223,7 @@ impl Hit<'_> {
 
     /// A voter starts without its data at the worst moment: it was needed for the majority that has the last entries,
     /// and now it reaches only the nodes that lack them.
-    async fn wipe(&self) {
+    pub(crate) async fn wipe(&self) {
         let Self { cluster, victim, lasting } = *self;
         let others: Vec<String> = (1..cluster.settings.nodes).map(|places| name(self.after(places))).collect();
         let (ahead, behind) = others.split_at(others.len() / 2);

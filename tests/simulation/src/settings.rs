@@ -10,7 +10,7 @@ use d_engine_tests::load::episode::Volume;
 
 use crate::released::{RELEASES, Release};
 
-const PORT: u16 = 9081;
+pub(crate) const PORT: u16 = 9081;
 
 /// How much the clients do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +42,8 @@ pub(crate) struct Settings {
     lease: Duration,
     /// Snapshots are made all the time.
     has_snapshots: bool,
+    /// `cluster.self_replacement`
+    pub(crate) has_self_replacement: bool,
 }
 
 impl Settings {
@@ -64,6 +66,7 @@ impl Settings {
             syncs_later: one_in(4),
             lease: Duration::from_millis(fastrand::u64(100..500)),
             has_snapshots: one_in(2),
+            has_self_replacement: one_in(3),
         }
     }
 
@@ -97,6 +100,7 @@ impl Settings {
             status: if joins && member == id { MemberStatus::Joining } else { MemberStatus::Active },
         };
         config.cluster.initial_cluster = (1..=self.nodes).map(member).collect();
+        config.member.self_replacement = self.has_self_replacement;
         // So few that they do not depend on how many files this process may open.
         config.network.connections_max = 500;
         config.raft.read_consistency.lease_duration = self.lease;
