@@ -44,6 +44,8 @@ pub(crate) struct Settings {
     has_snapshots: bool,
     /// `cluster.self_replacement`
     pub(crate) has_self_replacement: bool,
+    /// `cluster.leader_priority` of each node.
+    priorities: [u32; 5],
 }
 
 impl Settings {
@@ -67,6 +69,7 @@ impl Settings {
             lease: Duration::from_millis(fastrand::u64(100..500)),
             has_snapshots: one_in(2),
             has_self_replacement: one_in(3),
+            priorities: if one_in(3) { [(); 5].map(|()| fastrand::u32(..3)) } else { [0; 5] },
         }
     }
 
@@ -101,6 +104,7 @@ impl Settings {
         };
         config.cluster.initial_cluster = (1..=self.nodes).map(member).collect();
         config.member.self_replacement = self.has_self_replacement;
+        config.leader_priority = self.priorities[id as usize - 1];
         // So few that they do not depend on how many files this process may open.
         config.network.connections_max = 500;
         config.raft.read_consistency.lease_duration = self.lease;
