@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use d_engine_client::Client;
-use d_engine_proto::text;
+use d_engine_common::text;
 use d_engine_proto::v1::access_change::Change;
 use d_engine_proto::v1::password::Form;
 use d_engine_proto::v1::{self, AccessMode};

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use d_engine_client::Client;
-use d_engine_proto::text;
+use d_engine_common::text;
 use d_engine_server::config::{ConfigError, LogEngine, RaftNodeConfig};
 use d_engine_server::node::Node;
 

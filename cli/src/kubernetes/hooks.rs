@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, value_parser};
 use d_engine_cli_common::units::format_duration;
 use d_engine_client::{Client, MemberRole, Members, NodeId};
-use d_engine_proto::text::parse_duration;
+use d_engine_common::text::parse_duration;
 
 use super::authentication::{self, RootPasswordArgs};
 use super::plan::{Observation, Phase, Plan, Role, Step};

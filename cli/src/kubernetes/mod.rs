@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, value_parser};
 use d_engine_cli_common::members::NoStatus;
-use d_engine_proto::text;
+use d_engine_common::text;
 use futures_util::future::join_all;
 
 use crate::args::{ClientArgs, trimmed, word};

@@ -10,7 +10,7 @@ use axum::http::StatusCode;
 use axum::routing::get;
 use clap::{Args, value_parser};
 use d_engine_cli_common::units::format_size;
-use d_engine_proto::text;
+use d_engine_common::text;
 use d_engine_server::config::{ConfigError, MemberStatus, RaftNodeConfig};
 use d_engine_server::storage::has_log;
 use tokio::net::TcpListener;

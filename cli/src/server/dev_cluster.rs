@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use d_engine_client::Client;
-use d_engine_proto::text::{self, visible};
+use d_engine_common::text::{self, visible};
 use d_engine_proto::v1::StatusRequest;
 use d_engine_server::config::{DEFAULT_LISTEN_ADDRESS, RaftNodeConfig};
 use rustix::process::{Signal, getpid, kill_process};

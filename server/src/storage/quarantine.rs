@@ -12,7 +12,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::Path;
 
-use d_engine_proto::text;
+use d_engine_common::text;
 
 use super::directory::{DirectoryLock, create_durably, io_error, lock_directory};
 use super::layout::{
