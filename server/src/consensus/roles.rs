@@ -25,8 +25,13 @@ fn reported(latest: &StoredMembership, committed: &StoredMembership) -> Membersh
     let mut membership = Membership::of(latest);
     // In joint consensus, the first set has the previous voters. A new cluster has committed no voters yet.
     if let Some(voters) = committed.membership().get_joint_config().first().filter(|voters| !voters.is_empty()) {
-        for (id, (_, votes)) in &mut membership.members {
-            *votes &= voters.contains(&id.get());
+        let newest = latest.membership().get_joint_config().last();
+        for (id, (member, votes)) in &mut membership.members {
+            // A voter that has moved or lost its data is demoted and then promoted again, which needs the other voters.
+            let is_demoted_for_now = member.promotable && newest.is_some_and(|newest| !newest.contains(&id.get()));
+            let is_being_promoted = *votes && !voters.contains(&id.get());
+            member.promotable |= is_being_promoted;
+            *votes &= !is_being_promoted && !is_demoted_for_now;
         }
     }
     membership
@@ -66,6 +71,14 @@ mod tests {
         let (joint, after) = (stored(&[&[1, 2, 3], &[1, 2]]), stored(&[&[1, 2]]));
         assert_eq!(voters(&joint, &joint), [1, 2, 3]);
         assert_eq!(voters(&after, &joint), [1, 2]);
+    }
+
+    #[test]
+    fn a_voter_that_will_be_promoted_again_is_reported_as_a_learner_at_once() {
+        let members = (1..=3).map(|id| (id, Member { promotable: id == 3, ..Member::default() }));
+        let joint = RaftMembership::new(vec![[1, 2, 3].into(), [1, 2].into()], members.collect::<BTreeMap<_, _>>());
+        let joint = StoredMembership::new(None, joint.unwrap());
+        assert_eq!(voters(&joint, &stored(&[&[1, 2, 3]])), [1, 2]);
     }
 
     #[test]

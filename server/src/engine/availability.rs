@@ -71,6 +71,9 @@ fn first_problem(consensus: &Consensus, replication_problem: Option<String>) -> 
     if let Some(failure) = &*consensus.failure().borrow() {
         return Some(failure.to_string());
     }
+    if consensus.awaits_replacement() {
+        return Some("this node has no data: waiting for the leader to replace the member with its ID".to_owned());
+    }
     if consensus.cluster_id().is_none() {
         return Some("the cluster is not formed yet: waiting for its initial members".to_owned());
     }
@@ -86,7 +89,7 @@ fn first_problem(consensus: &Consensus, replication_problem: Option<String>) -> 
     if !consensus.has_caught_up() {
         return Some("this node is behind: it is catching up with the leader".to_owned());
     }
-    let membership = consensus.membership();
+    let membership = consensus.reported_membership();
     let awaits_vote = membership.members.get(&consensus.node_id()).is_some_and(|(own, votes)| own.promotable && !votes);
     awaits_vote.then(|| "this node is a learner that is about to be promoted to voter".to_owned())
 }

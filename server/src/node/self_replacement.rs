@@ -13,7 +13,7 @@ use futures_util::future::BoxFuture;
 
 use super::{Node, NodeError, Parts, blocking};
 use crate::clock::Moment;
-use crate::config::RaftNodeConfig;
+use crate::config::{MemberStatus, RaftNodeConfig};
 use crate::consensus::{AddressBook, Inquiry, StartError};
 use crate::limits::QUARANTINE_WAIT;
 use crate::metrics::Metrics;
@@ -33,9 +33,11 @@ pub fn recovers_by_restart(config: &RaftNodeConfig) -> bool {
     may_quarantine(config) && quarantine::marked(&config.cluster.db_root_dir).is_some()
 }
 
-/// A node that knows no other member may have the only copy.
+/// A node that knows no other member may have the only copy. One that knows only joining members would form a new
+/// cluster once it is empty.
 pub(super) fn may_quarantine(config: &RaftNodeConfig) -> bool {
-    config.member.self_replacement && config.cluster.initial_cluster.len() > 1
+    let mut others = config.cluster.initial_cluster.iter().filter(|member| member.id != config.cluster.node_id);
+    config.member.self_replacement && others.any(|member| member.status != MemberStatus::Joining)
 }
 
 /// Starts a node that keeps its log and its state in its data directory. Boxed for the same reason as `Node::assemble`.
@@ -54,6 +56,10 @@ pub(super) fn start(config: RaftNodeConfig, serves: bool) -> BoxFuture<'static, 
                 return assemble(true).await;
             }
             quarantine::unmark(&root)?;
+            // If it finds the corruption again, it must exit instead of restarting itself forever.
+            let mut node = assemble(false).await?;
+            node.quarantine_directory = None;
+            return Ok(node);
         }
         match assemble(false).await {
             Err(error) if is_corruption(&error, &root) && move_aside_if_spare(&config, error.to_string()).await? => {

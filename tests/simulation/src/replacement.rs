@@ -199,6 +199,11 @@ impl Hit<'_> {
             cut(&[name(victim)], &others().map(name).collect::<Vec<_>>(), wait::pass(DECISION_TIME)).await;
         }
         impostor.stop().await;
+        // The others must forget this address, or they would rightly accept the next impostor there.
+        for id in others().filter(|_| is_configured) {
+            cluster.crash(id);
+            cluster.start(id);
+        }
         std::fs::remove_dir_all(directory).expect("the directory can be removed");
     }
 

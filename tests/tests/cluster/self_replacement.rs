@@ -123,7 +123,7 @@ async fn a_member_in_a_crash_loop_is_replaced_three_times_and_then_needs_an_oper
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_without_the_setting_replaces_nobody() {
+async fn a_leader_without_the_setting_replaces_no_member() {
     let mut cluster = Cluster::start(3).await;
     cluster.node_mut(3).set_environment(SETTING, "true");
     every_node_is_a_member(&cluster).await;

@@ -55,7 +55,7 @@ pub(crate) struct Bootstrap {
     pub(crate) is_only_process: watch::Sender<bool>,
     /// The first message from a cluster that has another data directory as its member at this node's address.
     pub(crate) misdirected: OnceLock<v1::Route>,
-    pub(crate) self_replacement: SelfReplacement,
+    pub(crate) self_replacement: Arc<SelfReplacement>,
 }
 
 /// The nodes that are not there, with what was found at each of their addresses.
@@ -158,6 +158,8 @@ impl Bootstrap {
                 self.refuse_double(&peers, &local_membership, &hellos).await?;
             }
             match next_step(self.standing(&local_membership), &hellos, missing.len()) {
+                // Until its entry is committed, it may have to renew or withdraw its request.
+                Step::Confirm if local_membership.may_be_successor => hellos.clear(),
                 Step::Confirm => {
                     if stage == Stage::Starting && local_membership.members.len() == 1 {
                         self.warn_of_other_clusters(&peers).await;

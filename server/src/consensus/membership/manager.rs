@@ -217,7 +217,8 @@ impl MembershipTask {
                 };
                 // Replacements come last: a rejected one is requested again and again.
                 let action = self.next_action(&view, &mut arrivals).or_else(|| {
-                    successors.pop(view.vote).map(|(node, led_for)| Action::ConsiderReplacement(node, led_for))
+                    let next = requests.is_empty().then(|| successors.pop(view.vote)).flatten();
+                    next.map(|(node, led_for)| Action::ConsiderReplacement(node, led_for))
                 });
                 if let Some(action) = action {
                     let membership_task = self.clone();

@@ -147,7 +147,7 @@ fn report(
     let slowest = Duration::from_nanos(tally.slowest_nanos.load(Ordering::Relaxed));
     table.add_row(["slowest request".to_owned(), format!("{slowest:.1?} (timeout {CALL_TIMEOUT:?})")]);
     if let Some(Reflection { keys, events, revision, resumes }) = mirror {
-        let times = if resumes == 1 { "once".to_owned() } else { format!("{resumes} times") };
+        let times = if *resumes == 1 { "once".to_owned() } else { format!("{resumes} times") };
         let events = format!("{events}, covering every revision up to {revision}; resumed {times} on another node");
         table.add_row(["events watched".to_owned(), events]);
         table.add_row(["mirror".to_owned(), format!("{keys} keys at revision {revision}, compared with the store")]);

@@ -43,6 +43,10 @@ pub(super) enum Rejection {
         "the member still responds with its old data directory; if that process keeps running, stop one of the two"
     )]
     StillResponds,
+    #[error("the member responded to a recent heartbeat")]
+    RecentlyHeard,
+    #[error("the leader cannot reach the node at {0}; check that address and the network")]
+    Unreachable(String),
     #[error("another membership change is not committed yet")]
     ChangeInProgress,
     #[error("member {0} has to catch up and be promoted first; if it is permanently gone, remove it")]
@@ -78,8 +82,11 @@ pub(super) fn decide(evidence: &Evidence<'_>) -> Result<(), Rejection> {
         return Err(Rejection::NewLeader);
     }
     let responds = evidence.incumbent.is_some_and(|hello| hello.incarnation == member.incarnation);
-    if responds || view.live.contains_key(&id) {
+    if responds {
         return Err(Rejection::StillResponds);
+    }
+    if view.live.contains_key(&id) {
+        return Err(Rejection::RecentlyHeard);
     }
     check_quorum(evidence)?;
     check_no_other_change(id, view)?;

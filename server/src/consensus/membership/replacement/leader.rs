@@ -66,8 +66,8 @@ impl MembershipTask {
         let (id, state) = (node.id, &self.bootstrap.self_replacement);
         let (view, successor) = match self.examine(before, &node, led_for).await {
             Ok(granted) => granted,
-            // Neither needs an operator's attention.
-            Err(Rejection::NotRequested | Rejection::NewLeader) => return true,
+            // None of these needs an operator's attention.
+            Err(Rejection::NotRequested | Rejection::NewLeader | Rejection::RecentlyHeard) => return true,
             Err(rejection) => {
                 let reason = rejection.to_string();
                 if state.rejections.lock().insert(id, reason.clone()).as_ref() != Some(&reason) {
@@ -102,7 +102,7 @@ impl MembershipTask {
         let voters: Vec<_> = voters.map(|voter| hello(*voter, known_address(*voter))).collect();
         let (successor, incumbent, voters) =
             tokio::join!(hello(id, Some(address.clone())), hello(id, known_address(id)), join_all(voters));
-        let successor = successor.ok_or(Rejection::NotRequested)?;
+        let successor = successor.ok_or_else(|| Rejection::Unreachable(address.clone()))?;
         let view = self.view().await.filter(|view| view.vote == before.vote).ok_or(Rejection::NewLeader)?;
         decide(&Evidence {
             id,

@@ -36,7 +36,7 @@ use successor::Request;
 /// This node's part in self-replacements: as a successor, as a leader, and as a witness.
 pub(crate) struct SelfReplacement {
     /// `cluster.self_replacement`
-    pub(super) is_enabled: bool,
+    pub(crate) is_enabled: bool,
     request: Mutex<Request>,
     history: Mutex<History>,
     /// Why this node last rejected a request, by the member's ID.

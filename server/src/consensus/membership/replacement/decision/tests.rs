@@ -109,7 +109,7 @@ fn only_the_successor_at_the_members_address_can_request_a_replacement() {
 #[test]
 fn a_member_that_may_still_run_is_not_replaced() {
     check(&[
-        ("it responds to heartbeats", |s| _ = s.view.live.insert(3, 0), Err(Rejection::StillResponds)),
+        ("it responds to heartbeats", |s| _ = s.view.live.insert(3, 0), Err(Rejection::RecentlyHeard)),
         ("it responds to a hello", |s| s.incumbent = Some(hello(3)), Err(Rejection::StillResponds)),
         ("it had no time to respond", |s| s.has_listened = false, Err(Rejection::NewLeader)),
     ]);
