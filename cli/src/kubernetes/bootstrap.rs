@@ -163,3 +163,134 @@ pub(super) fn rename_durably(from: &Path, to: &Path) -> Result<(), Failure> {
     let renamed = fs::rename(from, to).and_then(|()| File::open(to.join(".."))?.sync_all());
     renamed.map_err(Failure::io(format!("cannot rename {} to {}", text::path(from), text::path(to))))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::cell::{Cell, RefCell};
+
+    use d_engine_client::ErrorKind;
+    use d_engine_server::storage::has_log;
+    use tempfile::TempDir;
+
+    use super::super::stateful_set;
+    use super::*;
+
+    #[derive(Clone, Copy, Default, PartialEq)]
+    enum Fault {
+        #[default]
+        None,
+        Unreachable,
+        LosesRequest,
+        LosesResponse,
+    }
+
+    #[derive(Default)]
+    struct FakeRecord {
+        cluster_id: RefCell<Option<String>>,
+        fault: Cell<Fault>,
+    }
+
+    impl FakeRecord {
+        fn fail_at(&self, fault: Fault) -> Result<(), Failure> {
+            if self.fault.get() == fault { Err(Failure::Stopped("no response".to_owned())) } else { Ok(()) }
+        }
+    }
+
+    impl Record for FakeRecord {
+        async fn read(&self) -> Result<Option<String>, Failure> {
+            self.fail_at(Fault::Unreachable).map(|()| self.cluster_id.borrow().clone())
+        }
+
+        async fn create(&self, cluster_id: &str) -> Result<(), Failure> {
+            self.fail_at(Fault::LosesRequest)?;
+            assert_eq!(self.cluster_id.replace(Some(cluster_id.to_owned())), None);
+            self.fail_at(Fault::LosesResponse)
+        }
+    }
+
+    struct Volume {
+        set: StatefulSet,
+        root: TempDir,
+        data: PathBuf,
+    }
+
+    impl Volume {
+        fn new() -> Self {
+            let root = TempDir::new().unwrap();
+            Self { set: stateful_set(3), data: root.path().join("data"), root }
+        }
+
+        fn pod(&self) -> FirstPod<'_> {
+            FirstPod {
+                set: &self.set,
+                address: "127.0.0.1:0".to_owned(),
+                volume: self.root.path(),
+                data_directory: &self.data,
+                log_engine: None,
+                root_password: None,
+            }
+        }
+
+        fn entries(&self) -> usize {
+            fs::read_dir(self.root.path()).unwrap().count()
+        }
+    }
+
+    #[tokio::test]
+    async fn a_new_cluster_requires_authentication_from_its_first_start() {
+        let (volume, record) = (Volume::new(), FakeRecord::default());
+        let pod = FirstPod { root_password: Some("secret".to_owned()), ..volume.pod() };
+        assert_eq!(pod.try_bootstrap(&[(2, PodState::Empty)], &record).await.unwrap(), Decision::Start);
+
+        let node = Node::start(pod.configuration(&volume.data).unwrap()).await.unwrap();
+        let address = node.listen_address().unwrap().to_string();
+        let builder = || Client::builder().endpoints([&address]).only_endpoints(true).call_timeout(TIMEOUT);
+        let written = builder().user("root").password("secret").build().unwrap().put("k", "v").await.unwrap();
+        assert_eq!(record.read().await.unwrap(), Some(record::format_id(written.header.cluster_id)));
+        let denied = builder().build().unwrap().put("k", "v").await.unwrap_err();
+        assert_eq!(denied.kind(), ErrorKind::Unauthenticated);
+        node.stop().await;
+    }
+
+    #[tokio::test]
+    async fn lost_volumes_never_become_a_second_cluster() {
+        let record = FakeRecord { cluster_id: RefCell::new(Some("00000000000000ab".to_owned())), ..Default::default() };
+        for others in [&[][..], &[(2, PodState::Empty), (3, PodState::Empty)]] {
+            let volume = Volume::new();
+            let decision = volume.pod().try_bootstrap(others, &record).await.unwrap();
+            let remedy = "kubectl delete configmap db-cluster --namespace shop";
+            assert!(matches!(&decision, Decision::Wait(reason) if reason.contains(remedy)), "{decision:?}");
+            assert_eq!(volume.entries(), 0);
+        }
+    }
+
+    #[tokio::test]
+    async fn no_cluster_is_bootstrapped_while_another_pod_may_have_data() {
+        let (volume, record) = (Volume::new(), FakeRecord::default());
+        let down = [(2, PodState::Empty), (3, PodState::Down("refused".to_owned()))];
+        let waits = Decision::Wait("waiting for pod db-2 before bootstrapping: refused".to_owned());
+        assert_eq!(volume.pod().try_bootstrap(&down, &record).await.unwrap(), waits);
+
+        record.fault.set(Fault::Unreachable);
+        volume.pod().try_bootstrap(&[], &record).await.unwrap_err();
+        for state in [PodState::NotReady, PodState::Ready] {
+            let others = [(2, PodState::Empty), (3, state)];
+            assert_eq!(volume.pod().try_bootstrap(&others, &record).await.unwrap(), Decision::Start);
+        }
+        assert_eq!(volume.entries(), 0);
+    }
+
+    #[tokio::test]
+    async fn an_interrupted_bootstrap_is_finished_with_one_cluster() {
+        let (volume, record) = (Volume::new(), FakeRecord::default());
+        fs::create_dir_all(volume.root.path().join(UNFINISHED).join("log/torn")).unwrap();
+        for fault in [Fault::LosesRequest, Fault::LosesResponse] {
+            record.fault.set(fault);
+            volume.pod().try_bootstrap(&[], &record).await.unwrap_err();
+            assert!(!has_log(&volume.data) && volume.entries() == 1);
+        }
+        record.fault.set(Fault::None);
+        assert_eq!(volume.pod().try_bootstrap(&[], &record).await.unwrap(), Decision::Start);
+        assert!(has_log(&volume.data) && volume.entries() == 1);
+    }
+}

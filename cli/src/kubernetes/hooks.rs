@@ -154,3 +154,19 @@ async fn advance(
     }?;
     Ok(Some(format!("member {id} (pod {}) was {done}", set.pod(id))))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_hook_retries_failures_and_reports_the_last_at_its_deadline() {
+        let failure = || Failure::Stopped("no quorum".to_owned());
+        let mut results = vec![Ok(None), Ok(Some("demoted".to_owned())), Err(failure())];
+        retry(Duration::from_secs(60), async || results.pop().unwrap()).await.unwrap();
+        assert!(results.is_empty());
+
+        let failed = retry(Duration::from_secs(60), async || Err(failure())).await.unwrap_err();
+        assert!(failed.to_string().starts_with("not done after 1m: no quorum."), "{failed}");
+    }
+}

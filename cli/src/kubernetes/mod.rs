@@ -127,3 +127,8 @@ impl Progress {
         }
     }
 }
+
+#[cfg(test)]
+fn stateful_set(replicas: u32) -> StatefulSet {
+    StatefulSet { name: "db".to_owned(), namespace: "shop".to_owned(), replicas }
+}

@@ -105,3 +105,72 @@ impl<'a> Plan<'a> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::stateful_set;
+    use super::Phase::{AfterPodsChange as After, BeforePodsChange as Before};
+    use super::*;
+
+    /// One letter for each node: `v`oter, `c`atching up, `d`emoted or `n`o member; in upper case if its pod is ready.
+    fn observation(nodes: &str, leader: u32) -> Observation {
+        let mut seen = Observation { leader, members: BTreeMap::new(), pods: BTreeMap::new() };
+        for (id, letter) in (1..).zip(nodes.chars()) {
+            let roles = [('v', Role::Voter), ('c', Role::CatchingUp), ('d', Role::Demoted)];
+            let role = roles.into_iter().find(|(known, _)| letter.eq_ignore_ascii_case(known));
+            seen.members.extend(role.map(|(_, role)| (id, role)));
+            seen.pods.insert(id, if letter.is_uppercase() { PodState::Ready } else { PodState::Down(String::new()) });
+        }
+        seen
+    }
+
+    fn next(phase: Phase, replicas: u32, nodes: &str, leader: u32) -> Step {
+        Plan::new(&stateful_set(replicas), phase).next(&observation(nodes, leader))
+    }
+
+    fn waits_for(step: &Step, words: &str) -> bool {
+        matches!(step, Step::Wait(reason) if reason.contains(words))
+    }
+
+    #[test]
+    fn scaling_down_transfers_leadership_then_demotes_and_removes_only_deleted_pods() {
+        assert_eq!(next(Before, 3, "VVVVV", 4), Step::TransferTo(1));
+        assert_eq!(next(Before, 3, "VVVVV", 1), Step::Demote(5));
+        assert_eq!(next(Before, 3, "VVVcD", 1), Step::Demote(4));
+        assert_eq!(next(Before, 3, "VVVdD", 1), Step::Done);
+        assert_eq!(next(After, 3, "VVVdD", 1), Step::Remove(4));
+        assert!(waits_for(&next(After, 3, "VVVnD", 1), "db-4 to be deleted"));
+        assert_eq!(next(After, 3, "VVVnn", 1), Step::Done);
+    }
+
+    #[test]
+    fn no_member_is_demoted_while_a_remaining_pod_is_unhealthy() {
+        for nodes in ["VvVVV", "VCVVV", "VNVVV", "VdVVV"] {
+            assert!(waits_for(&next(Before, 3, nodes, 1), "db-1 to be a ready voter"), "{nodes}");
+        }
+    }
+
+    #[test]
+    fn a_failed_scale_up_can_be_rolled_back() {
+        assert_eq!(next(Before, 3, "VVnnn", 1), Step::Done);
+        assert_eq!(next(Before, 1, "VVn", 1), Step::Demote(2));
+        assert!(waits_for(&next(Before, 1, "VDN", 1), "db-2 to finish joining"));
+    }
+
+    #[test]
+    fn scaling_up_waits_for_voters_and_promotes_members_of_an_interrupted_scale_down() {
+        assert!(waits_for(&next(After, 3, "VVC", 1), "db-2 to join"));
+        assert_eq!(next(After, 5, "VVVdD", 1), Step::Promote(5));
+        assert_eq!(next(Before, 3, "VVDDD", 1), Step::Promote(3));
+        assert_eq!(next(After, 3, "VVv", 1), Step::Done, "a pod may be down during a rolling upgrade");
+    }
+
+    #[test]
+    fn a_hook_that_outlives_its_upgrade_does_not_undo_the_rollback() {
+        let set = stateful_set(3);
+        let mut plan = Plan::new(&set, After);
+        for nodes in ["VVn", "VDn"] {
+            assert!(waits_for(&plan.next(&observation(nodes, 1)), "to join"), "{nodes}");
+        }
+    }
+}

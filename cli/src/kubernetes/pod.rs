@@ -192,3 +192,62 @@ async fn serve_probes(reason: watch::Receiver<String>) -> std::io::Result<()> {
     let routes = Router::new().route("/health", get(async || "ok")).fallback(not_ready);
     axum::serve(TcpListener::bind(MONITORING_ADDRESS).await?, routes).await
 }
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+    use d_engine_server::config::InitialClusterState;
+
+    use super::super::{KubernetesCommand, stateful_set};
+    use super::*;
+    use crate::args::{Cli, Command};
+
+    fn configuration(flags: &str, base: RaftNodeConfig) -> RaftNodeConfig {
+        let line = format!("d-engine kubernetes server --name db --namespace shop --volume /volume {flags}");
+        let Command::Kubernetes(KubernetesCommand::Server(pod)) = Cli::parse_from(line.split(' ')).command else {
+            panic!("{line}")
+        };
+        pod.configuration(pod.set.id_of(&pod.pod).unwrap(), base).unwrap()
+    }
+
+    #[test]
+    fn a_pod_joins_under_its_ordinal_plus_one_and_never_forms_a_cluster() {
+        for (pod, id, members) in [("db-0", 1, 3), ("db-2", 3, 3), ("db-4", 5, 4)] {
+            let cluster = configuration(&format!("--replicas 3 --pod {pod}"), RaftNodeConfig::default()).cluster;
+            assert_eq!((cluster.node_id, cluster.initial_cluster.len()), (id, members));
+            assert_eq!(cluster.advertise_address, Some(format!("{pod}.db.shop.svc:9081")));
+            assert_eq!(cluster.initial_cluster_state, InitialClusterState::Existing);
+            for member in cluster.initial_cluster {
+                assert_eq!(member.status == MemberStatus::Joining, member.id == id);
+            }
+        }
+        let sole = configuration("--replicas 1 --pod db-0", RaftNodeConfig::default());
+        assert_eq!(sole.cluster.initial_cluster_state, InitialClusterState::Existing);
+        for other in ["db", "db-", "db-client-0", "other-0", "db-4294967295"] {
+            assert_eq!(stateful_set(3).id_of(other), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn the_quota_leaves_room_for_the_peak_use_of_memory() {
+        let mebibytes = |limit: u64| quota(limit << 20).map(|bytes| bytes >> 20);
+        assert_eq!([512, 1024, 2048, 12_288].map(|limit| mebibytes(limit).unwrap()), [63, 319, 682, 4096]);
+        assert!(mebibytes(511).unwrap_err().to_string().contains("at least 512.0 MiB"));
+
+        let flags = "--replicas 1 --pod db-0 --memory-limit 3221225472";
+        assert_eq!(configuration(flags, RaftNodeConfig::default()).store.max_bytes, 1 << 30);
+        let explicit = RaftNodeConfig::default().with_setting("test", "store.max_bytes", "50000000").unwrap();
+        assert_eq!(configuration(flags, explicit).store.max_bytes, 50_000_000);
+    }
+
+    #[test]
+    fn only_the_latest_data_of_a_removed_node_is_kept() {
+        let volume = tempfile::tempdir().unwrap();
+        for file in ["first", "second"] {
+            std::fs::create_dir_all(volume.path().join(DATA).join(file)).unwrap();
+            let kept = std::fs::read_dir(set_aside(volume.path()).unwrap()).unwrap();
+            assert_eq!(kept.map(|entry| entry.unwrap().file_name()).collect::<Vec<_>>(), [file]);
+            assert!(!volume.path().join(DATA).exists());
+        }
+    }
+}

@@ -8,6 +8,7 @@ mod deploy;
 mod doc_examples;
 mod docs;
 mod formats;
+mod helm;
 mod sessions;
 mod tidy;
 
