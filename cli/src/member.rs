@@ -52,7 +52,7 @@ pub(crate) enum MemberCommand {
     },
     /// Transfer leadership to another voter
     Transfer {
-        /// ID of the new leader [default: the most up-to-date voter]
+        /// ID of the new leader [default: the caught-up voter with the highest leader priority]
         #[arg(value_parser = trimmed(value_parser!(u32).range(1..)))]
         id: Option<u32>,
     },

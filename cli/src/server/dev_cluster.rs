@@ -235,7 +235,7 @@ async fn wait_until_ready(nodes: &mut [Node]) -> Result<(), Failure> {
             for node in nodes.iter_mut() {
                 if let Some(status) = node.reap() {
                     let (id, reason) = (node.id, node.last_log_line());
-                    return Err(Failure::Server(format!("node {id} ended during startup ({status}): {reason}")));
+                    return Err(Failure::Server(format!("node {id} exited during startup ({status}): {reason}")));
                 }
             }
             let problem = match client.ask_status(endpoint, StatusRequest::default()).await {
@@ -288,7 +288,7 @@ async fn supervise(nodes: &mut [Node], format: OutputFormat) -> Result<(), Failu
             match node.reap() {
                 // 130 is the exit code after a second SIGTERM.
                 Some(status) if status.signal().is_some() || matches!(status.code(), Some(0 | 130)) => {
-                    output::message(&format!("node {id} has ended ({status}); it restarts in {RESTART_PAUSE:?}"));
+                    output::message(&format!("node {id} has exited ({status}); it restarts in {RESTART_PAUSE:?}"));
                     node.state = State::RestartsAt(Instant::now() + RESTART_PAUSE);
                 }
                 Some(_) => output::message(&format!("node {id} has failed and stays down: {}", node.last_log_line())),

@@ -16,7 +16,7 @@ pub use leadership::{LeaderInfo, Role, Stamp};
 pub(crate) use leadership::{Leadership, Monitor, Promises, publish_new};
 pub(crate) use liveness::{UnresponsiveMembers, lag, responsive_members};
 pub(crate) use preference::{Candidate, Ineligible, Preference, Requirements};
-pub(crate) use priorities::{MANUAL_TRANSFER_HOLD, Priorities};
+pub(crate) use priorities::{MANUAL_TRANSFER_HOLD, Priorities, Ranking};
 pub(crate) use set_back::SetBack;
 pub(crate) use succession::Succession;
 pub(crate) use transfer::Transfer;

@@ -11,7 +11,7 @@
 //! They ask for a pre-vote first, which disturbs no leader that the others still hear.
 //!
 //! Voters of higher leader priority take the earlier turns. If the leader only falls silent, they campaign just before
-//! the shortest random time. No voter waits longer than it could without priorities.
+//! the shortest random time.
 
 use std::cmp::Reverse;
 use std::sync::Arc;

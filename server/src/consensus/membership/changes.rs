@@ -38,6 +38,10 @@ impl MembershipTask {
     /// Makes a requested change.
     async fn change_now(&self, job: Job, force: bool) -> Result<(), ChangeError> {
         let view = self.view().await.ok_or(ChangeError::NotLeader)?;
+        // During a transfer, openraft would reject the change in a way that leaves its outcome unknown.
+        if self.leadership.lease_was_given_up(view.vote.leader_id().term) {
+            return Err(ChangeError::NotLeader);
+        }
         let change = match job {
             Job::Change(change) => change,
             Job::Place(placement) => return self.place(&view, placement).await,

@@ -12,7 +12,8 @@ use openraft::async_runtime::watch::WatchReceiver;
 use super::network::Peers;
 use crate::clock::Moment;
 use crate::consensus::election::{
-    Candidate, Ineligible, MANUAL_TRANSFER_HOLD, Preference, Requirements, Transfer, TransferError, responsive_members,
+    Candidate, Ineligible, MANUAL_TRANSFER_HOLD, Preference, Ranking, Requirements, Transfer, TransferError,
+    responsive_members,
 };
 use crate::consensus::types::{LogId, Member};
 
@@ -21,8 +22,8 @@ const ROUND: Duration = Duration::from_secs(1);
 
 /// The cluster as a leader sees it that has a voter of higher priority.
 struct View {
-    /// The term and the membership. The delay starts over when either changes.
-    epoch: (u64, Option<LogId>),
+    /// The delay starts over when either changes.
+    term_and_membership: (u64, Option<LogId>),
     is_membership_changing: bool,
     last_index: u64,
     committed_index: u64,
@@ -42,12 +43,15 @@ impl PriorityTransfer {
     /// Runs until openraft stops.
     pub(crate) async fn run(self) {
         let (mut node, mut ranking) = (self.transfer.raft.server_metrics(), self.peers.priorities.subscribe());
-        let (mut preference, mut epoch) = (Preference::default(), None);
+        let (mut preference, mut term_and_membership) = (Preference::default(), None);
         let (mut logged, mut logged_hold) = (BTreeMap::new(), None);
         while self.transfer.raft.metrics().borrow_watched().running_state.is_ok() {
             let Some(view) = self.view() else {
-                epoch = None;
+                term_and_membership = None;
+                let has_priorities = *ranking.borrow() != Ranking::default();
                 tokio::select! {
+                    // openraft reports a new role before the metrics that `view` reads.
+                    () = tokio::time::sleep(ROUND), if has_priorities => {}
                     changed = WatchReceiver::changed(&mut node) => if changed.is_err() {
                         return;
                     },
@@ -56,11 +60,11 @@ impl PriorityTransfer {
                 }
                 continue;
             };
-            if epoch.replace(view.epoch) != Some(view.epoch) {
+            if term_and_membership.replace(view.term_and_membership) != Some(view.term_and_membership) {
                 preference.start_over();
                 logged.clear();
             }
-            let (term, next_check) = (view.epoch.0, tokio::time::Instant::now() + ROUND);
+            let (term, next_check) = (view.term_and_membership.0, tokio::time::Instant::now() + ROUND);
             if !self.peers.priorities.is_chosen(term, Moment::now()) {
                 self.check(&view, &mut preference, &mut logged).await;
             } else {
@@ -83,7 +87,9 @@ impl PriorityTransfer {
         let asked = view.preferred.iter().map(|(id, member)| self.ask(&view, *id, member));
         let mut candidates = join_all(asked).await;
         // A response may have brought a new priority.
-        let Some(view) = self.view().filter(|view| view.epoch == before.epoch) else { return };
+        let Some(view) = self.view().filter(|view| view.term_and_membership == before.term_and_membership) else {
+            return;
+        };
         candidates.retain(|candidate| view.preferred.contains_key(&candidate.id));
         let required = Requirements {
             last_index: before.last_index,
@@ -101,7 +107,7 @@ impl PriorityTransfer {
         // Without a lease, this leader has no quorum or is transferring leadership already.
         let may_transfer = self.transfer.leadership.lease_is_valid()
             && !view.is_membership_changing
-            && !self.peers.priorities.is_chosen(view.epoch.0, Moment::now());
+            && !self.peers.priorities.is_chosen(view.term_and_membership.0, Moment::now());
         if let Some(successor) = decision.successor.filter(|_| may_transfer) {
             self.transfer_to(successor, preference).await;
         }
@@ -150,7 +156,7 @@ impl PriorityTransfer {
         let mut responsive = responsive_members(&metrics, self.transfer.timings.liveness_timeout()).unwrap_or_default();
         responsive.retain(|id, _| voters.contains(id));
         Some(View {
-            epoch: (metrics.current_term, *membership.log_id()),
+            term_and_membership: (metrics.current_term, *membership.log_id()),
             is_membership_changing: membership.membership().get_joint_config().len() > 1
                 || membership.log_id() != metrics.committed_membership_config.log_id(),
             last_index: metrics.last_log_index.unwrap_or(0),
