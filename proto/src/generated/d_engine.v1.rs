@@ -1995,7 +1995,7 @@ pub struct ChangeMemberResponse {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransferLeadershipRequest {
-    /// The id of the voter to transfer leadership to; 0 for the most up-to-date voter.
+    /// The id of the voter to transfer leadership to; 0 for the caught-up voter with the highest leader priority.
     #[prost(uint32, tag = "1")]
     pub to: u32,
 }
