@@ -194,9 +194,10 @@ mod tests {
 
     #[test]
     fn highest_priority_gets_leadership_after_an_uninterrupted_delay() {
-        type Timeline = fn(u64) -> Vec<Candidate>;
+        /// A name, the candidates at each second, and the second and the target of the transfer.
+        type Case = (&'static str, fn(u64) -> Vec<Candidate>, Option<(u64, u32)>);
         let up_if = |is_up, id, priority| if is_up { healthy(id, priority) } else { silent(id, priority) };
-        let cases: [(&str, Timeline, Option<(u64, u32)>); 5] = [
+        let cases: [Case; 5] = [
             ("no candidate", |_| vec![], None),
             ("highest", |_| vec![healthy(2, 1), healthy(3, 2)], Some((10, 3))),
             ("tie", |_| vec![healthy(2, 1), healthy(3, 1)], Some((10, 2))),
