@@ -78,9 +78,17 @@ impl Hit<'_> {
                 obey(except(&[]));
                 self.unmount_majority().await;
             }
-            3 | 4 => {
+            3 => {
                 obey(except(&[]));
-                self.start_impostor().await;
+                self.start_impostor(true).await;
+            }
+            4 => {
+                self.restart_others(Some(impostor_address())).await;
+                obey(except(&[]));
+                self.start_impostor(false).await;
+                cluster.invariants.borrow_mut().replacement = None;
+                // They must forget that address, or they would rightly accept the next impostor there.
+                self.restart_others(None).await;
             }
             5..=7 if cluster.settings.nodes == 5 => {
                 obey(except(&[self.victim, self.after(1)]));
@@ -173,38 +181,38 @@ impl Hit<'_> {
 
     /// An empty node with a member's ID starts on another machine. Either the member is partitioned, or the other members
     /// are configured with the impostor's address.
-    async fn start_impostor(&self) {
+    async fn start_impostor(&self, is_partitioned: bool) {
         let Self { cluster, victim, .. } = *self;
         let others = || cluster.ids().filter(|id| *id != victim);
-        let elsewhere = format!("{CLIENTS}:{PORT}");
-        let is_configured = fastrand::bool();
+        let elsewhere = impostor_address();
         trace::count("impostor");
         trace::say(&format!("an empty node with the ID of n{victim} starts at {elsewhere}"));
-        if is_configured {
-            for id in others() {
-                cluster.machine(id).misplaced.set(Some((victim, elsewhere.clone())));
-                cluster.crash(id);
-                cluster.start(id);
-            }
-        }
         let directory = cluster.machine(victim).directory.with_extension("impostor");
         let mut config = cluster.settings.config(victim, directory.clone(), false);
         config.cluster.initial_cluster[victim as usize - 1].address.clone_from(&elsewhere);
         config.cluster.advertise_address = Some(elsewhere);
         let impostor = NodeBuilder::new(config).storage_engine(MemoryStorageEngine::new()).start().await;
         let impostor = impostor.expect("the impostor starts");
-        if is_configured {
-            wait::pass(DECISION_TIME).await;
-        } else {
+        if is_partitioned {
             cut(&[name(victim)], &others().map(name).collect::<Vec<_>>(), wait::pass(DECISION_TIME)).await;
+        } else {
+            wait::pass(DECISION_TIME).await;
         }
         impostor.stop().await;
-        // The others must forget this address, or they would rightly accept the next impostor there.
-        for id in others().filter(|_| is_configured) {
+        std::fs::remove_dir_all(directory).expect("the directory can be removed");
+    }
+
+    /// Restarts all nodes but the victim, configured with a wrong address for it if one is given. The victim then reports
+    /// its real address, which counts as a move and costs it its vote for a while.
+    async fn restart_others(&self, wrong_address: Option<String>) {
+        let Self { cluster, victim, .. } = *self;
+        for id in cluster.ids().filter(|id| *id != victim) {
+            cluster.machine(id).misplaced.set(wrong_address.clone().map(|address| (victim, address)));
             cluster.crash(id);
             cluster.start(id);
         }
-        std::fs::remove_dir_all(directory).expect("the directory can be removed");
+        wait::pass(2 * DECISION_TIME).await;
+        wait::until("all nodes to vote", wait::PATIENCE, || async { complete(cluster) }).await;
     }
 
     async fn restart_empty(&self, id: u32) {
@@ -236,6 +244,10 @@ impl Hit<'_> {
         }
         wait::until("the empty nodes to vote", wait::PATIENCE, || async { complete(cluster) }).await;
     }
+}
+
+fn impostor_address() -> String {
+    format!("{CLIENTS}:{PORT}")
 }
 
 /// The membership, if every node has it, and it has every node's current data directory as a voter.
