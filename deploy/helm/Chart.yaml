@@ -1,4 +1,4 @@
-# helm install d-engine deploy/helm --set image.repository=REGISTRY/d-engine
+# helm upgrade --install d-engine deploy/helm --set image.repository=REGISTRY/d-engine
 apiVersion: v2
 name: d-engine
 description: A Raft-replicated key-value store, and an alternative to etcd

@@ -49,7 +49,7 @@ tls:
     # The issuer, such as {name: my-ca, kind: ClusterIssuer}. It must put its CA into ca.crt. By default, the chart
     # creates a CA of the cluster's own.
     issuerRef: {}
-    # Further names at which clients reach the cluster.
+    # Additional names at which clients reach the cluster.
     extraDnsNames: []
   # The DNS name that makes a certificate a member's. The default is NAME-peer.NAMESPACE.svc.
   peerName: ""
@@ -81,7 +81,7 @@ podSecurityContext:
   seccompProfile:
     type: RuntimeDefault
 
-# Further entries of the server's container and pod, for example for JWT keys or an access file.
+# Additional entries of the server's container and pod, for example for JWT keys or an access file.
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []
@@ -93,10 +93,10 @@ podDisruptionBudget:
 # The release's own pods can always connect. Both lists contain NetworkPolicyPeers; an empty list allows no other pod.
 networkPolicy:
   enabled: false
-  # Who may connect to port 9081. The default is every pod of the namespace.
+  # Sources that may connect to port 9081. The default is every pod of the namespace.
   clients:
     - podSelector: {}
-  # Who may read metrics on port 9181. The default is every pod of every namespace.
+  # Sources that may read metrics on port 9181. The default is every pod of every namespace.
   monitoring:
     - namespaceSelector: {}
 

@@ -78,7 +78,8 @@ impl<'a> Plan<'a> {
         }
 
         let mut leaving = seen.members.keys().rev().copied().filter(|id| !staying.contains(id));
-        if let Some(id) = leaving.clone().find(|id| role(id) != Some(Role::Demoted)) {
+        // A voter that is down goes first: demoting a running one could cost the quorum.
+        if let Some(id) = leaving.clone().filter(|id| role(id) != Some(Role::Demoted)).min_by_key(is_ready) {
             // The cluster only insists on a quorum, but the smaller cluster should tolerate a failure, too.
             if let Some(unfit) = staying.clone().find(|id| role(id) != Some(Role::Voter) || !is_ready(id)) {
                 return Step::Wait(format!("pod {} to be a ready voter, before any member is demoted", set.pod(unfit)));
@@ -136,6 +137,7 @@ mod tests {
     fn scaling_down_transfers_leadership_then_demotes_and_removes_only_deleted_pods() {
         assert_eq!(next(Before, 3, "VVVVV", 4), Step::TransferTo(1));
         assert_eq!(next(Before, 3, "VVVVV", 1), Step::Demote(5));
+        assert_eq!(next(Before, 1, "VvV", 1), Step::Demote(2));
         assert_eq!(next(Before, 3, "VVVcD", 1), Step::Demote(4));
         assert_eq!(next(Before, 3, "VVVdD", 1), Step::Done);
         assert_eq!(next(After, 3, "VVVdD", 1), Step::Remove(4));

@@ -22,6 +22,7 @@ use super::record::ConfigMapRecord;
 use super::{PAUSE, PORT, Progress, StatefulSet};
 use crate::args::{ClientArgs, path, trimmed, word};
 use crate::failure::Failure;
+use crate::output;
 use crate::server::{self, LogFormat, Startup};
 use crate::signals::EndSignals;
 use crate::umask::keep_others_out;
@@ -148,6 +149,9 @@ pub(super) fn run(pod: &PodArgs, args: &ClientArgs) -> Result<(), Failure> {
 /// Moves the data directory out of the way, in place of an earlier one, and returns where it is now.
 fn set_aside(volume: &Path) -> Result<PathBuf, Failure> {
     let removed = volume.join(REMOVED);
+    if removed.exists() {
+        output::message("deleting the stale data that was moved aside earlier, because only one copy is kept");
+    }
     remove_directory(&removed)?;
     rename_durably(&volume.join(DATA), &removed)?;
     Ok(removed)

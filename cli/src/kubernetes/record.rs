@@ -36,7 +36,9 @@ impl ConfigMapRecord {
                 "cannot use the Kubernetes API: {error}. Run this command in a pod that has a service account token"
             ))
         };
-        let config = kube::Config::incluster().map_err(|error| failed(&error))?;
+        let mut config = kube::Config::incluster().map_err(|error| failed(&error))?;
+        // By default, a response that hangs is awaited forever.
+        config.read_timeout = Some(std::time::Duration::from_secs(10));
         let client = kube::Client::try_from(config).map_err(|error| failed(&error))?;
         Ok(Self { api: Api::namespaced(client, &set.namespace), owner: set.name.clone() })
     }

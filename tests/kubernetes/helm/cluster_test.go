@@ -109,7 +109,7 @@ func startCluster(t *testing.T) *kubernetes {
 	})
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(k.ca.certificate)
-	k.client = &http.Client{Timeout: patience, Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}}}
+	k.client = &http.Client{Timeout: timeout, Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}}}
 	k.node = &kubelet{api: k, pods: map[string]*runningPod{}}
 	startNetwork(t, k.directory, k.node.lookUp)
 

@@ -18,7 +18,7 @@ import (
 
 const (
 	// How long to wait for anything: long, for a busy machine.
-	patience = 4 * time.Minute
+	timeout = 4 * time.Minute
 	// The pause between two looks at something that is expected to change.
 	pace  = 250 * time.Millisecond
 	chart = "../../../deploy/helm"
@@ -91,7 +91,7 @@ func must[T any](value T, err error) func(*testing.T) T {
 
 func await(t *testing.T, what string, attempt func() error) {
 	t.Helper()
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(timeout)
 	for pause := time.Tick(pace); ; <-pause {
 		err := attempt()
 		if err == nil {

@@ -197,7 +197,7 @@ func (r *release) awaitJob(name string) {
 // Writes keys, each with a new client, while another client holds a lock. The returned function stops both, and returns
 // the keys that were written. A request that fails, or the loss of the lock, fails the test.
 func (r *release) startLoad() func() []string {
-	ctx, cancel := context.WithTimeout(r.t.Context(), 10*patience)
+	ctx, cancel := context.WithTimeout(r.t.Context(), 10*timeout)
 	var clients sync.WaitGroup
 	var keys []string
 	clients.Go(func() {

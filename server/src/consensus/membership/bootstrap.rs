@@ -233,7 +233,9 @@ impl Bootstrap {
         let missing = missing.iter().map(|(id, found)| format!("node {id} at {}", found.join(", at ")));
         let missing = missing.collect::<Vec<_>>().join("; ");
         let founder = self.founder();
-        if let Some(file) = &self.new_cluster_file {
+        if self.initial_cluster.iter().any(|member| member.id == self.local.node_id && member.joining) {
+            tracing::warn!(missing, "this node has no data and is configured to join: start a member that has data");
+        } else if let Some(file) = &self.new_cluster_file {
             tracing::warn!(
                 missing,
                 founder,
