@@ -146,7 +146,7 @@
           </execution>
         </executions>
       </plugin>
-      <!-- `./maven ktlint:format` fixes what it finds. -->
+      <!-- `make fmt` fixes what it finds. -->
       <plugin>
         <groupId>com.github.gantsign.maven</groupId>
         <artifactId>ktlint-maven-plugin</artifactId>

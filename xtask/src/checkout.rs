@@ -146,7 +146,13 @@ impl Checkout {
     pub fn install(&self, from: impl AsRef<Path>, to: impl AsRef<Path>, mode: u32) -> Result<()> {
         let (from, to) = (self.path(from), self.path(to));
         let copy = || -> Result<()> {
-            let directory = self.create_dir(to.parent().context("it has no directory")?)?;
+            let directory = to.parent().context("it has no directory")?;
+            let missing: Vec<&Path> = directory.ancestors().take_while(|ancestor| !ancestor.exists()).collect();
+            fs::create_dir_all(directory)?;
+            // Whatever the umask is, other users must reach what is installed.
+            for created in missing {
+                fs::set_permissions(created, fs::Permissions::from_mode(0o755))?;
+            }
             let mut new = tempfile::NamedTempFile::new_in(directory)?;
             io::copy(&mut File::open(&from)?, new.as_file_mut())?;
             new.as_file().set_permissions(fs::Permissions::from_mode(mode))?;

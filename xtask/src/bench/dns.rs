@@ -69,7 +69,7 @@ pub fn measure(x: &Checkout, rounds: u32, seconds: u32) -> Result<()> {
         eprintln!("round {round} of {rounds}");
     }
 
-    println!("| DNS server | queries/s | dns-go answers |\n| --- | --- | --- |");
+    println!("| DNS server | queries/s | throughput of dns-go |\n| --- | --- | --- |");
     for ((name, _), own) in SERVERS.iter().zip(&rates) {
         // Compared within each round, because the machine may be slower in the next.
         let ratio = median(rates[0].iter().zip(own).map(|(ours, theirs)| ours / theirs).collect());

@@ -12,7 +12,7 @@ use crate::process::{self, CmdExt as _};
 use crate::suite::{self, junit};
 use crate::{librocksdb, platform};
 
-/// With the tests on x86-64 Linux with glibc, these cover every system, processor and C library.
+/// With the tests on x86-64 Linux with glibc, these cover every system, architecture and C library.
 const OTHER_PLATFORMS: [&str; 3] = ["aarch64-apple-darwin", "aarch64-unknown-linux-musl", "x86_64-pc-windows-gnu"];
 
 /// The stage `build`: everything that the other stages of `make test` run or link.
@@ -91,7 +91,7 @@ pub fn check_targets(x: &Checkout, targets: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Runs cargo for ARM64 Linux on another processor. This needs Linux 6.7 or later, and `setup arm64`.
+/// Runs cargo for ARM64 Linux on another architecture. This needs Linux 6.7 or later, and `setup arm64`.
 pub fn arm64(x: &Checkout, args: &[String]) -> Result<()> {
     let target = "aarch64-unknown-linux-gnu";
     platform::add_standard_library(x, target)?;

@@ -18,15 +18,17 @@ use crate::process::{self, CmdExt as _, Reported};
 use crate::{Forwarded, conformance, debian, suite};
 
 /// What the client is made of or tested by.
-const INPUTS: [&str; 9] = [
+const INPUTS: [&str; 11] = [
     "Package.swift",
     "swift",
     "bindings",
     "client-rust",
+    "common",
     "proto",
     "tests/conformance",
     "examples/keys-swift",
     "docs/guides/clients.md",
+    "xtask/src/conformance.rs",
     "xtask/src/languages",
 ];
 

@@ -19,7 +19,7 @@ pub enum Task {
     /// Builds the packages of `d-engine` and `d-engine-lead`
     Package {
         directory: PathBuf,
-        /// Of {x86_64,aarch64}-{unknown-linux-musl,apple-darwin}; by default, Linux on this processor
+        /// Of {x86_64,aarch64}-{unknown-linux-musl,apple-darwin}; by default, Linux on this architecture
         targets: Vec<String>,
     },
     /// Installs these packages as users do, and starts three containers. Needs root
@@ -65,6 +65,9 @@ impl Release {
 /// Builds all packages from a clean clone of the last commit, installs each as its users do, and runs a program with it.
 /// With a directory, it builds them for all platforms, and leaves them there, and the tags for Go and Swift here.
 pub fn release(checkout: &Checkout, to: Option<&Path>) -> Result<()> {
+    // Everything else comes from the clone, but this program is built from the working tree.
+    let is_committed = cmd!(checkout, "git status --porcelain -- xtask").read()?.is_empty();
+    anyhow::ensure!(to.is_none() || is_committed, "xtask/ has uncommitted changes: commit them before a release");
     let _lock = checkout.lock(checkout.cache.join("packages/lock"))?;
     let (x, work) = (&clean_clone(checkout)?, languages::shared_temp_dir()?);
     // Even what is only tested is built for a TARGET, so that it runs with old versions of glibc, too.

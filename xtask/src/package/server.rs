@@ -35,7 +35,7 @@ pub const BINARIES: [Binary; 2] = [
     Binary {
         name: "d-engine-lead",
         directory: "lead",
-        summary: "leads clients to the one active replica of an application",
+        summary: "routes traffic to the one active replica of an application",
         units: &["d-engine-lead.service"],
     },
 ];
@@ -58,7 +58,7 @@ fi
 "#;
 
 const WHEEL_METADATA: &str = "\
-Summary: The program `d-engine`: the server of a strongly consistent key-value store, and its command line
+Summary: The `d-engine` binary: the server of a strongly consistent key-value store, and its command line
 License-Expression: Apache-2.0
 License-File: LICENSE
 License-File: LICENSES-linked

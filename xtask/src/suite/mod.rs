@@ -59,7 +59,8 @@ pub fn run(x: &Checkout, options: &Options) -> Result<()> {
     let seed = seed(x);
     let x = &x.with("SEED", &seed).with("PROPTEST_RNG_SEED", &seed);
     x.set_var(BY_NAME, if options.stages.is_empty() { "" } else { "1" });
-    let seed_line = format!("seed {seed}: `SEED={seed} make test` repeats this run");
+    let target = if options.all || options.remaining { "test-all" } else { "test" };
+    let seed_line = format!("seed {seed}: `SEED={seed} make {target}` repeats this run");
     println!("{seed_line}\nthe output of each stage goes to {LOGS}");
 
     let logs = x.create_dir(LOGS)?;
@@ -92,6 +93,11 @@ pub fn run(x: &Checkout, options: &Options) -> Result<()> {
         } else if printed.elapsed() > PROGRESS_INTERVAL {
             let names: Vec<&str> = running.iter().map(|it| it.stage.name).collect();
             println!("  after {} min, running: {}", started.elapsed().as_secs() / 60, names.join(", "));
+            // CI may end a hung run before the stage's deadline, and keeps no logs.
+            for name in names.iter().filter(|_| one_at_a_time) {
+                let log = x.read_binary_file(logs.join(format!("{name}.log"))).unwrap_or_default();
+                println!("{}", process::tail(&String::from_utf8_lossy(&log), 5));
+            }
             printed = Instant::now();
         }
     }
