@@ -123,6 +123,7 @@ const HOUSES: [House; 3] = [
             "membership",
             "handle",
             "disk_space",
+            "roles",
             "peer_service",
             "start",
             "offline",
