@@ -8,13 +8,14 @@ RELEASED ?= c2d6f1e9
 
 .DEFAULT_GOAL := help
 .PHONY: help setup setup-install setup-demo setup-test setup-all setup-arm64 setup-bench demo test test-all build install example soak simulate guard-update figures bench bench-quick bench-languages
+.PHONY: bench-engine
 .PHONY: bench-dns bench-etcd-api bench-production bench-programs etcd kubernetes upgrade generate fmt lint install-c install-lead go packages conformance arm64 docs
 
 # The list has the lines that begin with `##`, and each target with its text after `##`.
 help:
 	@sed -n -e 's/^## \(.*\)/\n\1/p' -e 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
 
-## Every day
+## Common tasks
 
 demo: setup-demo ## Starts three servers, kills one leader, partitions the next, and checks every guarantee
 	@$(XTASK) demo
@@ -94,20 +95,23 @@ etcd: setup-test ## Runs etcd's own tests on d-engine
 kubernetes: setup-test ## Runs Kubernetes' storage tests and a kube-apiserver on d-engine
 	@$(XTASK) kubernetes
 
-## Measuring
+## Benchmarks
 
 bench-programs:
 	@$(XTASK) bench build
 
 # Takes about half an hour. WHAT is a subcommand of `d-engine-bench`, with its options.
-figures: setup-install ## Measures the embedded engine, failovers, restarts and snapshots; WHAT=embedded: only that
+bench-engine: setup-install ## Measures the embedded engine, failovers, restarts and snapshots; WHAT=embedded: only that
 	@$(XTASK) bench figures $(WHAT)
+
+# The released name of `bench-engine`.
+figures: bench-engine
 
 # With ARGS, such as "--churn-seconds 3600", these two run only the comparison on loopback.
 bench: setup-bench ## Benchmarks against etcd, on loopback and under production conditions; writes bench/report.json and two charts
 	@$(XTASK) bench compare $(ARGS)
 
-bench-quick: setup-bench ## The same in about four minutes: shorter, fewer rows, no charts
+bench-quick: setup-bench ## Runs a shorter `make bench` in about four minutes, with fewer workloads and no charts
 	@$(XTASK) bench quick $(ARGS)
 
 # SERVER is a d-engine binary to measure instead of a new release build. The Go client then uses the library of the last

@@ -16,7 +16,7 @@ built = $(if $(wildcard ../../scripts/cargo),$(filter $(CARGO_TARGET_DIR)/demo/%
 build:
 	@$(if $(filter-out $(wildcard $(built)),$(built)),../../scripts/setup demo)
 	@$(if $(built),../../scripts/cargo build --profile demo --workspace $(foreach program,$(built),--bin $(notdir $(program))))
-	@for program in $(PROGRAMS); do command -v $$program >/dev/null || { echo "there is no program $$program"; exit 1; }; done
+	@for program in $(PROGRAMS); do command -v $$program >/dev/null || { echo "cannot find $$program"; exit 1; }; done
 
 # $(call runs,data/pid1): whether that process runs, in this folder: after a restart of the machine, another process may
 # have its id.

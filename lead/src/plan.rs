@@ -54,7 +54,7 @@ async fn outlook(reconciler: &Reconciler, service: &Service, settings: &Settings
         // The companion with the former name stays in use.
         companion = companions.first();
         if companion.is_none() {
-            return Ok(["nobody".to_owned(), "nobody".to_owned(), why.join("; ")]);
+            return Ok(["none".to_owned(), "none".to_owned(), why.join("; ")]);
         }
     }
     let name = companion.map_or_else(|| settings.companion.clone(), ResourceExt::name_any);
@@ -80,7 +80,7 @@ async fn outlook(reconciler: &Reconciler, service: &Service, settings: &Settings
     let mut observed = resources.observed(settings, claims);
     let names = |observed: &crate::decision::Observed| {
         let names: Vec<_> = observed.published.holders.iter().map(|holder| holder.name.as_str()).collect();
-        if names.is_empty() { "nobody".to_owned() } else { names.join(", ") }
+        if names.is_empty() { "none".to_owned() } else { names.join(", ") }
     };
     let now = names(&observed);
     let (records, _) = simulate(&mut observed, record, Timestamp::now());

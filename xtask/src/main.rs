@@ -102,7 +102,7 @@ enum Task {
     /// Tests the simulation itself
     #[command(subcommand)]
     Simulation(simulation::Task),
-    /// Runs the programs that docs/guides/clients.md shows, with the libraries that the test stages have built
+    /// Runs the examples that docs/guides/clients.md shows, with the libraries that the test stages have built
     Programs { languages: Vec<Language> },
     /// Runs clippy for other platforms, as `rustup target list` names them
     Targets { targets: Vec<String> },

@@ -50,7 +50,7 @@ int main(void) {
         if (d_engine_answer_succeeded(answer)) {
             printf("registered\n");
         } else {
-            print("somebody has", *d_engine_answer_key_value(answer));
+            print("already registered:", *d_engine_answer_key_value(answer));
         }
         d_engine_answer_free(answer);
     }
@@ -67,11 +67,13 @@ int main(void) {
     d_engine_bytes names[] = {d_engine_text("workers/1"), d_engine_text("workers/7")};
     code = d_engine_get_many(client, names, 2, NULL, &answer);
     const d_engine_key_value *found = d_engine_answer_key_values(checked(code, answer), &count);
-    for (size_t i = 0; i < count; i++) printf("%s %s\n", (const char *)names[i].data, found[i].version ? "works" : "is not there");
+    for (size_t i = 0; i < count; i++) {
+        printf("%s %s\n", (const char *)names[i].data, found[i].version ? "exists" : "is missing");
+    }
     d_engine_answer_free(answer);
 
     code = d_engine_lease_revoke(client, lease, 0, &answer);
-    printf("the lease took %d key along\n", (int)d_engine_answer_deleted(checked(code, answer)));
+    printf("revoking the lease deleted %d key\n", (int)d_engine_answer_deleted(checked(code, answer)));
     d_engine_answer_free(answer);
     d_engine_delete(client, d_engine_text("workers/2"), NULL, NULL);
 
@@ -90,7 +92,8 @@ int main(void) {
     d_engine_answer_free(checked(code, answer));
     // For work that is left to the holder: this does not wait.
     code = d_engine_lock_now(client, d_engine_text("nightly-report"), NULL, &other, NULL);
-    printf("%s, %s\n", code == D_ENGINE_LOCKED ? "nobody else gets it" : "two have it", d_engine_lock_lost(lock, 0) ? "lost" : "held");
+    printf("%s, %s\n", code == D_ENGINE_LOCKED ? "exclusive" : "acquired twice",
+           d_engine_lock_lost(lock, 0) ? "lost" : "held");
     code = d_engine_lock_release(lock, 0, &answer);
     d_engine_answer_free(checked(code, answer));
     d_engine_lock_free(lock);

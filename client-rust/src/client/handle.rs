@@ -96,7 +96,7 @@ impl Client {
     /// let stop = token.clone();
     /// std::thread::spawn(move || stop.cancel());
     /// match client.cancelled_by(token).put("greeting", "hello").await {
-    ///     Ok(answer) => println!("it was faster, at revision {}", answer.header.revision),
+    ///     Ok(response) => println!("written before the cancellation, at revision {}", response.header.revision),
     ///     Err(error) if error.outcome() == Outcome::NotApplied => assert_eq!(error.kind(), ErrorKind::Cancelled),
     ///     Err(error) => println!("{error}"),
     /// }

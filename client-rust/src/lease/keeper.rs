@@ -365,7 +365,7 @@ impl Client {
     /// let keeper = client.keep_lease(Duration::from_secs(10)).await?;
     /// client.put("services/api/node1", "10.0.0.1:8080").lease(keeper.id()).await?;
     /// tokio::select! {
-    ///     () = keeper.lost() => println!("out of touch for too long: the registration is gone"),
+    ///     () = keeper.lost() => println!("the lease was not renewed in time: the registration is gone"),
     ///     () = std::future::ready(()) => println!("the work is done, the registration ends with the keeper"),
     /// }
     /// # Ok(()) }) }

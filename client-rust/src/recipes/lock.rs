@@ -298,7 +298,7 @@ impl Client {
     /// let guard = client.lock("locks/disk-7").acquire().await?;
     /// tokio::select! {
     ///     () = write_to_the_shared_disk(guard.token()) => guard.release().await?,
-    ///     () = guard.lost() => println!("somebody else may hold it now"),
+    ///     () = guard.lost() => println!("another client may hold the lock now"),
     /// }
     /// # Ok(()) }) }
     /// ```

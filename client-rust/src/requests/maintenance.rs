@@ -61,8 +61,8 @@ impl Client {
     /// # fn main() { run(async |client| {
     /// use std::time::Duration;
     ///
-    /// let answer = client.compact_older_than(Duration::from_secs(3600)).await?;
-    /// println!("the oldest revision left is {}", answer.compacted_revision);
+    /// let response = client.compact_older_than(Duration::from_secs(3600)).await?;
+    /// println!("the oldest revision left is {}", response.compacted_revision);
     /// # Ok(()) }) }
     /// ```
     ///

@@ -76,8 +76,8 @@ impl Client {
     /// # fn main() { run(async |client| {
     /// use std::time::Duration;
     ///
-    /// let nobody = client.add_member("127.0.0.1:1").timeout(Duration::from_millis(300)).await;
-    /// assert!(nobody.is_err(), "no node runs there");
+    /// let result = client.add_member("127.0.0.1:1").timeout(Duration::from_millis(300)).await;
+    /// assert!(result.is_err(), "no node runs there");
     /// # Ok(()) }) }
     /// ```
     ///
@@ -98,8 +98,8 @@ impl Client {
     /// # fn main() { run(async |client| {
     /// use std::time::Duration;
     ///
-    /// let nobody = client.add_learner("127.0.0.1:1").timeout(Duration::from_millis(300)).await;
-    /// assert!(nobody.is_err(), "no node runs there");
+    /// let result = client.add_learner("127.0.0.1:1").timeout(Duration::from_millis(300)).await;
+    /// assert!(result.is_err(), "no node runs there");
     /// # Ok(()) }) }
     /// ```
     ///
@@ -117,8 +117,8 @@ impl Client {
     /// # fn main() { run(async |client| {
     /// use d_engine_client::{ErrorKind, NodeId};
     ///
-    /// let refused = client.promote_member(NodeId(77)).await.unwrap_err();
-    /// assert_eq!(refused.kind(), ErrorKind::FailedPrecondition, "there is no such member");
+    /// let error = client.promote_member(NodeId(77)).await.unwrap_err();
+    /// assert_eq!(error.kind(), ErrorKind::FailedPrecondition, "there is no such member");
     /// # Ok(()) }) }
     /// ```
     ///
@@ -136,8 +136,8 @@ impl Client {
     /// # fn main() { run(async |client| {
     /// use d_engine_client::{ErrorKind, NodeId};
     ///
-    /// let refused = client.demote_member(NodeId(77)).await.unwrap_err();
-    /// assert_eq!(refused.kind(), ErrorKind::FailedPrecondition, "there is no such member");
+    /// let error = client.demote_member(NodeId(77)).await.unwrap_err();
+    /// assert_eq!(error.kind(), ErrorKind::FailedPrecondition, "there is no such member");
     /// # Ok(()) }) }
     /// ```
     ///
@@ -156,8 +156,8 @@ impl Client {
     /// # fn main() { run(async |client| {
     /// use d_engine_client::{ErrorKind, NodeId};
     ///
-    /// let refused = client.remove_member(NodeId(77)).await.unwrap_err();
-    /// assert_eq!(refused.kind(), ErrorKind::FailedPrecondition, "there is no such member");
+    /// let error = client.remove_member(NodeId(77)).await.unwrap_err();
+    /// assert_eq!(error.kind(), ErrorKind::FailedPrecondition, "there is no such member");
     /// # Ok(()) }) }
     /// ```
     ///
@@ -175,8 +175,8 @@ impl Client {
     /// # fn main() { run(async |client| {
     /// use d_engine_client::{ErrorKind, NodeId};
     ///
-    /// let refused = client.transfer_leadership().to(NodeId(77)).await.unwrap_err();
-    /// assert_eq!(refused.kind(), ErrorKind::FailedPrecondition, "there is no such member");
+    /// let error = client.transfer_leadership().to(NodeId(77)).await.unwrap_err();
+    /// assert_eq!(error.kind(), ErrorKind::FailedPrecondition, "there is no such member");
     /// # Ok(()) }) }
     /// ```
     ///

@@ -169,7 +169,7 @@ fn saved(state: &State) -> Vec<u8> {
 }
 
 fn restored(content: &[u8]) -> Result<State, String> {
-    let (checksum, content) = content.split_at_checked(9).ok_or("the file is cut off")?;
+    let (checksum, content) = content.split_at_checked(9).ok_or("the file is truncated")?;
     if checksum != format!("{:08x}\n", crc32c::crc32c(content)).as_bytes() {
         return Err("the checksum does not match".to_owned());
     }

@@ -35,7 +35,7 @@ struct Cli {
     /// The zone
     #[arg(long, default_value = "example.test.")]
     zone: Name,
-    /// Where to answer, over UDP and TCP
+    /// Address to listen on for UDP and TCP queries
     #[arg(long, value_name = "IP:PORT")]
     listen: SocketAddr,
 }
@@ -97,7 +97,7 @@ async fn wait_for_zone(client: &EmbeddedClient, patience: Duration) -> Result<()
     let mut pace = tokio::time::interval(Duration::from_millis(50));
     while let Some(problem) = client.engine()?.problem() {
         if !warned && start.elapsed() >= patience {
-            let meanwhile = if had_zone { "the zone is what it was" } else { "nothing is answered" };
+            let meanwhile = if had_zone { "the zone may be stale" } else { "no queries are served" };
             eprintln!("dns-embedded: {problem}; meanwhile {meanwhile}");
             if had_zone {
                 break;

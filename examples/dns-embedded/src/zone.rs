@@ -84,7 +84,7 @@ impl Zone {
             return None;
         }
         let set = value.map(|value| parse(&name, kind, value)).transpose().unwrap_or_else(|problem| {
-            eprintln!("dns-embedded: {text} is left out: {problem}");
+            eprintln!("dns-embedded: skipping {text}: {problem}");
             None
         });
         Some((RrKey::new(name.into(), kind), set))
@@ -108,8 +108,8 @@ fn parse(name: &Name, kind: RecordType, value: &[u8]) -> Result<RecordSet, Strin
     let text = std::str::from_utf8(value).map_err(|error| error.to_string())?;
     let mut set = RecordSet::new(name.clone(), kind, 0);
     for line in text.lines() {
-        let (ttl, data) = line.split_once(' ').ok_or_else(|| format!("{line:?} is not a time to live and data"))?;
-        let ttl = ttl.parse().map_err(|_| format!("{ttl:?} is not a time to live in seconds"))?;
+        let (ttl, data) = line.split_once(' ').ok_or_else(|| format!("{line:?} is not a TTL followed by data"))?;
+        let ttl = ttl.parse().map_err(|_| format!("{ttl:?} is not a TTL in seconds"))?;
         let data = RData::try_from_str(kind, data).map_err(|error| format!("{data:?}: {error}"))?;
         set.insert(Record::from_rdata(name.clone(), ttl, data), 0);
     }

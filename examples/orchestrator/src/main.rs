@@ -67,13 +67,13 @@ async fn lead_and_work(engine: &EmbeddedEngine, ledger: &Ledger) {
         let work = async {
             match announce(engine).await {
                 Ok(token) => work(engine, ledger, token).await,
-                Err(error) => println!("cannot begin: {error}"),
+                Err(error) => println!("cannot start the work: {error}"),
             }
         };
         tokio::select! {
             () = work => {}
             // Leadership has ended or changed: the running work is dropped at its next await.
-            _ = changes.wait_for(|now| *now != reign) => println!("leads no more"),
+            _ = changes.wait_for(|now| *now != reign) => println!("no longer leading"),
         }
         // The notifier follows the lease's clock a moment later.
         if let Ok(Err(_)) = tokio::time::timeout(STEP, leader.changed()).await {
@@ -89,7 +89,7 @@ async fn announce(engine: &EmbeddedEngine) -> Result<Token, LocalClientError> {
     let request = v1::PutRequest { key: LEADER_KEY.into(), value: value.into(), ..v1::PutRequest::default() };
     let answer = client.engine()?.put(request, client.deadline()).await.map_err(LocalClientError::Engine)?;
     let header = answer.header.ok_or(LocalClientError::Engine(EngineError::Stopped))?;
-    println!("leads by token {} {}", header.epoch, header.revision);
+    println!("leading with token {} {}", header.epoch, header.revision);
     Ok(Token { epoch: header.epoch, revision: header.revision })
 }
 
@@ -104,7 +104,7 @@ async fn work(engine: &EmbeddedEngine, ledger: &Ledger, token: Token) {
             std::thread::park_timeout(STEP);
             match ledger.enter(entry) {
                 Err(LedgerError::Superseded { by }) => {
-                    println!("refused: superseded by {} {}", by.epoch, by.revision);
+                    println!("rejected: superseded by {} {}", by.epoch, by.revision);
                     false
                 }
                 Err(LedgerError::Io(error)) => {
@@ -118,5 +118,5 @@ async fn work(engine: &EmbeddedEngine, ledger: &Ledger, token: Token) {
             return;
         }
     }
-    println!("leads no more");
+    println!("no longer leading");
 }

@@ -63,17 +63,17 @@ async fn a_paused_leader_is_refused_by_its_token() {
         let leader = workers.works_after(token).await;
         let process = &workers.processes[&leader.node];
         let said = |what: &str| process.output().matches(what).count();
-        let (refused, ended) = (said("refused"), said("leads no more"));
+        let (refused, ended) = (said("rejected: superseded"), said("no longer leading"));
         process.pause();
         let successor = workers.works_after(Some(leader.token)).await;
         assert_ne!(successor.node, leader.node);
         process.resume();
         // The paused step ends now: it is refused, unless there was none at that moment.
         wait::until("the paused leader to notice", PATIENCE, || async {
-            (said("refused") + said("leads no more") > refused + ended).then_some(())
+            (said("rejected: superseded") + said("no longer leading") > refused + ended).then_some(())
         })
         .await;
-        refusals += said("refused") - refused;
+        refusals += said("rejected: superseded") - refused;
         token = Some(leader.token);
         workers.check();
         if refusals >= 2 {

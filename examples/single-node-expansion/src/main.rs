@@ -74,7 +74,7 @@ fn describe(members: &MembersResponse) -> String {
         return "no member yet".to_owned();
     }
     let learners = if learners.is_empty() { String::new() } else { format!(", learners{learners}") };
-    let leader = members.leader.as_ref().map_or_else(|| "nobody".to_owned(), |leader| leader.node_id.to_string());
+    let leader = members.leader.as_ref().map_or_else(|| "no node".to_owned(), |leader| leader.node_id.to_string());
     format!("voters{voters}{learners}, {leader} leads")
 }
 

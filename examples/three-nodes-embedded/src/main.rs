@@ -50,7 +50,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let health = tokio::spawn(health.with_graceful_shutdown(until_stopped(stopped.clone())).into_future());
     let ready = async {
         while engine.wait_ready(Duration::from_secs(10)).await.is_err() && !engine.is_stopped().await {
-            eprintln!("waiting for a majority of the nodes");
+            eprintln!("waiting for a quorum");
         }
     };
     tokio::select! {

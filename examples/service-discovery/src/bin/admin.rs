@@ -16,7 +16,7 @@ use tokio::signal::unix::{SignalKind, signal};
 struct Cli {
     #[command(subcommand)]
     command: Command,
-    /// Nodes to start from; one that answers is enough
+    /// Nodes to connect to first; one reachable node is enough
     #[arg(long, global = true, value_delimiter = ',', value_name = "HOST:PORT,...")]
     #[arg(default_value = "127.0.0.1:9081,127.0.0.1:9082,127.0.0.1:9083")]
     endpoints: Vec<String>,
@@ -31,7 +31,7 @@ enum Command {
         /// Where it is reached
         #[arg(long, value_name = "HOST:PORT")]
         endpoint: String,
-        /// Keep it registered while this program runs, and for this long after its last sign of life, such as 10s
+        /// Keep it registered while this process runs, with a lease of this TTL, such as 10s
         #[arg(long, value_name = "SECONDS", value_parser = seconds)]
         ttl: Option<Duration>,
     },
@@ -104,7 +104,7 @@ async fn stay_registered(client: &Client, key: &str, endpoint: &str, ttl: Durati
         };
         let registration = async {
             with_retry(|| client.put(key, endpoint).lease(lease.id())).await?;
-            println!("registered {key} = {endpoint}, for as long as this program runs");
+            println!("registered {key} = {endpoint}, for as long as this process runs");
             lease.lost().await;
             Ok::<_, d_engine_client::Error>(())
         };
@@ -118,7 +118,7 @@ async fn stay_registered(client: &Client, key: &str, endpoint: &str, ttl: Durati
         };
         match ended {
             Err(error) if error.kind() != ErrorKind::LeaseNotFound => return Err(error.into()),
-            _ => eprintln!("admin: out of touch for {ttl:?}, the registration is gone"),
+            _ => eprintln!("admin: no lease renewal for {ttl:?}; the registration has expired"),
         }
     }
 }

@@ -20,7 +20,7 @@ struct Cli {
     /// Watch all below, such as services/
     #[arg(long)]
     prefix: Option<String>,
-    /// Nodes to start from; one that answers is enough
+    /// Nodes to connect to first; one reachable node is enough
     #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,...")]
     #[arg(default_value = "127.0.0.1:9081,127.0.0.1:9082,127.0.0.1:9083")]
     endpoints: Vec<String>,
