@@ -2,14 +2,15 @@
 //! operator, and only when that is safe.
 
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
-use d_engine_client::{Client, MemberRole};
+use d_engine_client::{CheckFinding, Client, MemberRole};
 use d_engine_server::storage::versions::{Change, KeyVersion, ScanOrder, Submission, VersionStore};
 use d_engine_tests::cluster::transports::Transport;
-use d_engine_tests::cluster::{Cluster, Node, Shape};
+use d_engine_tests::cluster::{Cluster, LONG_LEASE, Node, Shape};
 use d_engine_tests::faults::nemesis;
 use d_engine_tests::load::callers::Load;
 use d_engine_tests::wait;
@@ -24,8 +25,8 @@ fn step(name: &str) -> String {
     format!("d_engine_self_replacement_steps_total{{step=\"{name}\"}}")
 }
 
-async fn prepare(nodes: u32) -> Cluster {
-    let mut cluster = Cluster::prepare(Shape { nodes, ..Shape::default() }).await;
+async fn prepare(nodes: u32, extra: &str) -> Cluster {
+    let mut cluster = Cluster::prepare(Shape { nodes, extra: extra.into(), ..Shape::default() }).await;
     for id in 1..=nodes {
         cluster.node_mut(id).set_environment(SETTING, "true");
     }
@@ -34,7 +35,11 @@ async fn prepare(nodes: u32) -> Cluster {
 
 /// A cluster in which every node has the key `key`.
 async fn start(nodes: u32) -> Cluster {
-    let mut cluster = prepare(nodes).await;
+    start_with(nodes, "").await
+}
+
+async fn start_with(nodes: u32, extra: &str) -> Cluster {
+    let mut cluster = prepare(nodes, extra).await;
     cluster.start_all().await;
     cluster.client(wait::PATIENCE).put("key", "value").await.unwrap();
     every_node_shows(&cluster, "key", "value").await;
@@ -183,6 +188,48 @@ async fn a_diverged_member_replaces_itself_without_a_supervisor() {
     every_node_shows(&cluster, "key", "value").await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_member_is_replaced_for_a_divergence_without_a_majority() {
+    let mut cluster = start(2).await;
+    cluster.node_mut(2).stop().await;
+    alter_newest_value(&cluster.node(2).data().join("state"));
+    cluster.node_mut(2).start();
+    let client = cluster.client(wait::PATIENCE);
+    // The second check needs both members, so the first has stopped neither.
+    for _ in 0..2 {
+        wait::until("the divergence to be found", wait::PATIENCE, || async {
+            let members = client.check().await.ok()?.members;
+            members.iter().any(|member| member.finding == CheckFinding::Different).then_some(())
+        })
+        .await;
+    }
+    assert!(cluster.nodes().iter().any(|node| node.output().contains("no member stops by itself")));
+    cluster.check_alive();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_is_replaced_although_the_leaders_snapshot_is_corrupt() {
+    let snapshots = "[raft.snapshot]\nmax_log_entries_before_snapshot = 50\nretained_log_entries = 0\n";
+    let mut cluster = start_with(3, &format!("{snapshots}{LONG_LEASE}")).await;
+    let client = cluster.client(wait::PATIENCE);
+    for number in 0..50 {
+        client.put(format!("more-{number}"), "value".repeat(100)).await.unwrap();
+    }
+    let leader = cluster.leader(&[]).await;
+    cluster.node(leader).until_metric("d_engine_raft_purged_index", |index| index > 0.0).await;
+    // The snapshot has a hard link to this file.
+    let files = fs::read_dir(cluster.node(leader).data().join("state")).unwrap().map(|file| file.unwrap().path());
+    let tables = files.filter(|path| path.extension().is_some_and(|extension| extension == "sst"));
+    let table = tables.max_by_key(|path| path.metadata().unwrap().len()).unwrap();
+    fs::File::options().write(true).open(table).unwrap().write_all_at(b"bit rot", 100).unwrap();
+
+    let follower = leader % 3 + 1;
+    wipe(cluster.node_mut(follower));
+    until_replaced(&mut cluster, follower).await;
+    assert_ne!(cluster.leader(&[]).await, leader);
+    every_node_shows(&cluster, "key", "value").await;
+}
+
 /// Flips one bit in the state of a stopped node, with valid checksums.
 fn alter_newest_value(state: &Path) {
     let versions = VersionStore::open(state).unwrap();
@@ -209,7 +256,7 @@ async fn corrupt_data_that_the_cluster_needs_stays_in_place() {
 
 #[tokio::test]
 async fn named_members_that_take_their_id_from_the_cluster_reject_the_setting() {
-    let mut cluster = prepare(1).await;
+    let mut cluster = prepare(1, "").await;
     cluster.node_mut(1).set_environment("D_ENGINE__CLUSTER__NAME", "first");
     cluster.node_mut(1).set_environment("D_ENGINE__CLUSTER__AUTO_NODE_ID", "true");
     is_refused(&mut cluster, 1, &["cannot be combined with cluster.auto_node_id"]).await;

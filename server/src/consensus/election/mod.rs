@@ -1,6 +1,7 @@
 //! Who leads, for how long that may be believed, and who may vote and campaign. Asks no peer itself: openraft does. May
 //! use `log` and what that uses.
 
+mod corrupt_snapshot;
 mod hung_disk;
 mod leadership;
 mod liveness;
@@ -11,6 +12,7 @@ mod succession;
 mod transfer;
 mod vote_withholding;
 
+pub(crate) use corrupt_snapshot::CorruptSnapshot;
 pub(crate) use hung_disk::HungDisk;
 pub use leadership::{LeaderInfo, Role, Stamp};
 pub(crate) use leadership::{Leadership, Monitor, Promises, publish_new};
