@@ -133,7 +133,7 @@ groups:
         expr: sum by (namespace) (increase(d_engine_state_checks_total{job="d-engine",outcome="different"}[1h])) > 0
         labels: { severity: critical }
         annotations:
-          summary: "A member's state diverged from the cluster's, and the member has stopped"
+          summary: "A member's state diverged from the cluster's"
           description: "d-engine status names the member. Save a snapshot, then remove the member, empty its data directory and add it again: docs/operating/troubleshooting.md."
       - alert: DEngineMemberReplaced
         expr: sum by (namespace) (increase(d_engine_self_replacement_steps_total{job="d-engine",step="replaced"}[1h])) > 0

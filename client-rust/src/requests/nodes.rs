@@ -31,7 +31,8 @@ const PIECE_BYTES_MAX: usize = 4 << 20;
 pub enum CheckFinding {
     /// The member's state matches the cluster's.
     Same,
-    /// The member's state differs from the cluster's, and the member stops.
+    /// The member's state differs from the cluster's. The member stops, unless self-replacement is enabled and no
+    /// majority of the voters agrees on a state.
     Different,
     /// The member did not respond in time, or runs a different version.
     Unknown,
