@@ -19,6 +19,7 @@ use super::layout::{
     CORRUPT_FILE, DIVERGED_FILE, LOG_DIRECTORY, NEW_CLUSTER_FILE, QUARANTINE_DIRECTORY, SNAPSHOT_DIRECTORY,
     STATE_DIRECTORY,
 };
+use super::versions::is_installed;
 use super::{StorageError, crash_points};
 
 const PARTIAL: &str = "quarantine.partial";
@@ -87,6 +88,13 @@ fn finish(root: &Path) -> Result<(), StorageError> {
     for name in names(root)?.into_iter().filter(|name| name.to_str().is_some_and(is_node_data)) {
         crash_points::reach("quarantine/moving")?;
         let path = root.join(&name);
+        // An operator's copy must not be deleted with the quarantine. Nor may it keep its name, under which it would be
+        // opened once `state` is gone.
+        if name.to_str().and_then(generation).is_some_and(|number| !is_installed(number, &path)) {
+            let kept = path.with_added_extension("kept");
+            fs::rename(&path, kept).map_err(|error| io_error("rename", &path, &error))?;
+            continue;
+        }
         let is_relocatable = RELOCATABLE.iter().any(|relocatable| name == *relocatable);
         // Without the link, the new directory would be created on the wrong disk.
         if is_relocatable && path.is_symlink() {
@@ -117,11 +125,14 @@ fn is_mount_point(error: &io::Error) -> bool {
 
 /// Other files, such as an audit log or the peers' addresses, stay in use.
 fn is_node_data(name: &str) -> bool {
-    // The state may be opened from any `state.NUMBER`: see `versions::generations`.
-    let generation = name.strip_prefix(STATE_DIRECTORY).and_then(|rest| rest.strip_prefix('.'));
-    generation.is_some_and(|number| number.parse::<u64>().is_ok())
+    generation(name).is_some()
         || RELOCATABLE.contains(&name)
         || [STATE_DIRECTORY, DIVERGED_FILE, CORRUPT_FILE, NEW_CLUSTER_FILE].contains(&name)
+}
+
+/// The number in `state.NUMBER`. The state may be opened from any such directory: see `versions::generations`.
+fn generation(name: &str) -> Option<u64> {
+    name.strip_prefix(STATE_DIRECTORY)?.strip_prefix('.')?.parse().ok()
 }
 
 /// Empties a directory that cannot be moved into a subdirectory of its own.
@@ -166,6 +177,7 @@ mod tests {
             fs::create_dir_all(file.parent().unwrap()).unwrap();
             fs::write(file, content).unwrap();
         }
+        fs::write(root.join("state.2/INSTALLED"), "2").unwrap();
     }
 
     #[test]
@@ -197,6 +209,18 @@ mod tests {
             }
             assert!(root.join("audit.log").exists());
         }
+    }
+
+    #[test]
+    fn an_operators_copy_of_the_state_outlives_the_quarantine() {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path();
+        fs::create_dir(root.join("state.20260807")).unwrap();
+        for reason in ["first", "second"] {
+            fill(root, "");
+            move_aside(root, reason).unwrap();
+        }
+        assert!(root.join("state.20260807.kept").exists() && !root.join("state.20260807").exists());
     }
 
     #[test]

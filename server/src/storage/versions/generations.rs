@@ -30,7 +30,8 @@ const INSTALLED: &str = "INSTALLED";
 /// # Errors
 /// [`StorageError::Locked`] when one is in use; [`StorageError::Io`].
 pub(super) fn finish_install(path: &Path) -> Result<(), StorageError> {
-    let (mut installed, mut others): (Vec<_>, Vec<_>) = generations(path)?.into_iter().partition(is_installed);
+    let (mut installed, mut others): (Vec<_>, Vec<_>) =
+        generations(path)?.into_iter().partition(|(number, directory)| is_installed(*number, directory));
     if installed.is_empty() && !path.exists() {
         // The first release did not mark the directories that it installed, so the newest complete one is taken. If
         // that is somebody's copy, its greater number shows that it was made later, and snapshot and log bring it up to
@@ -126,7 +127,7 @@ fn mark(directory: &Path, number: u64) -> io::Result<()> {
 }
 
 /// Whether a numbered directory was installed, and under this number.
-fn is_installed((number, directory): &(u64, PathBuf)) -> bool {
+pub(crate) fn is_installed(number: u64, directory: &Path) -> bool {
     fs::read_to_string(directory.join(INSTALLED)).is_ok_and(|marked| marked == number.to_string())
 }
 
