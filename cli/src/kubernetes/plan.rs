@@ -78,6 +78,10 @@ impl<'a> Plan<'a> {
         }
 
         let mut leaving = seen.members.keys().rev().copied().filter(|id| !staying.contains(id));
+        // A learner has no vote to lose, and it would block the self-replacement of a remaining voter.
+        if let Some(id) = leaving.clone().find(|id| role(id) == Some(Role::CatchingUp) && *id != seen.leader) {
+            return Step::Demote(id);
+        }
         // A voter that is down goes first: demoting a running one could cost the quorum.
         if let Some(id) = leaving.clone().filter(|id| role(id) != Some(Role::Demoted)).min_by_key(is_ready) {
             // The cluster only insists on a quorum, but the smaller cluster should tolerate a failure, too.
@@ -156,6 +160,11 @@ mod tests {
     fn a_failed_scale_up_can_be_rolled_back() {
         assert_eq!(next(Before, 3, "VVnnn", 1), Step::Done);
         assert_eq!(next(Before, 1, "VVn", 1), Step::Demote(2));
+        assert_eq!(
+            next(Before, 3, "VvVcn", 1),
+            Step::Demote(4),
+            "member 2 has lost its volume, and waits for member 4"
+        );
         assert!(waits_for(&next(Before, 1, "VDN", 1), "db-2 to finish joining"));
     }
 
