@@ -17,6 +17,7 @@ spec:
         prometheus.io/scrape: "true"
         prometheus.io/port: "9181"
     spec:
+      enableServiceLinks: false
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true
@@ -26,13 +27,23 @@ spec:
           type: RuntimeDefault
       topologySpreadConstraints:
         - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
+          topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: { app.kubernetes.io/name: d-engine }
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: { app.kubernetes.io/name: d-engine }
       containers:
         - name: d-engine
           image: d-engine:0.4.0
+          imagePullPolicy: IfNotPresent
+          terminationMessagePolicy: FallbackToLogsOnError
           # A node's id is its pod's ordinal plus one. The id never changes, and the volume belongs to that id. Members
           # find each other within their namespace; clients may connect from any namespace. Pods without data form a new
           # cluster only after `d-engine member new-cluster` has run in d-engine-0.
@@ -41,6 +52,7 @@ spec:
             - --node-id=$(POD_NAME)
             - --initial-cluster=1=d-engine-0.d-engine:9081,2=d-engine-1.d-engine:9081,3=d-engine-2.d-engine:9081
             - --initial-cluster-state=existing
+            - --self-replacement
             - --listen-address=0.0.0.0:9081
             - --advertise-address=$(POD_NAME).d-engine.$(POD_NAMESPACE).svc:9081
             - --monitoring-address=0.0.0.0:9181

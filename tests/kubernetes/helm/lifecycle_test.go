@@ -146,6 +146,7 @@ func lifecycle(r *release) {
 	address := fmt.Sprintf("%s.%s.%s.svc:9081", r.podName(0), r.name, r.space)
 	r.exec(0, backup, "snapshot", "restore", "-", "--data-dir", "/var/lib/d-engine/data", "--node-id", "1", "--address", address)
 	r.restart(0)
+	must(r.helm("upgrade", "--reuse-values"))(t)
 	r.awaitMembers(3)
 	r.checkKeys(written)
 }

@@ -145,6 +145,9 @@ func (r *release) loseVolumes(ordinals ...int) {
 	// The last first: a new first pod that found another one with data would start its node, in order to join.
 	for _, ordinal := range slices.Backward(ordinals) {
 		check(r.t, r.request("DELETE", core(r.space, "pods", r.podName(ordinal)), object{"gracePeriodSeconds": 0}, nil))
+	}
+	// Only now: while a quorum runs, a successor would replace its member.
+	for _, ordinal := range ordinals {
 		r.awaitSuccessor(ordinal, lost[ordinal])
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -110,7 +111,8 @@ func testAlerts(t *testing.T, k *kubernetes) {
 	}
 }
 
-// Both describe the same pod and the same Services. They differ in labels, and in how the cluster is bootstrapped.
+// Both describe the same pod and the same Services. They differ in labels, in the memory limit, and in how the
+// cluster is bootstrapped.
 func testKustomize(t *testing.T, k *kubernetes) {
 	r := newRelease(t, k, "kustomize", "d-engine", object{})
 	manifests := r.parse(must(k.kubectl("", "kustomize", "../../../deploy/kubernetes"))(t))
@@ -120,20 +122,43 @@ func testKustomize(t *testing.T, k *kubernetes) {
 	for _, o := range r.render() {
 		rendered[identify(o)] = o
 	}
-	paths := [][]any{
-		{"clusterIP"}, {"publishNotReadyAddresses"}, {"ports"}, {"maxUnavailable"}, {"serviceName"}, {"replicas"},
-		{"podManagementPolicy"}, {"volumeClaimTemplates", 0, "metadata"}, {"volumeClaimTemplates", 0, "spec"},
-		{"template", "spec", "terminationGracePeriodSeconds"}, {"template", "spec", "securityContext"},
-	}
-	for _, name := range []string{"name", "image", "ports", "startupProbe", "readinessProbe", "livenessProbe", "securityContext", "volumeMounts"} {
-		paths = append(paths, []any{"template", "spec", "containers", 0, name})
-	}
 	for _, manifest := range manifests {
-		for _, path := range paths {
-			ours, theirs := field(rendered[identify(manifest)]["spec"], path...), field(manifest["spec"], path...)
-			if !reflect.DeepEqual(ours, theirs) {
-				t.Errorf("%s, %v: the chart has %v, and Kustomize has %v", identify(manifest), path, ours, theirs)
-			}
+		ours, theirs := sharedFields(rendered[identify(manifest)]["spec"]), sharedFields(manifest["spec"])
+		if !reflect.DeepEqual(ours, theirs) {
+			t.Errorf("%s: the chart has\n%v\nand Kustomize has\n%v", identify(manifest), ours, theirs)
 		}
 	}
+	list := func(set object, name string) []any {
+		return field(set, "spec", "template", "spec", "containers", 0, name).([]any)
+	}
+	inChart := slices.ContainsFunc(list(rendered["StatefulSet d-engine"], "env"), func(variable any) bool {
+		return text(variable, "name") == "D_ENGINE__CLUSTER__SELF_REPLACEMENT" && text(variable, "value") == "true"
+	})
+	if !inChart || !slices.Contains(list(find(t, manifests, "StatefulSet"), "args"), any("--self-replacement")) {
+		t.Error("the chart and Kustomize do not both enable self-replacement")
+	}
+}
+
+// Returns a copy without the fields that may differ, at any depth. A field that is added later must be the same.
+func sharedFields(value any) any {
+	mayDiffer := []string{
+		"apiVersion", "kind", "labels", "annotations", "selector", "labelSelector", "serviceAccountName", "args", "env", "limits", "memory",
+	}
+	switch value := value.(type) {
+	case object:
+		kept := object{}
+		for name, inner := range value {
+			if !slices.Contains(mayDiffer, name) {
+				kept[name] = sharedFields(inner)
+			}
+		}
+		return kept
+	case []any:
+		var kept []any
+		for _, inner := range value {
+			kept = append(kept, sharedFields(inner))
+		}
+		return kept
+	}
+	return value
 }
