@@ -160,7 +160,15 @@ impl Hit<'_> {
     async fn unmount_majority(&self) {
         let cluster = self.cluster;
         let majority = cluster.settings.nodes / 2 + 1;
-        let victims: Vec<u32> = (1..=majority).map(|places| self.after(places)).collect();
+        let mut victims: Vec<u32> = (1..=majority).map(|places| self.after(places)).collect();
+        if fastrand::bool() {
+            // The leader then counts the first node as dead, and still has its lease when that node asks.
+            let first = victims[0];
+            cluster.crash(first);
+            wait::pass(DECISION_TIME).await;
+            let followers = cluster.ids().filter(|id| ![first, cluster.leader()].contains(id));
+            victims = [first].into_iter().chain(followers).take(majority as usize).collect();
+        }
         trace::count("unmounted volumes");
         trace::say(&format!("the volumes of {victims:?} are not mounted"));
         victims.iter().for_each(|id| cluster.crash(*id));
