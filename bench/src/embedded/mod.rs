@@ -140,8 +140,8 @@ async fn measure_engine(arguments: &Arguments) {
     progress.finish_and_clear();
     println!("{}", writes::table_of(&writes));
     println!(
-        "{KEYS} keys of 8 bytes, values of {VALUE_BYTES} bytes; before its answer a durable put is on the disks of a \
-         majority, one under MemFirst in their operating systems, which is to take one caller half the time at most\n"
+        "{KEYS} keys of 8 bytes, values of {VALUE_BYTES} bytes; a durable put is acknowledged once a quorum has synced \
+         it to disk, and a put with MemFirst once a quorum has written it without a sync\n"
     );
     println!("{}", reads::table_of(&reads));
     println!(

@@ -37,8 +37,8 @@ impl fmt::Display for Figures {
         let times = |others: &u64| *get_us as f64 / *others as f64;
         write!(
             f,
-            "a linearizable get takes {get_us} µs: {:.2} times the round trip of an empty call to another of the processes, \
-             {ask_one_us} µs, and {:.2} times that to all others at once until the first answers, {ask_all_us} µs",
+            "a linearizable get takes {get_us} µs: {:.2} times the round trip of an empty request to one other process \
+             ({ask_one_us} µs), and {:.2} times the first response to a request to all others ({ask_all_us} µs)",
             times(ask_one_us),
             times(ask_all_us)
         )

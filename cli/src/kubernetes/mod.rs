@@ -58,7 +58,7 @@ struct StatefulSet {
     /// Name of the StatefulSet, of its headless Service and of its ConfigMap
     #[arg(long, value_parser = word())]
     name: String,
-    /// Their namespace
+    /// Namespace of the StatefulSet
     #[arg(long, value_parser = word())]
     namespace: String,
     /// Number of pods that the cluster should have

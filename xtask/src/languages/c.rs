@@ -160,7 +160,7 @@ fn check(x: &Checkout, library: &Path) -> Result<()> {
     let sanitized = &["-fsanitize=address"];
 
     super::check_released_api(x, "c.txt", &cmd!(x, "{here}/declarations {library}/d_engine.h").read()?)?;
-    println!("programs compiled with a released header run with this library");
+    println!("applications compiled with a released header run with this library");
     run(compile("lifecycle", "tests/lifecycle.c", sanitized)?)?;
     println!("forks, and use at the wrong time: AddressSanitizer: no errors");
     run(compile("without_answer", "tests/without_answer.c", sanitized)?)?;
@@ -171,7 +171,7 @@ fn check(x: &Checkout, library: &Path) -> Result<()> {
     let [second, ours] = [work.join("libsecond.a"), library.join("libd_engine.a")].map(|it| it.display().to_string());
     let both = ["-Wl,--whole-archive", &second, &ours, "-Wl,--no-whole-archive"];
     run(compile("second_library", "tests/second_library/main.c", &both)?)?;
-    println!("a program can use a second library that is written in Rust");
+    println!("an application can use a second library that is written in Rust");
 
     let expected = x.read_file("examples/coordination.txt")?;
     let checked = compile("checked", "examples/coordination.c", sanitized)?;
@@ -251,7 +251,7 @@ pub fn release(x: &Checkout, release: &Release) -> Result<()> {
                 -lunwind -o {work}/version-{target}"
         )
         .run()?;
-        println!("C: a program for {target}");
+        println!("C: an application for {target}");
     }
     Ok(())
 }

@@ -128,7 +128,7 @@ pub fn release(x: &Checkout, release: &Release) -> Result<()> {
         })
     };
     run("worker-kotlin", "-Dexec.args=nightly 1", "worker ", " did step 1")?;
-    println!("Kotlin: a program with the jar from a repository");
+    println!("Kotlin: an application with the jar from a repository");
     super::write_program(x, "java", work.join("settings-java/src/main/java/Greeting.java"))?;
     run("settings-java", "-Dexec.mainClass=Greeting", "hello", "hello")?;
     println!("Java: the same");

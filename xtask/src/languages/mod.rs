@@ -44,7 +44,7 @@ impl Language {
         let directory = shared_temp_dir()?;
         let work = directory.path();
         match self {
-            Self::Rust => bail!("the program in Rust is a doc test: run `scripts/test tests`"),
+            Self::Rust => bail!("the example in Rust is a doc test: run `scripts/test tests`"),
             Self::C => c::run_program(x, work),
             Self::Go => go::run_program(x, work),
             Self::Kotlin => kotlin::run_program(x, work),
@@ -52,7 +52,7 @@ impl Language {
             Self::Node => node::run_program(x, work),
             Self::Swift => swift::run_program(x, work),
         }?;
-        println!("the program for {self:?} in docs/guides/clients.md prints what it should");
+        println!("the example for {self:?} in docs/guides/clients.md prints what it should");
         Ok(())
     }
 }
@@ -70,7 +70,7 @@ pub fn shared_temp_dir() -> Result<TempDir> {
 /// Writes the program that docs/guides/clients.md shows in a language into a file. It prints `hello`.
 pub fn write_program(x: &Checkout, language: &str, file: impl AsRef<Path>) -> Result<()> {
     let program = code_blocks(&x.read_file(x.root.join("docs/guides/clients.md"))?, language).concat();
-    ensure!(!program.is_empty(), "docs/guides/clients.md has no program in {language}");
+    ensure!(!program.is_empty(), "docs/guides/clients.md has no example in {language}");
     Ok(x.write_file(file, program)?)
 }
 

@@ -19,7 +19,7 @@ const SOURCES: [&str; 3] = [".", "../examples/service-discovery-typescript", "..
 pub enum Task {
     /// Builds the native addon for PROFILE and TARGET, its licences and node/dist. npm runs this to install from source
     Build,
-    /// Lints, type-checks and tests the client that `build` has built, its example and the programs of its guide
+    /// Lints, type-checks and tests the client that `build` has built, its example and the code in its guide
     Check {
         /// Only formats
         #[arg(long)]
