@@ -92,17 +92,21 @@ pub fn build_checker(x: &Checkout, directory: &Path) -> Result<()> {
 pub fn test(x: &Checkout) -> Result<()> {
     let x = &super::for_tests(x);
     build(x)?;
-    let check = |module: &str, packages: &[&str], options: &[&str]| {
-        let x = x.at(module);
-        cmd!(x, "go vet {packages...}").run()?;
-        cmd!(x, "go run {STATICCHECK} {packages...}").run()?;
-        cmd!(x, "go test {options...} {packages...}").run()
-    };
     // Go does not notice that the server has changed, so no result may come from its cache.
-    check("go", &["./..."], &["-count=1"])?;
-    check("examples/dns-go", &["./..."], &["-count=1"])?;
-    check("bench/etcd", &["./api", "./internal/...", "./production"], &[])?;
+    check_module(&x.at("go"), &["./..."], &["-count=1"])?;
+    check_module(&x.at("examples/dns-go"), &["./..."], &["-count=1"])?;
     Language::Go.check_program(x)
+}
+
+/// The stage `go_benchmarks`, which links the library of `go_client`. It compiles etcd's and Kubernetes' clients.
+pub fn test_benchmarks(x: &Checkout) -> Result<()> {
+    check_module(&super::for_tests(x).at("bench/etcd"), &["./api", "./internal/...", "./production"], &[])
+}
+
+fn check_module(x: &Checkout, packages: &[&str], test_options: &[&str]) -> Result<()> {
+    cmd!(x, "go vet {packages...}").run()?;
+    cmd!(x, "go run {STATICCHECK} {packages...}").run()?;
+    Ok(cmd!(x, "go test {test_options...} {packages...}").run()?)
 }
 
 pub fn run_program(x: &Checkout, work: &Path) -> Result<()> {

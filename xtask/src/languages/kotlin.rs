@@ -66,11 +66,15 @@ pub fn maven(x: &Checkout, args: &[&str]) -> Result<()> {
     Ok(cmd!(x, "mvn --batch-mode --quiet -Dstyle.color=never {args...}").run()?)
 }
 
+/// The stage `uniffi`: fails if the generated code through which Kotlin and Swift call the library is stale.
+pub fn check_generated(x: &Checkout) -> Result<()> {
+    let x = super::for_tests(x);
+    Ok(cmd!(x, "cargo test --quiet --manifest-path bindings/uniffi/generate/Cargo.toml").run()?)
+}
+
 /// The stage `kotlin`.
 pub fn test(x: &Checkout) -> Result<()> {
     let x = &super::for_tests(x);
-    // Fails if the generated code through which Kotlin and Swift call the library is stale.
-    cmd!(x, "cargo test --quiet --manifest-path bindings/uniffi/generate/Cargo.toml").run()?;
     maven(x, &["verify"])?;
     Language::Kotlin.check_program(x)
 }

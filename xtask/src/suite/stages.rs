@@ -71,6 +71,8 @@ pub const STAGES: &[Stage] = &[
     Stage { name: "conformance", set: Test, start: TESTS_AND_CLIENTS, run: conformance::test },
     // Takes the place of two clients.
     Stage { name: "faults", set: Test, start: After(&["c_client"]), run: faults::test },
+    Stage { name: "go_benchmarks", set: TestAll, start: After(&["c_client"]), run: go::test_benchmarks },
+    Stage { name: "uniffi", set: TestAll, start: After(&["kotlin"]), run: kotlin::check_generated },
     // Its slow build would hold up every other stage that calls cargo.
     Stage { name: "simulation", set: TestAll, start: TESTS_AND_CLIENTS, run: simulation::test },
     Stage { name: "simulation_lint", set: TestAll, start: Alone, run: simulation::lint },
