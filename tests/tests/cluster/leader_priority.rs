@@ -9,7 +9,7 @@ use d_engine_tests::cluster::Cluster;
 use d_engine_tests::wait::{self, PATIENCE};
 
 /// Long enough for a failed transfer and the pause after it.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(150);
+pub(crate) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(150);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn voter_restarted_with_a_higher_priority_gets_leadership_and_no_request_fails() {

@@ -16,6 +16,7 @@ use d_engine_tests::load::callers::Load;
 use d_engine_tests::wait;
 use serde_json::json;
 
+use crate::leader_priority::TRANSFER_TIMEOUT;
 use crate::{every_node_shows, is_refused};
 
 const SETTING: &str = "D_ENGINE__CLUSTER__SELF_REPLACEMENT";
@@ -215,8 +216,15 @@ async fn a_member_is_replaced_although_the_leaders_snapshot_is_corrupt() {
     for number in 0..50 {
         client.put(format!("more-{number}"), "value".repeat(100)).await.unwrap();
     }
+    for node in cluster.nodes() {
+        node.until_metric("d_engine_raft_purged_index", |index| index > 0.0).await;
+    }
+    // Its priority must not bring leadership back to it.
     let leader = cluster.leader(&[]).await;
-    cluster.node(leader).until_metric("d_engine_raft_purged_index", |index| index > 0.0).await;
+    cluster.node_mut(leader).set_environment("D_ENGINE__CLUSTER__LEADER_PRIORITY", "1");
+    cluster.node_mut(leader).restart().await;
+    let leads = || async { cluster.leader_now(&[]).await.filter(|id| *id == leader) };
+    wait::until("the preferred voter to lead", TRANSFER_TIMEOUT, leads).await;
     // The snapshot has a hard link to this file.
     let files = fs::read_dir(cluster.node(leader).data().join("state")).unwrap().map(|file| file.unwrap().path());
     let tables = files.filter(|path| path.extension().is_some_and(|extension| extension == "sst"));
@@ -226,7 +234,10 @@ async fn a_member_is_replaced_although_the_leaders_snapshot_is_corrupt() {
     let follower = leader % 3 + 1;
     wipe(cluster.node_mut(follower));
     until_replaced(&mut cluster, follower).await;
-    assert_ne!(cluster.leader(&[]).await, leader);
+    cluster.node(leader).until_logged("this node's snapshot is corrupt; transferring leadership").await;
+    let successor = cluster.leader(&[]).await;
+    assert_ne!(successor, leader);
+    cluster.node(successor).until_logged("its snapshot is corrupt").await;
     every_node_shows(&cluster, "key", "value").await;
 }
 

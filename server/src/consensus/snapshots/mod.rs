@@ -174,6 +174,11 @@ impl Snapshots {
         self.current.lock().clone()
     }
 
+    /// Whether sending the current snapshot has found it corrupt. Does not block.
+    pub(crate) fn is_current_damaged(&self) -> bool {
+        self.current().is_some_and(|current| current.is_damaged())
+    }
+
     /// Builds a snapshot of what the state machine has applied, and makes it the current one; not if the current one is
     /// sound, as new, and holds no space that the state has freed. What a failed build leaves behind is removed by the next one.
     pub(crate) fn build(&self, state_machine: &dyn StateMachine) -> Result<Option<Arc<Snapshot>>, StorageError> {
