@@ -3,15 +3,18 @@
 //! A thread of its own sends them, from a queue of bounded length: what does not fit is dropped and counted in the log.
 //! So a collector that is slow, silent or gone costs spans and nothing else.
 
+use std::error::Error;
 use std::time::Duration;
 
+use d_engine_common::net::{HttpConnector, Resolver};
 use d_engine_server::config::MonitoringConfig;
 use d_engine_server::trace::{ROOT_TARGET, TARGET};
 use opentelemetry::KeyValue;
 use opentelemetry::trace::TracerProvider;
-use opentelemetry_otlp::{SpanExporter, WithExportConfig};
+use opentelemetry_otlp::{SpanExporter, WithExportConfig, WithTonicConfig};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::{BatchConfigBuilder, BatchSpanProcessor, Sampler, SdkTracerProvider};
+use tonic::transport::Endpoint;
 use tracing::Level;
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::Layer;
@@ -44,12 +47,16 @@ impl OtlpExport {
     /// threads do the input and output: it must outlive what is returned.
     pub(crate) fn start(node: u32, monitoring: &MonitoringConfig) -> Result<Option<Self>, Failure> {
         let Some(endpoint) = &monitoring.otlp_endpoint else { return Ok(None) };
+        let invalid = |error: &dyn Error| Failure::Usage(format!("monitoring.otlp_endpoint: {error}"));
+        let mut connector = HttpConnector::new_with_resolver(Resolver);
+        connector.set_nodelay(true);
+        let endpoint = Endpoint::from_shared(endpoint.clone()).map_err(|error| invalid(&error))?;
         let exporter = SpanExporter::builder()
             .with_tonic()
-            .with_endpoint(endpoint)
+            .with_channel(endpoint.timeout(SEND_TIMEOUT).connect_with_connector_lazy(connector))
             .with_timeout(SEND_TIMEOUT)
             .build()
-            .map_err(|error| Failure::Usage(format!("monitoring.otlp_endpoint: {error}")))?;
+            .map_err(|error| invalid(&error))?;
         let batches = BatchConfigBuilder::default()
             .with_max_queue_size(QUEUE_SPANS_MAX)
             .with_max_export_batch_size(BATCH_SPANS_MAX)

@@ -12,12 +12,12 @@ pub use dialer::Dialer;
 #[cfg(not(simulation))]
 pub use hyper_util::client::legacy::connect::HttpConnector;
 #[cfg(not(simulation))]
-pub use search::{Resolver, bind, connect};
+pub use search::{Resolver, bind, connect, lookup};
 #[cfg(not(simulation))]
 pub use tokio::net::{TcpListener, TcpStream};
 
 #[cfg(simulation)]
-pub use simulated::{Dialer, HttpConnector, bind};
+pub use simulated::{Dialer, HttpConnector, bind, lookup};
 #[cfg(simulation)]
 pub use turmoil::net::{TcpListener, TcpStream};
 

@@ -52,7 +52,11 @@ impl Service<Name> for Resolver {
     }
 }
 
-async fn lookup(address: String) -> io::Result<Vec<SocketAddr>> {
+/// The addresses of `host:port`, with the same search domains whatever the C library is.
+///
+/// # Errors
+/// If the lookup fails.
+pub async fn lookup(address: String) -> io::Result<Vec<SocketAddr>> {
     match address.parse() {
         Ok(literal) => Ok(vec![literal]),
         Err(_) => tokio::task::spawn_blocking(move || resolve(&address)).await?,

@@ -115,3 +115,11 @@ impl Dialer {
 pub async fn bind(address: &str) -> io::Result<TcpListener> {
     TcpListener::bind(address).await
 }
+
+/// The address of `host:port`.
+///
+/// # Errors
+/// If there is no such host.
+pub async fn lookup(address: String) -> io::Result<Vec<SocketAddr>> {
+    Ok(turmoil::net::lookup_host(address).await?.collect())
+}

@@ -10,6 +10,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use d_engine_common::net;
 use futures_util::future::join_all;
 use rustls::RootCertStore;
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
@@ -99,5 +100,5 @@ fn is_valid_for(leaf: &CertificateDer<'_>, host: &str) -> bool {
 }
 
 async fn resolves_to(host: &str, source: IpAddr) -> bool {
-    tokio::net::lookup_host((host, 0)).await.is_ok_and(|mut found| found.any(|address| address.ip() == source))
+    net::lookup(format!("{host}:0")).await.is_ok_and(|found| found.iter().any(|address| address.ip() == source))
 }
