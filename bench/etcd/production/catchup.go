@@ -33,8 +33,7 @@ const (
 )
 
 func measureCatchUp(t *trial) {
-	// The client makes no difference, so d-engine is measured once: through etcd's API if that column was chosen.
-	if t.system.api != etcdAPI && slices.ContainsFunc(t.systems, func(s system) bool { return s.name != baseline && s.api == etcdAPI }) {
+	if t.repeatsServer() {
 		return
 	}
 	t.start(conditions{acrossZones: true})
@@ -49,7 +48,7 @@ func measureCatchUp(t *trial) {
 	}
 
 	t.cluster.Members[follower].Process.Kill()
-	t.fill(keyPrefix+"data/", t.catchUpMiB<<10, others...)
+	t.fill(keyPrefix+"data/", t.catchUpMiB<<10, 1<<10, others...)
 	const writers = 200
 	var writing sync.WaitGroup
 	for range writers {

@@ -28,7 +28,7 @@ type part struct {
 	measure func(*trial)
 }
 
-var parts = []part{latencyPart, clientsPart, tlsPart, catchUpPart, neighbourPart}
+var parts = []part{latencyPart, clientsPart, tlsPart, catchUpPart, neighbourPart, deletionPart}
 
 type settings struct {
 	parts          []part
@@ -40,12 +40,14 @@ type settings struct {
 	rates, clients []int
 	neighbours     []string
 	catchUpMiB     int
+	deletedKeys    int
 	picture        string
 }
 
 // The defaults that -quick changes.
 var quick = map[string]string{
 	"rounds": "1", "duration": "1s", "rates": "4000", "clients": "64", "neighbours": "small-puts", "mib": "100",
+	"keys": "100000",
 }
 
 func main() {
@@ -99,11 +101,12 @@ func parse(arguments []string) (*settings, error) {
 	}
 	flags.StringVar(&s.dEngine, "d-engine", "d-engine", "the d-engine `binary`")
 	flags.StringVar(&s.etcd, "etcd", "etcd", "the etcd `binary`")
-	flags.DurationVar(&s.delay, "delay", time.Millisecond, "one-way delay between members; the neighbour part has none")
-	flags.DurationVar(&s.fsync, "fsync", 2*time.Millisecond, "time added to each fsync; the neighbour part adds none")
+	flags.DurationVar(&s.delay, "delay", time.Millisecond, "one-way delay between members; the neighbour and deletion parts have none")
+	flags.DurationVar(&s.fsync, "fsync", 2*time.Millisecond, "time added to each fsync; the neighbour and deletion parts add none")
 	flags.DurationVar(&s.duration, "duration", 3*time.Second, "length of one measurement; twice that for each neighbour")
 	flags.IntVar(&s.rounds, "rounds", 3, "number of rounds; the tables show medians")
 	flags.IntVar(&s.catchUpMiB, "mib", 400, "data that a member misses in the catch-up part, in MiB")
+	flags.IntVar(&s.deletedKeys, "keys", 1_000_000, "keys that one request deletes in the deletion part")
 	flags.StringVar(&s.picture, "picture", "", "SVG `file` for the chart of the latency part")
 	systemNames := flags.String("systems", list(systems, systemName), "systems to measure")
 	neighbourNames := flags.String("neighbours", list(neighbours, neighbourName), "neighbours in the neighbour part")
@@ -139,8 +142,8 @@ func parse(arguments []string) (*settings, error) {
 }
 
 func (s *settings) validate() error {
-	if s.rounds < 1 || s.catchUpMiB < 1 || s.duration < 100*time.Millisecond {
-		return errors.New("-rounds and -mib must be at least 1, and -duration at least 100ms")
+	if s.rounds < 1 || s.catchUpMiB < 1 || s.deletedKeys < 1 || s.duration < 100*time.Millisecond {
+		return errors.New("-rounds, -mib and -keys must be at least 1, and -duration at least 100ms")
 	}
 	if s.delay < 0 || s.fsync < 0 {
 		return errors.New("-delay and -fsync must not be negative")

@@ -73,7 +73,7 @@ func measureNeighbours(t *trial) {
 		var theirs load.Result
 		if n.needsData && !hasData {
 			began := time.Now()
-			t.fill(dataPrefix, dataKeys, t.target.Endpoints...)
+			t.fill(dataPrefix, dataKeys, 1<<10, t.target.Endpoints...)
 			theirs.PerSecond, hasData = dataKeys/time.Since(began).Seconds(), true
 		}
 		// At 100 requests/s, a p99 needs more time than the other measurements do.

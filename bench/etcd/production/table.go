@@ -16,6 +16,7 @@ const (
 	seconds      unit = " s"
 	perSecond    unit = "/s"
 	cores        unit = " cores"
+	count        unit = ""
 )
 
 // Formats a value with three significant digits.

@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"sync"
 	"time"
 
@@ -91,6 +92,13 @@ func (t *trial) stop() {
 	}
 }
 
+// Whether the column for etcd's client has the same server. A part in which the client makes no difference measures only
+// that column.
+func (t *trial) repeatsServer() bool {
+	return t.system.api != etcdAPI &&
+		slices.ContainsFunc(t.systems, func(s system) bool { return s.name != baseline && s.api == etcdAPI })
+}
+
 // Returns a client for setting up and inspecting the cluster, through etcd's API. The caller must close it.
 func (t *trial) admin(endpoints ...string) *clientv3.Client {
 	client, err := newEtcdClient(load.Target{Endpoints: endpoints, CAFile: t.target.CAFile})
@@ -111,9 +119,9 @@ func (t *trial) readMember(ctx context.Context, endpoint, key string, options ..
 	return client.Get(ctx, key, options...)
 }
 
-// Writes that many keys with random values of 1 KiB.
-func (t *trial) fill(prefix string, keys int, endpoints ...string) {
-	const writers, keysPerTransaction, size = 8, 100, 1 << 10
+// Writes that many keys with random values of that size.
+func (t *trial) fill(prefix string, keys, size int, endpoints ...string) {
+	const writers, keysPerTransaction = 8, 100
 	client := t.admin(endpoints...)
 	defer client.Close()
 	var writing sync.WaitGroup
