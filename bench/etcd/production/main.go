@@ -106,7 +106,7 @@ func parse(arguments []string) (*settings, error) {
 	flags.DurationVar(&s.duration, "duration", 3*time.Second, "length of one measurement; twice that for each neighbour")
 	flags.IntVar(&s.rounds, "rounds", 3, "number of rounds; the tables show medians")
 	flags.IntVar(&s.catchUpMiB, "mib", 400, "data that a member misses in the catch-up part, in MiB")
-	flags.IntVar(&s.deletedKeys, "keys", 1_000_000, "keys that one request deletes in the deletion part")
+	flags.IntVar(&s.deletedKeys, "keys", 490_000, "keys that one request deletes in the deletion part")
 	flags.StringVar(&s.picture, "picture", "", "SVG `file` for the chart of the latency part")
 	systemNames := flags.String("systems", list(systems, systemName), "systems to measure")
 	neighbourNames := flags.String("neighbours", list(neighbours, neighbourName), "neighbours in the neighbour part")

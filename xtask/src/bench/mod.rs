@@ -88,8 +88,9 @@ fn build(x: &Checkout) -> Result<()> {
     rust::build_release(x, &["--package", "d-engine-cli", "--package", "d-engine-bench", "--bins"])
 }
 
+/// Also builds the benchmarks: alone, the server would get other features, and be compiled a second time.
 fn build_server(x: &Checkout) -> Result<PathBuf> {
-    rust::build_release(x, &["--package", "d-engine-cli"])?;
+    build(x)?;
     Ok(x.release().join("d-engine"))
 }
 
