@@ -213,18 +213,20 @@ impl EmbeddedEngine {
     /// # Errors
     /// [`EmbeddedError::NotReady`] after `timeout`, [`EmbeddedError::Stopped`], or the error that stopped the node.
     pub async fn wait_ready(&self, timeout: Duration) -> Result<LeaderInfo, EmbeddedError> {
-        let mut leader = self.inner.leader.clone();
+        let (mut leader, mut membership) = (self.leader_change_notifier(), self.watch_membership());
         let mut ended = self.inner.ended.clone();
+        let serving = async {
+            // Another task publishes it, which may run later than the one that publishes the leader.
+            membership.wait_for(|membership| !membership.members.is_empty()).await.ok()?;
+            *leader.wait_for(Option::is_some).await.ok()?
+        };
         let ready = async {
             tokio::select! {
                 biased;
                 // A dropped sender means that the node has ended.
-                _ = ended.wait_for(Option::is_some) => {}
-                found = leader.wait_for(Option::is_some) => if let Ok(found) = found {
-                    return *found;
-                },
+                _ = ended.wait_for(Option::is_some) => None,
+                found = serving => found,
             }
-            None
         };
         match tokio::time::timeout(timeout, ready).await {
             Ok(Some(leader)) if !*self.inner.stop.borrow() && self.inner.client.failure().is_none() => Ok(leader),
@@ -276,7 +278,8 @@ impl EmbeddedEngine {
     }
 
     /// Subscribes to membership changes. The latest committed membership is always delivered; intermediate ones may be
-    /// skipped. The membership is empty until the cluster is formed. The channel closes when the engine stops.
+    /// skipped. The membership may be empty until [`wait_ready`](Self::wait_ready) has succeeded. The channel closes
+    /// when the engine stops.
     ///
     /// ```
     /// # use d_engine_server::embedded::EmbeddedEngine;
