@@ -14,6 +14,7 @@
 use d_engine_proto::{Revision, v1};
 use tracing::Span;
 use tracing::field::Empty;
+use tracing::level_filters::LevelFilter;
 
 use crate::storage::LogPosition;
 
@@ -43,6 +44,10 @@ macro_rules! call_span {
 /// [`ended`] when the call has its answer. An operation of a pipelined stream is a call, too.
 #[must_use]
 pub fn call(method: &'static str, parent: Option<&v1::TraceContext>) -> Span {
+    // If any crate of the program enables tracing's feature `log`, even a disabled span evaluates its fields.
+    if LevelFilter::current() < LevelFilter::DEBUG {
+        return Span::none();
+    }
     let span = match parent {
         Some(parent) if parent.is_sampled() => within(call_span!(TARGET, method), parent),
         Some(_) => Span::none(),

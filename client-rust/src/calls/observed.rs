@@ -5,6 +5,7 @@ use d_engine_proto::v1;
 use tokio::time::Instant;
 use tracing::Span;
 use tracing::field::Empty;
+use tracing::level_filters::LevelFilter;
 
 use super::shared::Shared;
 use crate::connection::Address;
@@ -30,12 +31,13 @@ impl Shared {
         let observers = &self.settings.observers;
         observers.report_call(|observer| observer.call_started(&call));
         let trace = observers.trace_context(&call);
-        let span = tracing::debug_span!(
-            "d_engine_call",
-            operation = R::OPERATION,
-            otel.status_code = Empty,
-            error.type = Empty
-        );
+        // With tracing's feature `log`, which any crate may enable, a disabled span is not free.
+        let span = if LevelFilter::current() < LevelFilter::DEBUG {
+            Span::none()
+        } else {
+            let operation = R::OPERATION;
+            tracing::debug_span!("d_engine_call", operation, otel.status_code = Empty, error.type = Empty)
+        };
         let started = observers.now();
         ObservedCall { shared: self, started, attempts: 0, fast_attempt: None, end: End::Abandoned, trace, span, call }
     }
@@ -244,7 +246,6 @@ fn after(text: &str, separator: char) -> &str {
 #[cfg(feature = "opentelemetry")]
 fn exported(span: &Span) -> Option<v1::TraceContext> {
     use opentelemetry::trace::TraceContextExt;
-    use tracing::level_filters::LevelFilter;
     use tracing_opentelemetry::OpenTelemetrySpanExt;
 
     // All spans are disabled, which this check finds faster than the rest.
