@@ -80,9 +80,14 @@ impl Keys {
 
     /// The keys of an interval, in ascending order. A single key is found without a scan.
     pub(super) fn found<'a>(&'a self, interval: &'a Interval) -> impl Iterator<Item = &'a KeyVersion> {
+        self.found_leaves(interval).flatten()
+    }
+
+    /// The same, leaf by leaf.
+    pub(super) fn found_leaves<'a>(&'a self, interval: &'a Interval) -> impl Iterator<Item = &'a [KeyVersion]> {
         let one = interval.one_key();
-        let range = one.is_none().then(|| self.interval(interval));
-        one.and_then(|key| self.get(key)).into_iter().chain(range.into_iter().flatten())
+        let range = one.is_none().then(|| self.leaves(interval));
+        one.and_then(|key| self.get(key)).map(std::slice::from_ref).into_iter().chain(range.into_iter().flatten())
     }
 }
 

@@ -1,6 +1,8 @@
 //! Plans: the transactions of etcd's clients. All branches are chosen, and all steps checked, before the first write,
 //! so that hardly anything ever has to be rolled back.
 
+use std::hint;
+
 use d_engine_proto::v1::compare::Relation;
 use d_engine_proto::v1::{self, plan_check::Target, plan_result::Result as Outcome, plan_step::Step as Wire};
 use d_engine_proto::{LeaseId, Revision};
@@ -101,9 +103,12 @@ fn choose_branch<'a>(keys: &Keys, plan: &'a v1::Plan, budget: &mut EntryBudget) 
 }
 
 fn holds(keys: &Keys, check: &v1::PlanCheck, budget: &mut EntryBudget) -> Result<bool, KvError> {
+    let Some(interval) = interval(check.range.as_ref()) else { return Ok(holds_for(check, None)) };
     let mut found = false;
-    if let Some(interval) = interval(check.range.as_ref()) {
-        for version in keys.found(&interval) {
+    for leaf in keys.found_leaves(&interval) {
+        // Each version is a cache miss. In a loop as short as this one, the processor waits for many at once.
+        hint::black_box(leaf.iter().fold(0, |any, held| any | held.version));
+        for version in leaf {
             budget.take_key()?;
             found = true;
             if !holds_for(check, Some(version)) {

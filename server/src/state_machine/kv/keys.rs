@@ -155,7 +155,12 @@ impl Keys {
 
     /// The keys of an interval, in ascending order.
     pub(super) fn interval<'a>(&'a self, interval: &'a Interval) -> impl DoubleEndedIterator<Item = &'a KeyVersion> {
-        self.root.leaves(&interval.start, interval.end.as_deref()).flatten()
+        self.leaves(interval).flatten()
+    }
+
+    /// The same, leaf by leaf.
+    pub(super) fn leaves<'a>(&'a self, interval: &'a Interval) -> impl DoubleEndedIterator<Item = &'a [KeyVersion]> {
+        self.root.leaves(&interval.start, interval.end.as_deref())
     }
 
     /// Number of keys in an interval. Costs nothing for the whole store, otherwise a step for each leaf.
@@ -163,7 +168,7 @@ impl Keys {
         if interval.start.is_empty() && interval.end.is_none() {
             return self.len();
         }
-        self.root.leaves(&interval.start, interval.end.as_deref()).map(<[_]>::len).sum()
+        self.leaves(interval).map(<[_]>::len).sum()
     }
 
     /// About how many keys there are from `start` (inclusive) to `end` (exclusive; `None`: to the last). Exact for a
@@ -290,8 +295,10 @@ impl Node {
             Self::Leaf(versions) => Box::new(iter::once(versions_between(versions, start, end))),
             Self::Branch(children) => {
                 let (first, last) = children_between(children, start, end);
-                let children = children.get(first..=last).unwrap_or_default();
-                Box::new(children.iter().flat_map(move |child| child.node.leaves(start, end)))
+                // Only the outer children are searched for the bounds: each search is a cache miss.
+                Box::new((first..=last).flat_map(move |at| {
+                    children[at].node.leaves(if at == first { start } else { &[] }, end.filter(|_| at == last))
+                }))
             }
         }
     }
@@ -314,7 +321,8 @@ fn children_between(children: &Run<Child>, start: &[u8], end: Option<&[u8]>) -> 
 
 fn versions_between<'a>(versions: &'a Run<KeyVersion>, start: &[u8], end: Option<&[u8]>) -> &'a [KeyVersion] {
     let place = |key: &[u8]| versions.find(key).unwrap_or_else(|at| at);
-    versions.get(place(start)..end.map_or(versions.len(), place)).unwrap_or_default()
+    let first = if start.is_empty() { 0 } else { place(start) };
+    versions.get(first..end.map_or(versions.len(), place)).unwrap_or_default()
 }
 
 /// Merges a child with the next one, if both fit into one.
