@@ -60,7 +60,7 @@ pub use peer_service::Server as PeerServer;
 pub(crate) use peers::{AddressBook, Inquiry};
 pub use peers::{ForwardError, StateHash};
 pub use requests::{Answer, ForwardHandler, Gathering, ProposeError, ReadIndexError, Ticket};
-pub(crate) use requests::{EntryNeeds, Flow, Proposed};
+pub(crate) use requests::{EntryNeeds, Flow, Load, Proposed};
 pub(crate) use snapshots::newest_sound;
 pub use start::ConsensusConfig;
 pub(crate) use types::Appliers;

@@ -20,10 +20,12 @@ use prost::Message;
 
 use super::auth::caller::Caller;
 use super::operation::answer_to;
+use super::pacing::Permit;
 use super::writes::revision_of;
 use super::{Deadline, Engine, EngineError, Inner, TURN, counters, deadline_exceeded};
-use crate::consensus::{Appliers, Flow, ForwardError, ForwardHandler, Role};
+use crate::consensus::{Appliers, Flow, ForwardError, ForwardHandler, Load, Role};
 use crate::limits::{FORWARD_RETRY_PAUSE, PLAN_ANSWER_BYTES_MAX};
+use crate::state_machine::StateMachine as _;
 use crate::state_machine::kv::{Author, Need, Store, has_increment};
 use crate::storage::versions::StoreState;
 
@@ -81,7 +83,8 @@ impl Engine {
         command: Command,
         deadline: Deadline,
     ) -> Result<(Option<v1::ResponseHeader>, Reply), EngineError> {
-        self.propose_by(command, deadline, |call| self.run_on_leader(call, deadline)).await
+        let paced = Some(self.flow()).filter(|flow| *flow != Flow::Local && self.consensus().role() != Role::Leader);
+        self.propose_by(command, paced, deadline, |call| self.run_on_leader(call, deadline)).await
     }
 
     /// As [`write`](Self::write), on any member.
@@ -97,18 +100,20 @@ impl Engine {
         deadline: Deadline,
     ) -> Result<answer::Reply, EngineError> {
         let run = |call| self.run_on_leader_once(call, deadline);
-        let (header, reply) = self.propose_by(command, deadline, run).await?;
+        let (header, reply) = self.propose_by(command, None, deadline, run).await?;
         answer_to(header, reply)
     }
 
+    /// `paced` is the flow in which the command is [paced](super::pacing), if it is.
     async fn propose_by<F: Future<Output = Result<Answer, EngineError>>>(
         &self,
         command: Command,
+        paced: Option<Flow>,
         deadline: Deadline,
         run: impl FnOnce(Call) -> F,
     ) -> Result<(Option<v1::ResponseHeader>, Reply), EngineError> {
         let event = self.audited_command(&command);
-        let proposed = self.propose_unaudited_by(command, deadline, run).await;
+        let proposed = self.propose_unaudited_by(command, paced, deadline, run).await;
         self.write_event(event, proposed.as_ref().map(|(header, _)| revision_of(header.as_ref())));
         proposed
     }
@@ -116,6 +121,7 @@ impl Engine {
     async fn propose_unaudited_by<F: Future<Output = Result<Answer, EngineError>>>(
         &self,
         command: Command,
+        paced: Option<Flow>,
         deadline: Deadline,
         run: impl FnOnce(Call) -> F,
     ) -> Result<(Option<v1::ResponseHeader>, Reply), EngineError> {
@@ -123,10 +129,22 @@ impl Engine {
         // The leader checks a forwarded command only against the disks: it alone knows which members get the log.
         self.check_quota(&command)?;
         let encoded = self.prepare(command, None, &mut BytesMut::new())?;
+        let permit = match paced {
+            Some(flow) => Some(self.pace(flow, &encoded, deadline).await?),
+            None => None,
+        };
         let Answer::Reply(reply) = run(Call::Command(encoded)).await? else { return Err(EngineError::Stopped) };
-        let (header, reply) = self.read_reply(reply)?;
+        let ((header, reply), answered) = (self.read_reply(reply)?, Deadline::now());
         self.wait_until_applied_here(header, deadline).await;
+        if let Some(permit) = permit {
+            permit.end(answered.elapsed());
+        }
         Ok((header, reply))
+    }
+
+    async fn pace(&self, flow: Flow, command: &[u8], deadline: Deadline) -> Result<Permit<'_>, EngineError> {
+        let permit = self.inner.pacing.acquire(flow, Load::of(command, self.inner.kv.extra_cost(command)));
+        tokio::time::timeout_at(deadline, permit).await.map_err(|_| deadline_exceeded(TURN))
     }
 
     /// Waits until this node has applied what the answer reports: otherwise the next read here would seem older. The

@@ -26,6 +26,7 @@ mod local;
 mod maintenance;
 mod members;
 mod operation;
+mod pacing;
 mod pipeline;
 mod read_rule;
 mod reads;
@@ -73,6 +74,7 @@ use disk::Disks;
 use lease::expiry::Expirer;
 use lease::keeper::LeaseKeeper;
 use lease::renewals::Renewals;
+use pacing::Pacing;
 use revision_times::{Compactor, RevisionTimes};
 
 /// When a call must have its answer.
@@ -153,6 +155,7 @@ struct Inner {
     /// The same for reads of past revisions, which may wait for the disk.
     past_ranges: Arc<Semaphore>,
     responses: Responses,
+    pacing: Pacing,
     disks: Arc<Disks>,
     revision_times: Arc<RevisionTimes>,
     checks: Checks,
@@ -240,6 +243,7 @@ impl Engine {
                 renewals,
                 ranges: Arc::new(Semaphore::new(RANGES_AT_ONCE_MAX)),
                 past_ranges: Arc::new(Semaphore::new(RANGES_AT_ONCE_MAX)),
+                pacing: Pacing::default(),
                 responses,
                 disks,
                 revision_times,

@@ -17,7 +17,7 @@ pub(crate) use flow::Flow;
 pub use forwarding::ForwardHandler;
 pub(crate) use forwarding::{Forwarding, applied_by};
 pub use gathering::{Gathering, Ticket};
-pub(crate) use proposal::EntryNeeds;
+pub(crate) use proposal::{EntryNeeds, Load};
 pub(crate) use proposer::{Proposed, Proposer};
 pub use read_index::ReadIndexError;
 pub(crate) use read_index::{Asker, ReadIndex};

@@ -26,11 +26,19 @@ impl EntryNeeds {
 
 /// What pending commands take of the node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Load {
+pub(crate) struct Load {
     /// Memory, which counts towards `raft.backpressure.max_pending_bytes`.
-    pub(super) bytes: usize,
+    pub(crate) bytes: usize,
     /// Time to replicate and apply them, expressed in bytes: their memory, plus the state machine's extra cost.
-    pub(super) cost: usize,
+    pub(crate) cost: usize,
+}
+
+impl Load {
+    /// The load of one encoded command.
+    pub(crate) fn of(command: &[u8], extra_cost: u32) -> Self {
+        let bytes = command.len() + PROPOSAL_OVERHEAD_BYTES;
+        Self { bytes, cost: bytes + extra_cost as usize }
+    }
 }
 
 impl std::ops::AddAssign for Load {
@@ -50,8 +58,7 @@ pub(super) struct Command {
 
 impl Command {
     pub(super) fn load(&self) -> Load {
-        let bytes = self.encoded.len() + PROPOSAL_OVERHEAD_BYTES;
-        Load { bytes, cost: bytes + self.extra_cost as usize }
+        Load::of(&self.encoded, self.extra_cost)
     }
 }
 

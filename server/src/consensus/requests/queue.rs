@@ -113,6 +113,10 @@ impl Receipt {
 }
 
 impl InFlight {
+    fn cost(&self) -> usize {
+        self.light_cost + self.heavy_cost
+    }
+
     /// The counter that an entry belongs to.
     fn entries_like(&mut self, receipt: &Receipt) -> &mut usize {
         if receipt.is_for_leases() { &mut self.lease_entries } else { &mut self.entries }
@@ -187,6 +191,7 @@ impl Queue {
     /// Takes the commands of the next entry; `None` if nothing is queued or nothing more may be in flight. There may be
     /// no commands, if all were withdrawn. The receipt has to be passed to [`finish`](Self::finish) in any case.
     pub(super) fn next_entry(&mut self, now: Instant) -> Option<(Vec<Proposal>, Receipt)> {
+        self.window.note_use(self.in_flight.cost(), now);
         let mut proposals = Vec::new();
         let mut receipt = Receipt { loads: Vec::new(), light_cost: 0, heavy_cost: 0, in_flight: 0, made: now };
         let mut room = Room::default();
@@ -207,7 +212,7 @@ impl Queue {
         self.in_flight.heavy_entries += usize::from(receipt.heavy_cost > 0);
         self.in_flight.light_cost += receipt.light_cost;
         self.in_flight.heavy_cost += receipt.heavy_cost;
-        receipt.in_flight = self.in_flight.light_cost + self.in_flight.heavy_cost;
+        receipt.in_flight = self.in_flight.cost();
         if receipt.light_cost > 0 && self.in_flight.heavy_cost > 0 && self.flows.len() > 1 {
             self.shared_until = Some(now + SHARED_TIME);
         }
@@ -260,6 +265,9 @@ impl Queue {
 
     /// Frees what an entry held. `applied` is when it was applied, if it was.
     pub(super) fn finish(&mut self, receipt: &Receipt, applied: Option<Instant>) {
+        if let Some(now) = applied {
+            self.window.note_use(self.in_flight.cost(), now);
+        }
         *self.in_flight.entries_like(receipt) -= 1;
         self.in_flight.heavy_entries -= usize::from(receipt.heavy_cost > 0);
         self.in_flight.light_cost -= receipt.light_cost;

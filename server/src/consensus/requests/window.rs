@@ -4,31 +4,51 @@
 //! bytes would be milliseconds on one cluster and seconds on another. Instead, each applied entry tells how long the
 //! cluster took for it and for everything ahead of it, and the window moves towards the amount that takes the target
 //! time. The target is the latency of an empty log plus some queueing, so a long round trip gets a large window.
+//!
+//! Costs are estimates, so a window that suited one kind of command may be seconds of another. A large window is
+//! therefore given up when it is no longer used, as TCP's is (RFC 7661).
 
 use std::time::Duration;
+
+use tokio::time::Instant;
 
 use crate::limits::{BATCH_BYTES_MAX, ENTRIES_IN_FLIGHT_MAX};
 
 /// The smallest window, and what an entry may always hold: the overhead of smaller entries costs throughput.
 pub(super) const COST_MIN: usize = 64 << 10;
+const COST_INITIAL: usize = BATCH_BYTES_MAX;
 const COST_MAX: usize = ENTRIES_IN_FLIGHT_MAX * BATCH_BYTES_MAX;
+
+/// How long a window stays larger than the initial one while the initial one would do.
+const UNUSED_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// The cost that may be in flight, in the unit of [`Load::cost`](super::proposal::Load::cost).
 pub(super) struct Window {
     cost: usize,
     /// The estimated latency of an entry with nothing ahead of it; `None` before the first entry.
     base: Option<Duration>,
+    /// When the initial window was last full.
+    last_full: Option<Instant>,
 }
 
 impl Default for Window {
     fn default() -> Self {
-        Self { cost: BATCH_BYTES_MAX, base: None }
+        Self { cost: COST_INITIAL, base: None, last_full: None }
     }
 }
 
 impl Window {
     pub(super) fn cost(&self) -> usize {
         self.cost
+    }
+
+    /// Records what has been in flight until `now`. To be called before that changes.
+    pub(super) fn note_use(&mut self, in_flight: usize, now: Instant) {
+        if in_flight >= COST_INITIAL {
+            self.last_full = Some(now);
+        } else if self.last_full.is_none_or(|last_full| now >= last_full + UNUSED_TIME_MAX) {
+            self.cost = self.cost.min(COST_INITIAL);
+        }
     }
 
     /// Records that an entry took `latency`, when `in_flight` was in flight including the entry itself. `queueing` is
@@ -89,6 +109,19 @@ mod tests {
     fn a_light_load_does_not_shrink_the_window() {
         let mut window = Window::default();
         (0..100).for_each(|_| window.observe(300, Duration::from_millis(1), QUEUEING));
-        assert_eq!(window.cost(), BATCH_BYTES_MAX);
+        assert_eq!(window.cost(), COST_INITIAL);
+    }
+
+    #[test]
+    fn a_large_window_survives_a_short_pause_but_not_a_long_one() {
+        let (mut window, now) = (Window::default(), Instant::now());
+        saturate(&mut window, 1, 500_000);
+        let large = window.cost();
+        assert!(large > 4 * COST_INITIAL);
+        window.note_use(large, now);
+        window.note_use(0, now + UNUSED_TIME_MAX / 2);
+        assert_eq!(window.cost(), large);
+        window.note_use(300, now + UNUSED_TIME_MAX);
+        assert_eq!(window.cost(), COST_INITIAL);
     }
 }

@@ -1,0 +1,212 @@
+//! Slows down a connection whose forwarded writes make this member fall behind the leader.
+//!
+//! The leader admits writes as fast as it applies them itself. A follower responds to a forwarded write only once it
+//! has applied it too, so on a slower follower one busy client would build a backlog that every other client waits for.
+//! While this member lags, that client's writes wait here instead, where they are in nobody's way. Its limit is a
+//! congestion window: in each round of writes, it falls by half or grows by a quarter. A connection that has nothing
+//! pending starts again without a limit.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::consensus::{Flow, Load};
+use crate::limits::PENDING_BYTES_DEFAULT;
+
+/// A write is late if its lag exceeds the usual one by this, and is more than twice as long.
+const EXTRA_LAG_MAX: Duration = Duration::from_millis(10);
+
+/// The cost that a connection may always have in flight: about a hundred small puts.
+const LIMIT_MIN: usize = 64 << 10;
+
+/// Writes beyond this do not wait here. They go to the leader, which rejects what it has no memory for.
+const WAITING_BYTES_MAX: usize = PENDING_BYTES_DEFAULT;
+
+/// Admits the writes that this member forwards.
+#[derive(Default)]
+pub(super) struct Pacing(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    /// The flows that have writes waiting or in flight.
+    flows: BTreeMap<Flow, Pace>,
+    waiting_bytes: usize,
+    /// The lag that pacing cannot remove, such as that of a distant member or a slow disk.
+    usual_lag: Duration,
+}
+
+struct Pace {
+    /// Waiting or in flight.
+    writes: usize,
+    /// The cost in flight. Another write may begin while this is below `limit`.
+    in_flight: usize,
+    limit: usize,
+    /// How often `limit` has fallen. Writes that began before it last fell do not lower it again.
+    round: u64,
+    gate: Arc<Gate>,
+}
+
+#[derive(Default)]
+struct Gate {
+    /// Held by the first write that waits. The mutex is fair, so writes pass in their order.
+    first: tokio::sync::Mutex<()>,
+    /// Wakes that write.
+    room: Notify,
+}
+
+/// A write that waits or is in flight. Dropping it makes room for the next.
+pub(super) struct Permit<'a> {
+    pacing: &'a Pacing,
+    flow: Flow,
+    load: Load,
+    /// The round in which it began; `None` while it waits.
+    round: Option<u64>,
+}
+
+impl Pacing {
+    /// Waits until `flow` may forward a write. Cancel-safe.
+    pub(super) async fn acquire(&self, flow: Flow, load: Load) -> Permit<'_> {
+        let permit = Permit { pacing: self, flow, load, round: None };
+        let gate = {
+            let mut state = self.0.lock();
+            state.waiting_bytes += load.bytes;
+            let may_wait = state.waiting_bytes <= WAITING_BYTES_MAX;
+            let unlimited = || Pace { writes: 0, in_flight: 0, limit: usize::MAX, round: 0, gate: Arc::default() };
+            let pace = state.flows.entry(flow).or_insert_with(unlimited);
+            pace.writes += 1;
+            may_wait.then(|| Arc::clone(&pace.gate))
+        };
+        let has_room = || self.0.lock().flows.get(&flow).is_none_or(|pace| pace.in_flight < pace.limit);
+        let Some(gate) = gate else { return permit.begin() };
+        let _first = gate.first.lock().await;
+        while !has_room() {
+            gate.room.notified().await;
+        }
+        permit.begin()
+    }
+}
+
+impl Permit<'_> {
+    fn begin(mut self) -> Self {
+        let mut state = self.pacing.0.lock();
+        state.waiting_bytes -= self.load.bytes;
+        if let Some(pace) = state.flows.get_mut(&self.flow) {
+            pace.in_flight += self.load.cost;
+            self.round = Some(pace.round);
+        }
+        drop(state);
+        self
+    }
+
+    /// Ends a write that this member applied `lag` after the leader's response.
+    pub(super) fn end(self, lag: Duration) {
+        let mut state = self.pacing.0.lock();
+        let State { flows, usual_lag, .. } = &mut *state;
+        let Some(pace) = flows.get_mut(&self.flow) else { return };
+        if lag < *usual_lag {
+            *usual_lag -= (*usual_lag - lag) / 4;
+        } else if pace.limit == LIMIT_MIN && self.round == Some(pace.round) {
+            *usual_lag += (lag - *usual_lag) / 8;
+        }
+        if lag <= *usual_lag + EXTRA_LAG_MAX.max(*usual_lag) {
+            pace.limit = pace.limit.saturating_add(self.load.cost / 4);
+        } else if self.round == Some(pace.round) {
+            pace.limit = (pace.limit.min(pace.in_flight) / 2).max(LIMIT_MIN);
+            pace.round += 1;
+        }
+    }
+}
+
+impl Drop for Permit<'_> {
+    fn drop(&mut self) {
+        let mut state = self.pacing.0.lock();
+        let State { flows, waiting_bytes, .. } = &mut *state;
+        let Some(pace) = flows.get_mut(&self.flow) else { return };
+        match self.round {
+            Some(_) => pace.in_flight -= self.load.cost,
+            None => *waiting_bytes -= self.load.bytes,
+        }
+        pace.writes -= 1;
+        pace.gate.room.notify_one();
+        if pace.writes == 0 {
+            flows.remove(&self.flow);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use futures_util::future::LocalBoxFuture;
+
+    use super::*;
+
+    const LARGE: Load = Load { bytes: 1 << 20, cost: 1 << 20 };
+    const CALLERS: usize = 16;
+    const MS: Duration = Duration::from_millis(1);
+
+    fn connection(port: u16) -> Flow {
+        Flow::Connection(([127, 0, 0, 1], port).into())
+    }
+
+    /// Callers on one connection, each with one large write waiting or in flight.
+    struct Client<'a> {
+        pacing: &'a Pacing,
+        waiting: Vec<LocalBoxFuture<'a, Permit<'a>>>,
+        in_flight: Vec<Permit<'a>>,
+    }
+
+    impl<'a> Client<'a> {
+        fn new(pacing: &'a Pacing) -> Self {
+            Self { pacing, waiting: Vec::new(), in_flight: Vec::new() }
+        }
+
+        fn send(&mut self, writes: usize) {
+            self.waiting.extend((0..writes).map(|_| self.pacing.acquire(connection(1), LARGE).boxed_local()));
+            self.waiting.retain_mut(|write| write.now_or_never().map(|permit| self.in_flight.push(permit)).is_none());
+        }
+
+        /// In each round, all writes in flight end together, with a lag that depends on their number.
+        fn run(&mut self, rounds: usize, lag: impl Fn(u32) -> Duration) -> usize {
+            // Keeps the connection known between two rounds.
+            let _pending = self.pacing.acquire(connection(1), Load::default()).now_or_never();
+            for _ in 0..rounds {
+                let lag = lag(self.in_flight.len().try_into().unwrap());
+                self.in_flight.drain(..).for_each(|permit| permit.end(lag));
+                self.send(CALLERS - self.waiting.len());
+            }
+            self.in_flight.len()
+        }
+    }
+
+    #[test]
+    fn a_busy_client_is_slowed_down_only_while_it_makes_this_member_lag() {
+        let pacing = Pacing::default();
+        let mut client = Client::new(&pacing);
+        assert_eq!(client.run(100, |_| MS), CALLERS);
+        assert_eq!(client.run(1, |_| 50 * MS), CALLERS / 2, "one stall halves the limit");
+        assert!(client.run(100, |writes| 4 * MS * writes) <= 4);
+        assert!(pacing.acquire(connection(2), LARGE).now_or_never().is_some(), "other clients do not wait");
+        assert_eq!(client.run(100, |_| MS), CALLERS);
+    }
+
+    #[test]
+    fn a_constant_lag_slows_nobody_down() {
+        assert_eq!(Client::new(&Pacing::default()).run(100, |_| 30 * MS), CALLERS);
+    }
+
+    #[test]
+    fn waiting_writes_are_bounded_and_leave_nothing_behind_when_they_are_cancelled() {
+        let pacing = Pacing::default();
+        let mut client = Client::new(&pacing);
+        client.run(4, |_| 50 * MS);
+        client.send(200);
+        assert_eq!(client.waiting.len() * LARGE.bytes, WAITING_BYTES_MAX);
+        drop(client);
+        let state = pacing.0.lock();
+        assert_eq!((state.flows.len(), state.waiting_bytes), (0, 0));
+    }
+}
