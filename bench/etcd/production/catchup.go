@@ -75,6 +75,11 @@ func measureCatchUp(t *trial) {
 	process.Check(err)
 	t.record(row{fmt.Sprintf("time to catch up on %d MiB", t.catchUpMiB), seconds, compared}, took.Seconds(), 0)
 	t.record(row{"put during the catch-up, p99", milliseconds, compared}, inMilliseconds(meanwhile.P99), meanwhile.Failed)
+
+	time.Sleep(settleTime)
+	t.cluster.Members[follower].Process.Kill()
+	t.record(row{"time to restart with nothing missed", seconds, control}, restart(t, follower).Seconds(), 0)
+	t.record(row{fmt.Sprintf("time to write %d MiB to a file", t.catchUpMiB), seconds, control}, t.timeToWrite(t.catchUpMiB).Seconds(), 0)
 }
 
 func findFollower(t *trial) (follower int) {

@@ -44,14 +44,17 @@ func measureClients(t *trial, clients int) {
 	generator := t.generator(t.system.api, clients)
 	defer generator.Stop()
 	for _, operation := range putAndGet {
-		result := generator.warmUpAndRun(load.Job{
+		label := fmt.Sprintf("%s, %d clients", operation, clients)
+		if clients == 1 {
+			label = fmt.Sprintf("%s, 1 client", operation)
+		}
+		result := t.runAndRecordCPU(label, generator, load.Job{
 			Operation: operation, Prefix: keyPrefix, Keys: clients, ValueBytes: valueBytes, Callers: clients, Duration: t.duration,
 		})
 		if clients == 1 {
-			t.record(row{fmt.Sprintf("%s, 1 client, median", operation), milliseconds, compared}, inMilliseconds(result.Median), result.Failed)
+			t.record(row{label + ", median", milliseconds, compared}, inMilliseconds(result.Median), result.Failed)
 			continue
 		}
-		label := fmt.Sprintf("%s, %d clients", operation, clients)
 		t.record(row{label + ", throughput", perSecond, compared}, result.PerSecond, result.Failed)
 		t.record(row{label + ", p99", milliseconds, compared}, inMilliseconds(result.P99), result.Failed)
 	}

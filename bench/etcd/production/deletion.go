@@ -6,6 +6,7 @@ import (
 	"os"
 	"time"
 
+	dengine "d-engine.example/d-engine.git/go"
 	"d-engine/bench/etcd/internal/load"
 	"d-engine/bench/etcd/internal/process"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -15,7 +16,7 @@ var deletionPart = part{
 	name:  "deletion",
 	title: "A large deletion",
 	describe: func(*settings) string {
-		return "No delays are injected. One request deletes a prefix. Meanwhile, another client sends 100 puts/s and keeps a " +
+		return "No delays are injected. One request deletes a prefix. Meanwhile, etcd's client sends 100 puts/s and keeps a " +
 			"lease alive."
 	},
 	measure: measureDeletion,
@@ -28,15 +29,11 @@ const (
 )
 
 func measureDeletion(t *trial) {
-	if t.repeatsServer() {
-		return
-	}
 	t.start(conditions{})
 	defer t.stop()
 	t.fill(dataPrefix, t.deletedKeys, deletedValueBytes, t.target.Endpoints...)
 	time.Sleep(settleTime)
-	deleter, victim := t.admin(t.target.Endpoints...), t.admin(t.target.Endpoints...)
-	defer deleter.Close()
+	victim := t.admin(t.target.Endpoints...)
 	defer victim.Close()
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
@@ -62,7 +59,7 @@ func measureDeletion(t *trial) {
 		ctx, cancel := context.WithTimeout(ctx, deletionTimeout)
 		defer cancel()
 		began := time.Now()
-		_, err := deleter.Delete(ctx, dataPrefix, clientv3.WithPrefix())
+		err := deleteData(ctx, t)
 		if took = time.Since(began); err != nil {
 			fmt.Fprintf(os.Stderr, "%s: the deletion failed: %v\n", t.system.name, err)
 			failed = 1
@@ -84,4 +81,19 @@ func measureDeletion(t *trial) {
 	default:
 		t.record(leases, 0, 0)
 	}
+}
+
+// Deletes the data keys through a new client of the column's kind.
+func deleteData(ctx context.Context, t *trial) error {
+	if t.system.api == etcdAPI {
+		client := t.admin(t.target.Endpoints...)
+		defer client.Close()
+		_, err := client.Delete(ctx, dataPrefix, clientv3.WithPrefix())
+		return err
+	}
+	client, err := dengine.New(dengine.Config{Endpoints: t.target.Endpoints})
+	process.Check(err)
+	defer client.Close()
+	_, err = client.DeleteRange(ctx, dengine.Prefix(dataPrefix))
+	return err
 }

@@ -25,7 +25,7 @@ func measureLatency(t *trial) {
 	defer client.Stop()
 	for _, operation := range putAndGet {
 		for _, rate := range t.rates {
-			result := client.warmUpAndRun(load.Job{
+			result := t.runAndRecordCPU(latencyLabel(operation, rate), client, load.Job{
 				Operation: operation, Prefix: keyPrefix, Keys: 1000, ValueBytes: valueBytes, PerSecond: rate, Duration: t.duration,
 			})
 			median, p99 := latencyRows(operation, rate)
@@ -35,7 +35,11 @@ func measureLatency(t *trial) {
 	}
 }
 
+func latencyLabel(operation load.Operation, rate int) string {
+	return fmt.Sprintf("%s at %d/s", operation, rate)
+}
+
 func latencyRows(operation load.Operation, rate int) (median, p99 row) {
-	label := fmt.Sprintf("%s at %d/s", operation, rate)
+	label := latencyLabel(operation, rate)
 	return row{label + ", median", milliseconds, compared}, row{label + ", p99", milliseconds, compared}
 }

@@ -87,12 +87,15 @@ func measureNeighbours(t *trial) {
 				theirs = other.run(n.job)
 			})
 		}
+		var disk load.Result
+		competing.Go(func() { disk = t.probeDisk(duration) })
 		ours := victim.run(load.Job{
 			Operation: load.Put, Prefix: keyPrefix + "victim", ValueBytes: valueBytes, PerSecond: 100, Duration: duration,
 		})
 		competing.Wait()
 		label := "neighbour " + n.label
 		t.record(row{label + ": victim's p99", milliseconds, compared}, inMilliseconds(ours.P99), ours.Failed)
+		t.record(row{label + ": p99 of a plain fsync", milliseconds, control}, inMilliseconds(disk.P99), disk.Failed)
 		if n.job.Callers > 0 || n.needsData {
 			t.record(row{label + ": neighbour's throughput", perSecond, compared}, theirs.PerSecond, theirs.Failed)
 		}

@@ -37,7 +37,7 @@ type role int
 const (
 	// A result, which is shown with its ratio to the baseline.
 	compared role = iota
-	// A check that the systems had the same conditions.
+	// A check that the systems had the same conditions, or a limit of the machine.
 	control
 )
 

@@ -167,12 +167,10 @@ func (g generator) run(job load.Job) (result load.Result) {
 	return result
 }
 
-// Runs the job for a tenth of its duration without measuring it, and then in full.
-func (g generator) warmUpAndRun(job load.Job) load.Result {
-	warmUp := job
-	warmUp.Duration /= 10
-	g.run(warmUp)
-	return g.run(job)
+// Runs the job for a tenth of its duration without measuring it.
+func (g generator) warmUp(job load.Job) {
+	job.Duration /= 10
+	g.run(job)
 }
 
 func (t *trial) record(row row, value float64, failed int) {

@@ -1,0 +1,61 @@
+package main
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"time"
+
+	"d-engine/bench/etcd/internal/load"
+	"d-engine/bench/etcd/internal/process"
+	"golang.org/x/sys/unix"
+)
+
+// Runs a job after a warm-up, and records how much CPU its clients and the servers used. Where their sum and the CPU for
+// the delays come close to the machine's cores, the result is a limit of the machine.
+func (t *trial) runAndRecordCPU(label string, g generator, job load.Job) load.Result {
+	g.warmUp(job)
+	clients, servers, began := g.CPUTime(), t.cluster.CPUTime(), time.Now()
+	result := g.run(job)
+	elapsed := time.Since(began).Seconds()
+	t.record(row{label + ", CPU of the clients", cores, control}, (g.CPUTime()-clients).Seconds()/elapsed, 0)
+	t.record(row{label + ", CPU of the servers", cores, control}, (t.cluster.CPUTime()-servers).Seconds()/elapsed, 0)
+	return result
+}
+
+// Overwrites and syncs one block 100 times a second on the servers' disk. No durable put can be faster.
+func (t *trial) probeDisk(duration time.Duration) load.Result {
+	file, block := t.probeFile(), load.RandomBytes(4<<10)
+	defer file.Close()
+	ctx, cancel := context.WithTimeout(context.Background(), duration)
+	defer cancel()
+	result, err := load.OpenLoop(ctx, 100, func(context.Context, int) error {
+		if _, err := file.WriteAt(block, 0); err != nil {
+			return err
+		}
+		return os.NewSyscallError("fdatasync", unix.Fdatasync(int(file.Fd())))
+	})
+	process.Check(err)
+	return result
+}
+
+// Returns the time to write that much to a new file on the servers' disk, and to sync it once.
+func (t *trial) timeToWrite(mebibytes int) time.Duration {
+	file, chunk := t.probeFile(), load.RandomBytes(1<<20)
+	defer file.Close()
+	began := time.Now()
+	for range mebibytes {
+		_, err := file.Write(chunk)
+		process.Check(err)
+	}
+	process.Check(file.Sync())
+	return time.Since(began)
+}
+
+// Returns an empty file that disappears when it is closed.
+func (t *trial) probeFile() *os.File {
+	file, err := os.Create(filepath.Join(t.workspace, "probe"))
+	process.Check(err)
+	process.Check(os.Remove(file.Name()))
+	return file
+}
