@@ -295,7 +295,7 @@ fn member_catches_up_over_a_slow_link_and_gets_each_byte_about_once() {
         let leader = cluster.leader(&[]).await;
         cluster.node_mut(leader).restart().await;
 
-        cluster.network().unwrap().throttle(3, Some("4mbit"));
+        cluster.network().unwrap().throttle(3, Some("1mbit"));
         cluster.node_mut(3).start();
         cluster.node(3).until_metric("d_engine_store_keys", |keys| keys == 5.0).await;
         let sent = cluster.network().unwrap().throttled_bytes(3);
