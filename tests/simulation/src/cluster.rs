@@ -32,7 +32,9 @@ pub(crate) enum Order {
     Start(u32),
     /// From now on, messages from the first to the second are kept back. Those in the other direction arrive.
     Deafen(u32, u32),
-    /// Ends that.
+    /// From now on, connections that one machine opens to another work, although their link is cut.
+    Admit { from: u32, to: u32 },
+    /// Ends either of these.
     Hear,
     /// Messages between a machine and all others take up to so long.
     Slow(u32, Duration),
@@ -130,13 +132,14 @@ impl Cluster {
 }
 
 /// Lets no message pass between two groups of hosts while `meanwhile` is awaited. Then they all arrive, as with TCP.
-pub(crate) async fn cut(some: &[String], others: &[String], meanwhile: impl Future<Output = ()>) {
+pub(crate) async fn cut<T>(some: &[String], others: &[String], meanwhile: impl Future<Output = T>) -> T {
     let links = || some.iter().flat_map(|one| others.iter().map(|other| (one.as_str(), other.as_str())));
     let between = format!("between {} and {}", some.join(", "), others.join(", "));
     trace::count("cut");
     trace::say(&format!("the network is cut {between}"));
     links().for_each(|(one, other)| turmoil::hold(one, other));
-    meanwhile.await;
+    let result = meanwhile.await;
     links().for_each(|(one, other)| turmoil::release(one, other));
     trace::say(&format!("the cut {between} ends"));
+    result
 }

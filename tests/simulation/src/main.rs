@@ -5,6 +5,7 @@
 //! run                  simulates one seed, step by step
 //! nemesis  operator    what goes wrong, and what an operator does meanwhile
 //! replacement          what goes wrong in a cluster that replaces its members by itself
+//! stale_reads          a leader that is deposed without noticing
 //! neighbours           two clients that random ones are no substitute for
 //! cluster  invariants  all machines, and what must hold for them at every step
 //! machine  disk        one of them
@@ -39,6 +40,8 @@ mod run;
 mod seeds;
 #[cfg(simulation)]
 mod settings;
+#[cfg(simulation)]
+mod stale_reads;
 #[cfg(simulation)]
 mod trace;
 

@@ -9,10 +9,10 @@ use d_engine_tests::wait;
 use crate::cluster::{CLIENTS, Cluster, LATENCY_MAX, Order, cut};
 use crate::disk::Condition;
 use crate::settings::{address, name};
-use crate::{clock, disk, trace};
+use crate::{clock, disk, stale_reads, trace};
 
 /// Causes one fault after the other until `end`, and leaves the cluster complete.
-pub(crate) async fn follow_schedule(cluster: &Cluster, end: Duration) {
+pub(crate) async fn follow_schedule(cluster: &Cluster, end: Duration) -> Result<(), String> {
     // turmoil delivers messages, not packets.
     let reach = Reach { network: true, packets: false, disks: true, wall_clocks: true };
     for Step { pause, fault, target, lasting } in Schedule::new(fastrand::u64(..), cluster.settings.nodes, reach) {
@@ -29,11 +29,14 @@ pub(crate) async fn follow_schedule(cluster: &Cluster, end: Duration) {
         let hit = Hit { cluster, victim, lasting };
         if cluster.settings.has_self_replacement && fastrand::u8(..5) == 0 {
             hit.provoke_replacement().await;
+        } else if fastrand::u8(..20) == 0 {
+            stale_reads::provoke(cluster).await?;
         } else {
             tokio::join!(hit.inflict(fault), hit.restart_another(fault));
         }
     }
     trace::say("no more faults");
+    Ok(())
 }
 
 /// Where a fault begins, and for how long.

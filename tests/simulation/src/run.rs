@@ -1,6 +1,7 @@
 //! One run: a cluster, its clients, its operator and the nemesis, step by step.
 
 use std::cell::Cell;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,7 +13,7 @@ use turmoil::Sim;
 
 use crate::cluster::{CLIENTS, Cluster, LATENCY_MAX, Order};
 use crate::operator::Operator;
-use crate::settings::{Settings, name};
+use crate::settings::{PORT, Settings, name};
 use crate::{clock, disk, nemesis, trace};
 
 /// After the faults, clients have to finish within this time.
@@ -63,7 +64,7 @@ pub(crate) fn simulate(seed: u64, duration: Duration, place: &Path) -> Result<Ve
 }
 
 fn step_to_the_end(sim: &mut Sim<'_>, cluster: &Cluster) -> Result<(), String> {
-    let mut deaf = None;
+    let mut leak = None;
     loop {
         clock::set_elapsed(sim.elapsed());
         STEPS.fetch_add(1, Ordering::Relaxed);
@@ -76,10 +77,10 @@ fn step_to_the_end(sim: &mut Sim<'_>, cluster: &Cluster) -> Result<(), String> {
             return Ok(());
         }
         for order in cluster.orders.take() {
-            carry_out(order, sim, cluster, &mut deaf);
+            carry_out(order, sim, cluster, &mut leak);
         }
-        if let Some((speaker, listener)) = deaf {
-            deliver(sim, listener, speaker);
+        if let Some(leak) = leak {
+            deliver(sim, leak);
         }
     }
 }
@@ -104,23 +105,23 @@ async fn episode(
 ) -> Result<History, String> {
     let (endpoints, volume, end) = (cluster.endpoints(), cluster.settings.volume(), clock::elapsed() + duration);
     let clients = Episode::start(&endpoints, volume, number, Instant::now() + duration, Rng::new()).await;
-    let (worked, ()) = tokio::join!(operator.work(end), nemesis::follow_schedule(cluster, end));
-    worked?;
+    tokio::try_join!(operator.work(end), nemesis::follow_schedule(cluster, end))?;
     let history = clients.finish().await;
     operator.judge().await?;
     history.operations.iter().for_each(trace::include);
     Ok(history)
 }
 
-fn carry_out(order: Order, sim: &mut Sim<'_>, cluster: &Cluster, deaf: &mut Option<(u32, u32)>) {
+fn carry_out(order: Order, sim: &mut Sim<'_>, cluster: &Cluster, leak: &mut Option<Leak>) {
     match order {
         Order::Crash(id) => {
             clock::on(id, || sim.crash(name(id)));
             cluster.machine(id).forget_node();
         }
         Order::Start(id) => sim.bounce(name(id)),
-        Order::Deafen(speaker, listener) => *deaf = Some((speaker, listener)),
-        Order::Hear => *deaf = None,
+        Order::Deafen(speaker, listener) => *leak = Some(Leak::Messages { from: listener, to: speaker }),
+        Order::Admit { from, to } => *leak = Some(Leak::Connections { from, to }),
+        Order::Hear => *leak = None,
         Order::Slow(id, latency) => {
             for other in cluster.ids().filter(|other| *other != id) {
                 sim.set_link_max_message_latency(name(id), name(other), latency);
@@ -129,13 +130,27 @@ fn carry_out(order: Order, sim: &mut Sim<'_>, cluster: &Cluster, deaf: &mut Opti
     }
 }
 
-/// Delivers the messages in one direction of a link that is cut.
-fn deliver(sim: &Sim<'_>, from: u32, to: u32) {
-    let direction = (sim.lookup(name(from)), sim.lookup(name(to)));
+/// What passes a link that is cut.
+#[derive(Clone, Copy)]
+enum Leak {
+    /// The messages in one direction.
+    Messages { from: u32, to: u32 },
+    /// Both directions of the connections that one side opens.
+    Connections { from: u32, to: u32 },
+}
+
+fn deliver(sim: &Sim<'_>, leak: Leak) {
+    let (Leak::Messages { from, to } | Leak::Connections { from, to }) = leak;
+    let (from, to) = (sim.lookup(name(from)), sim.lookup(name(to)));
+    let is_call = |caller: SocketAddr, server: SocketAddr| caller.ip() == from && server == (to, PORT).into();
     sim.links(|links| {
         for sent in links.flatten() {
-            let (from, to) = sent.pair();
-            if (from.ip(), to.ip()) == direction {
+            let (sender, receiver) = sent.pair();
+            let passes = match leak {
+                Leak::Messages { .. } => (sender.ip(), receiver.ip()) == (from, to),
+                Leak::Connections { .. } => is_call(sender, receiver) || is_call(receiver, sender),
+            };
+            if passes {
                 sent.deliver();
             }
         }
