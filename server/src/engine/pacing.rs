@@ -3,8 +3,8 @@
 //! The leader admits writes as fast as it applies them itself. A follower responds to a forwarded write only once it
 //! has applied it too, so on a slower follower one busy client would build a backlog that every other client waits for.
 //! While this member lags, that client's writes wait here instead, where they are in nobody's way. Its limit is a
-//! congestion window: in each round of writes, it falls by half or grows by a quarter. A connection that has nothing
-//! pending starts again without a limit.
+//! congestion window: it falls by half when most of a window is late without a break, and grows by a quarter for each
+//! window that is on time. A connection that has nothing pending starts again without a limit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ const EXTRA_LAG_MAX: Duration = Duration::from_millis(10);
 /// The cost that a connection may always have in flight: about a hundred small puts.
 const LIMIT_MIN: usize = 64 << 10;
 
-/// Writes beyond this do not wait here. They go to the leader, which rejects what it has no memory for.
+/// Beyond this, writes are not paced. They go to the leader, which rejects what it has no memory for.
 const WAITING_BYTES_MAX: usize = PENDING_BYTES_DEFAULT;
 
 /// Admits the writes that this member forwards.
@@ -46,6 +46,10 @@ struct Pace {
     limit: usize,
     /// How often `limit` has fallen. Writes that began before it last fell do not lower it again.
     round: u64,
+    /// The most that has been in flight in this round.
+    peak: usize,
+    /// The cost of the late writes since the last one that was on time. Lag that comes and goes is no backlog.
+    late: usize,
     gate: Arc<Gate>,
 }
 
@@ -73,19 +77,38 @@ impl Pacing {
         let gate = {
             let mut state = self.0.lock();
             state.waiting_bytes += load.bytes;
-            let may_wait = state.waiting_bytes <= WAITING_BYTES_MAX;
-            let unlimited = || Pace { writes: 0, in_flight: 0, limit: usize::MAX, round: 0, gate: Arc::default() };
-            let pace = state.flows.entry(flow).or_insert_with(unlimited);
+            let is_full = state.waiting_bytes > WAITING_BYTES_MAX;
+            let pace = state.flows.entry(flow).or_insert_with(Pace::unlimited);
             pace.writes += 1;
-            may_wait.then(|| Arc::clone(&pace.gate))
+            if is_full {
+                // The oldest write goes: if new ones passed it, they would use up the limit for ever.
+                pace.gate.room.notify_one();
+            }
+            Arc::clone(&pace.gate)
         };
-        let has_room = || self.0.lock().flows.get(&flow).is_none_or(|pace| pace.in_flight < pace.limit);
-        let Some(gate) = gate else { return permit.begin() };
+        let has_room = || {
+            let state = self.0.lock();
+            state.waiting_bytes > WAITING_BYTES_MAX || state.flows.get(&flow).is_none_or(|it| it.in_flight < it.limit)
+        };
         let _first = gate.first.lock().await;
         while !has_room() {
             gate.room.notified().await;
         }
         permit.begin()
+    }
+}
+
+impl Pace {
+    fn unlimited() -> Self {
+        Self { writes: 0, in_flight: 0, limit: usize::MAX, round: 0, peak: 0, late: 0, gate: Arc::default() }
+    }
+
+    fn count_late(&mut self, cost: usize) {
+        self.late += cost;
+        if self.late > self.peak / 2 {
+            self.limit = (self.limit.min(self.peak) / 2).max(LIMIT_MIN);
+            (self.round, self.peak, self.late) = (self.round + 1, 0, 0);
+        }
     }
 }
 
@@ -95,6 +118,7 @@ impl Permit<'_> {
         state.waiting_bytes -= self.load.bytes;
         if let Some(pace) = state.flows.get_mut(&self.flow) {
             pace.in_flight += self.load.cost;
+            pace.peak = pace.peak.max(pace.in_flight);
             self.round = Some(pace.round);
         }
         drop(state);
@@ -106,16 +130,19 @@ impl Permit<'_> {
         let mut state = self.pacing.0.lock();
         let State { flows, usual_lag, .. } = &mut *state;
         let Some(pace) = flows.get_mut(&self.flow) else { return };
+        let (cost, is_current) = (self.load.cost, self.round == Some(pace.round));
+        // Fewer writes cannot be in flight.
+        let is_minimal = pace.limit <= LIMIT_MIN.max(cost);
         if lag < *usual_lag {
             *usual_lag -= (*usual_lag - lag) / 4;
-        } else if pace.limit == LIMIT_MIN && self.round == Some(pace.round) {
+        } else if is_current && is_minimal {
             *usual_lag += (lag - *usual_lag) / 8;
         }
         if lag <= *usual_lag + EXTRA_LAG_MAX.max(*usual_lag) {
-            pace.limit = pace.limit.saturating_add(self.load.cost / 4);
-        } else if self.round == Some(pace.round) {
-            pace.limit = (pace.limit.min(pace.in_flight) / 2).max(LIMIT_MIN);
-            pace.round += 1;
+            pace.limit = pace.limit.saturating_add(cost / 4);
+            pace.late = 0;
+        } else if is_current && !is_minimal {
+            pace.count_late(cost);
         }
     }
 }
@@ -170,12 +197,12 @@ mod tests {
         }
 
         /// In each round, all writes in flight end together, with a lag that depends on their number.
-        fn run(&mut self, rounds: usize, lag: impl Fn(u32) -> Duration) -> usize {
+        fn run(&mut self, rounds: usize, mut lag: impl FnMut(u32) -> Duration) -> usize {
             // Keeps the connection known between two rounds.
             let _pending = self.pacing.acquire(connection(1), Load::default()).now_or_never();
             for _ in 0..rounds {
-                let lag = lag(self.in_flight.len().try_into().unwrap());
-                self.in_flight.drain(..).for_each(|permit| permit.end(lag));
+                let writes = self.in_flight.len().try_into().unwrap();
+                self.in_flight.drain(..).for_each(|permit| permit.end(lag(writes)));
                 self.send(CALLERS - self.waiting.len());
             }
             self.in_flight.len()
@@ -194,8 +221,11 @@ mod tests {
     }
 
     #[test]
-    fn a_constant_lag_slows_nobody_down() {
-        assert_eq!(Client::new(&Pacing::default()).run(100, |_| 30 * MS), CALLERS);
+    fn lag_that_does_not_depend_on_the_load_slows_nobody_down() {
+        for lags in [[30, 30], [2, 30]] {
+            let mut lags = lags.into_iter().cycle();
+            assert_eq!(Client::new(&Pacing::default()).run(100, |_| lags.next().unwrap() * MS), CALLERS);
+        }
     }
 
     #[test]
@@ -203,7 +233,10 @@ mod tests {
         let pacing = Pacing::default();
         let mut client = Client::new(&pacing);
         client.run(4, |_| 50 * MS);
+        let oldest = client.waiting.len();
         client.send(200);
+        assert!(oldest > 0 && client.waiting.len() == 200 + oldest, "no write passes the oldest");
+        client.send(0);
         assert_eq!(client.waiting.len() * LARGE.bytes, WAITING_BYTES_MAX);
         drop(client);
         let state = pacing.0.lock();
