@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strconv"
+	"syscall"
 	"time"
 
 	"d-engine/bench/etcd/internal/process"
@@ -121,6 +122,8 @@ func (c *Cluster) Stop() {
 		member.Process.Kill()
 	}
 	process.Check(os.RemoveAll(c.Directory))
+	// Otherwise the disk frees the blocks later, and stalls the fsyncs of the next system.
+	syscall.Sync()
 }
 
 // Endpoints returns the members' client addresses.
