@@ -4,7 +4,7 @@
 //! has applied it too, so on a slower follower one busy client would build a backlog that every other client waits for.
 //! While this member lags, that client's writes wait here instead, where they are in nobody's way. Its limit is a
 //! congestion window: it falls by half when most of a window is late without a break, and grows by a quarter for each
-//! window that is on time. A connection that has nothing pending starts again without a limit.
+//! window that is used and on time. A connection that has nothing pending starts again with the initial limit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,13 +14,16 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::consensus::{Flow, Load};
-use crate::limits::PENDING_BYTES_DEFAULT;
+use crate::limits::{BATCH_BYTES_MAX, PENDING_BYTES_DEFAULT};
 
-/// A write is late if its lag exceeds the usual one by this, and is more than twice as long.
+/// A write is late if its lag exceeds the usual one by this, and by more than half.
 const EXTRA_LAG_MAX: Duration = Duration::from_millis(10);
 
 /// The cost that a connection may always have in flight: about a hundred small puts.
 const LIMIT_MIN: usize = 64 << 10;
+
+/// Lag shows only when a write ends, so the first writes of a burst must not be a backlog by themselves.
+const LIMIT_INITIAL: usize = BATCH_BYTES_MAX;
 
 /// Beyond this, writes are not paced. They go to the leader, which rejects what it has no memory for.
 const WAITING_BYTES_MAX: usize = PENDING_BYTES_DEFAULT;
@@ -41,7 +44,7 @@ struct State {
 struct Pace {
     /// Waiting or in flight.
     writes: usize,
-    /// The cost in flight. Another write may begin while this is below `limit`.
+    /// The cost in flight. Below [`LIMIT_MIN`], another write of any size may begin.
     in_flight: usize,
     limit: usize,
     /// How often `limit` has fallen. Writes that began before it last fell do not lower it again.
@@ -78,7 +81,7 @@ impl Pacing {
             let mut state = self.0.lock();
             state.waiting_bytes += load.bytes;
             let is_full = state.waiting_bytes > WAITING_BYTES_MAX;
-            let pace = state.flows.entry(flow).or_insert_with(Pace::unlimited);
+            let pace = state.flows.entry(flow).or_insert_with(Pace::new);
             pace.writes += 1;
             if is_full {
                 // The oldest write goes: if new ones passed it, they would use up the limit for ever.
@@ -88,7 +91,7 @@ impl Pacing {
         };
         let has_room = || {
             let state = self.0.lock();
-            state.waiting_bytes > WAITING_BYTES_MAX || state.flows.get(&flow).is_none_or(|it| it.in_flight < it.limit)
+            state.waiting_bytes > WAITING_BYTES_MAX || state.flows.get(&flow).is_none_or(|it| it.has_room(load.cost))
         };
         let _first = gate.first.lock().await;
         while !has_room() {
@@ -96,11 +99,28 @@ impl Pacing {
         }
         permit.begin()
     }
+
+    #[cfg(test)]
+    pub(super) fn waiting_bytes(&self) -> usize {
+        self.0.lock().waiting_bytes
+    }
 }
 
 impl Pace {
-    fn unlimited() -> Self {
-        Self { writes: 0, in_flight: 0, limit: usize::MAX, round: 0, peak: 0, late: 0, gate: Arc::default() }
+    fn new() -> Self {
+        Self { writes: 0, in_flight: 0, limit: LIMIT_INITIAL, round: 0, peak: 0, late: 0, gate: Arc::default() }
+    }
+
+    fn has_room(&self, cost: usize) -> bool {
+        self.in_flight < LIMIT_MIN || self.in_flight + cost <= self.limit
+    }
+
+    fn count_on_time(&mut self, cost: usize) {
+        self.late = 0;
+        // A steady trickle of writes says nothing about what a burst would do.
+        if self.limit <= 2 * self.peak {
+            self.limit += cost / 4;
+        }
     }
 
     fn count_late(&mut self, cost: usize) {
@@ -138,9 +158,8 @@ impl Permit<'_> {
         } else if is_current && is_minimal {
             *usual_lag += (lag - *usual_lag) / 8;
         }
-        if lag <= *usual_lag + EXTRA_LAG_MAX.max(*usual_lag) {
-            pace.limit = pace.limit.saturating_add(cost / 4);
-            pace.late = 0;
+        if lag <= *usual_lag + EXTRA_LAG_MAX.max(*usual_lag / 2) {
+            pace.count_on_time(cost);
         } else if is_current && !is_minimal {
             pace.count_late(cost);
         }
@@ -184,11 +203,14 @@ mod tests {
         pacing: &'a Pacing,
         waiting: Vec<LocalBoxFuture<'a, Permit<'a>>>,
         in_flight: Vec<Permit<'a>>,
+        /// Keeps the connection known between two rounds.
+        _pending: Permit<'a>,
     }
 
     impl<'a> Client<'a> {
         fn new(pacing: &'a Pacing) -> Self {
-            Self { pacing, waiting: Vec::new(), in_flight: Vec::new() }
+            let pending = pacing.acquire(connection(1), Load::default()).now_or_never().unwrap();
+            Self { pacing, waiting: Vec::new(), in_flight: Vec::new(), _pending: pending }
         }
 
         fn send(&mut self, writes: usize) {
@@ -198,8 +220,6 @@ mod tests {
 
         /// In each round, all writes in flight end together, with a lag that depends on their number.
         fn run(&mut self, rounds: usize, mut lag: impl FnMut(u32) -> Duration) -> usize {
-            // Keeps the connection known between two rounds.
-            let _pending = self.pacing.acquire(connection(1), Load::default()).now_or_never();
             for _ in 0..rounds {
                 let writes = self.in_flight.len().try_into().unwrap();
                 self.in_flight.drain(..).for_each(|permit| permit.end(lag(writes)));
@@ -221,11 +241,30 @@ mod tests {
     }
 
     #[test]
-    fn lag_that_does_not_depend_on_the_load_slows_nobody_down() {
-        for lags in [[30, 30], [2, 30]] {
-            let mut lags = lags.into_iter().cycle();
-            assert_eq!(Client::new(&Pacing::default()).run(100, |_| lags.next().unwrap() * MS), CALLERS);
-        }
+    fn a_burst_starts_small_also_after_a_trickle_of_writes() {
+        let pacing = Pacing::default();
+        let mut client = Client::new(&pacing);
+        client.send(CALLERS);
+        assert_eq!(client.in_flight.len(), 1);
+
+        let write = || pacing.acquire(connection(2), LARGE).now_or_never();
+        let _pending = pacing.acquire(connection(2), Load::default()).now_or_never();
+        (0..100).for_each(|_| write().unwrap().end(MS));
+        assert_eq!(std::iter::from_fn(write).collect::<Vec<_>>().len(), 2);
+    }
+
+    #[test]
+    fn constant_lag_slows_nobody_down() {
+        assert_eq!(Client::new(&Pacing::default()).run(100, |_| 30 * MS), CALLERS);
+    }
+
+    #[test]
+    fn single_late_writes_do_not_lower_a_large_limit() {
+        let pacing = Pacing::default();
+        let mut client = Client::new(&pacing);
+        client.run(100, |_| MS);
+        let mut lags = [2, 30].into_iter().cycle();
+        assert_eq!(client.run(100, |_| lags.next().unwrap() * MS), CALLERS);
     }
 
     #[test]

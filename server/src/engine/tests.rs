@@ -2,6 +2,7 @@
 
 mod behind;
 mod counters;
+mod pacing;
 mod pipeline;
 mod policy;
 mod renewals;
