@@ -13,8 +13,8 @@ use crate::{clock, disk, stale_reads, trace};
 
 /// Causes one fault after the other until `end`, and leaves the cluster complete.
 pub(crate) async fn follow_schedule(cluster: &Cluster, end: Duration) -> Result<(), String> {
-    // turmoil delivers messages, not packets.
-    let reach = Reach { network: true, packets: false, disks: true, wall_clocks: true };
+    // turmoil delivers messages, not packets, and has no DNS. Work takes no simulated time, so load slows nothing down.
+    let reach = Reach { network: true, disks: true, wall_clocks: true, ..Reach::default() };
     for Step { pause, fault, target, lasting } in Schedule::new(fastrand::u64(..), cluster.settings.nodes, reach) {
         let (pause, lasting) = (pause / cluster.settings.haste, lasting / cluster.settings.haste);
         if clock::elapsed() + pause >= end {
@@ -94,6 +94,7 @@ impl Hit<'_> {
             }
             Fault::Demote => self.demote().await,
             Fault::Replace => self.replace().await,
+            Fault::DnsOutage | Fault::NoisyNeighbour => unreachable!("{fault:?} is out of reach"),
         }
     }
 

@@ -18,6 +18,7 @@ use d_engine_tests::cluster::network::{self, PrivateNetwork};
 use d_engine_tests::cluster::processes;
 use d_engine_tests::cluster::{Cluster, Node, Shape};
 use d_engine_tests::faults::disk;
+use d_engine_tests::faults::dns::Dns;
 use d_engine_tests::faults::nemesis::{Schedule, follow_schedule};
 use d_engine_tests::judge::history::Outcome;
 use d_engine_tests::judge::timeline::{Event, Holding, Timeline};
@@ -68,7 +69,7 @@ fn main() -> ExitCode {
     let private = match network::enter() {
         Ok(()) => true,
         Err(reason) => {
-            println!("partitions: not run: no network namespaces here ({reason})");
+            println!("partitions and DNS outages: not run: no network namespaces here ({reason})");
             false
         }
     };
@@ -86,10 +87,12 @@ async fn run(arguments: &Arguments, seed: u64, private: bool) -> ExitCode {
             false
         }
     };
+    let dns = private.then(Dns::mount);
     let network = private.then(|| PrivateNetwork::lay(arguments.nodes));
     let shape = Shape {
         nodes: arguments.nodes,
         network,
+        dns,
         disks: disks.then_some(DISK_MEBIBYTES),
         wall_clocks: true,
         extra: EXTRA.to_owned(),

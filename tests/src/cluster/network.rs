@@ -96,7 +96,7 @@ pub fn inside<F: Future<Output = ()>, B: FnOnce() -> F>(body: B) {
     }
 }
 
-fn entered() -> bool {
+pub(crate) fn entered() -> bool {
     std::env::var_os(ENTERED).is_some()
 }
 

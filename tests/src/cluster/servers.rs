@@ -13,6 +13,7 @@ use crate::cluster::http;
 use crate::cluster::network::{End, PrivateNetwork};
 use crate::cluster::node::Node;
 use crate::faults::disk::Disk;
+use crate::faults::dns::{self, Dns};
 use crate::faults::nemesis::Reach;
 use crate::faults::proxy::Proxy;
 use crate::faults::wall_clock::WallClock;
@@ -42,6 +43,8 @@ pub struct Shape {
     pub extra: String,
     /// A network in which links can be cut; without it the nodes share a loopback address.
     pub network: Option<PrivateNetwork>,
+    /// With it, the nodes know each other and themselves by host name.
+    pub dns: Option<Dns>,
     /// Whether clients reach the nodes only through proxies that can lose answers.
     pub proxied: bool,
     /// Whether the nodes have fault points: see [`crate::faults::faulty`].
@@ -62,6 +65,7 @@ impl Default for Shape {
             nodes: 3,
             extra: String::new(),
             network: None,
+            dns: None,
             proxied: false,
             faulty: false,
             disks: None,
@@ -76,6 +80,7 @@ impl Default for Shape {
 pub struct Cluster {
     nodes: Vec<Node>,
     network: Option<PrivateNetwork>,
+    dns: Option<Dns>,
     disks: Vec<Disk>,
     wall_clocks: Vec<WallClock>,
     // Dropped after the disks, which are mounted in it.
@@ -130,7 +135,57 @@ impl Cluster {
             true => nodes.iter_mut().map(|node| WallClock::give(node, directory.path())).collect(),
             false => Vec::new(),
         };
-        Self { nodes, network: shape.network, disks, wall_clocks, directory: Some(directory) }
+        let (network, dns, directory) = (shape.network, shape.dns, Some(directory));
+        let cluster = Self { nodes, network, dns, disks, wall_clocks, directory };
+        if cluster.dns.is_some() {
+            cluster.configure_names();
+            cluster.publish_names();
+        }
+        cluster
+    }
+
+    fn configure_names(&self) {
+        for node in &self.nodes {
+            let mut config = std::fs::read_to_string(node.config()).expect("it has a configuration");
+            for (id, address) in self.members() {
+                config = config.replace(&address.to_string(), &self.member_address(id));
+            }
+            std::fs::write(node.config(), config).expect("the configuration can be written");
+        }
+    }
+
+    /// The `host:port` by which the other nodes know this one.
+    #[must_use]
+    pub fn member_address(&self, id: u32) -> String {
+        let address = self.node(id).address;
+        match self.dns {
+            Some(_) => format!("{}:{}", dns::host_name(id), address.port()),
+            None => address.to_string(),
+        }
+    }
+
+    /// The DNS that resolves the nodes' names.
+    ///
+    /// # Panics
+    /// If the cluster was prepared without one.
+    #[must_use]
+    pub fn dns(&self) -> &Dns {
+        self.dns.as_ref().expect("the cluster was prepared with DNS")
+    }
+
+    /// Makes DNS resolve each node's name to its address.
+    pub fn publish_names(&self) {
+        self.dns().publish(self.nodes.iter().map(|node| (node.id, node.address.ip())));
+    }
+
+    /// Waits until every node has saved the addresses of all nodes, so that it can restart without DNS.
+    pub async fn until_addresses_are_saved(&self) {
+        for file in self.nodes.iter().map(|node| node.data().join("PEER_ADDRESSES")) {
+            wait::until("the addresses to be saved", wait::PATIENCE, || async {
+                (std::fs::read_to_string(&file).ok()?.lines().count() == self.nodes.len()).then_some(())
+            })
+            .await;
+        }
     }
 
     /// Starts every node that does not run and waits until all are ready.
@@ -207,6 +262,8 @@ impl Cluster {
         Reach {
             network: self.network.is_some(),
             packets: self.network.as_ref().is_some_and(PrivateNetwork::can_throttle),
+            dns: self.dns.is_some(),
+            load: true,
             disks: !self.disks.is_empty(),
             wall_clocks: !self.wall_clocks.is_empty(),
         }

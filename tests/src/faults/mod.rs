@@ -2,6 +2,7 @@
 //! them.
 
 pub mod disk;
+pub mod dns;
 pub mod faulty;
 pub mod nemesis;
 pub mod proxy;

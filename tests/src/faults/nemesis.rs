@@ -7,9 +7,12 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use d_engine_client::{Client, Member, MemberRole, NodeId};
+use d_engine_proto::etcd;
 use fastrand::Rng;
+use futures_util::future::join_all;
 
 use crate::cluster::Cluster;
+use crate::cluster::direct::DirectNode;
 use crate::cluster::network::End;
 use crate::faults::disk::Disk;
 use crate::judge::timeline::Event;
@@ -50,6 +53,10 @@ pub enum Fault {
     SlowLink,
     /// Large packets between the node and its peers are lost; heartbeats and votes pass.
     LoseLargePackets,
+    /// No name resolves, and meanwhile the node is killed and restarted.
+    DnsOutage,
+    /// One etcd client keeps many large requests in flight on the node.
+    NoisyNeighbour,
     /// The disk is full; later there is space again, and the node is restarted.
     FillDisk,
     /// Every write to the disk waits for those of a busy neighbour.
@@ -71,6 +78,10 @@ pub struct Reach {
     pub network: bool,
     /// The bandwidth and the MTU of those links.
     pub packets: bool,
+    /// The names of nodes.
+    pub dns: bool,
+    /// Their CPU and log, which a busy client uses up.
+    pub load: bool,
     /// The disks of nodes.
     pub disks: bool,
     /// Their wall clocks.
@@ -90,6 +101,12 @@ impl Fault {
         }
         if reach.packets {
             kinds.extend([Self::SlowLink, Self::LoseLargePackets]);
+        }
+        if reach.dns {
+            kinds.push(Self::DnsOutage);
+        }
+        if reach.load {
+            kinds.push(Self::NoisyNeighbour);
         }
         if reach.disks {
             kinds.extend([FillDisk, SlowDisk]);
@@ -114,6 +131,8 @@ impl Fault {
             Self::SeverPair => "cut pair",
             Self::SlowLink => "slow link",
             Self::LoseLargePackets => "wrong MTU",
+            Self::DnsOutage => "DNS outage",
+            Self::NoisyNeighbour => "noisy neighbour",
             Self::FillDisk => "full disk",
             Self::SlowDisk => "slow disk",
             Self::StepClock => "clock step",
@@ -273,7 +292,7 @@ async fn inflict(cluster: &mut Cluster, fault: Fault, victim: u32, lasting: Dura
             wait::pass(lasting).await;
             node.lose_data();
             node.start();
-            add(&client, victim, &node.address.to_string()).await;
+            add(&client, victim, &cluster.member_address(victim)).await;
         }
         Fault::IsolateFromPeers | Fault::IsolateFromAll | Fault::DeafPeer | Fault::SeverPair => {
             let network = cluster.network().expect("link faults are only scheduled with a network");
@@ -299,6 +318,18 @@ async fn inflict(cluster: &mut Cluster, fault: Fault, victim: u32, lasting: Dura
             wait::pass(lasting).await;
             network.lose_large_packets(victim, false);
         }
+        Fault::DnsOutage => {
+            cluster.until_addresses_are_saved().await;
+            cluster.dns().withdraw();
+            cluster.node_mut(victim).kill();
+            cluster.node_mut(victim).start();
+            wait::pass(lasting).await;
+            cluster.node_mut(victim).ready().await;
+            cluster.publish_names();
+        }
+        Fault::NoisyNeighbour => {
+            let _ = tokio::time::timeout(lasting, flood(&cluster.node(victim).direct(OPERATOR_TIMEOUT))).await;
+        }
         Fault::FillDisk => {
             disk(cluster, victim).fill();
             wait::pass(lasting).await;
@@ -322,6 +353,23 @@ async fn inflict(cluster: &mut Cluster, fault: Fault, victim: u32, lasting: Dura
             wait::pass(lasting).await;
         }
     }
+}
+
+/// Sends transactions that pass through the log but change no key, so that the checkers need not know of them. Never
+/// returns.
+async fn flood(node: &DirectNode) {
+    const CALLERS: usize = 64;
+    const VALUE_BYTES: usize = 16 << 10;
+    let put = etcd::PutRequest { key: "noise".into(), value: vec![b'x'; VALUE_BYTES].into(), ..Default::default() };
+    let failure = vec![etcd::RequestOp { request: Some(etcd::request_op::Request::RequestPut(put)) }];
+    let txn = etcd::TxnRequest { failure, ..Default::default() };
+    let caller = async |_| loop {
+        if let Err(status) = node.etcd().txn(node.timed(txn.clone())).await {
+            assert_ne!(status.code(), tonic::Code::InvalidArgument, "{status}");
+            wait::pass(Duration::from_millis(50)).await;
+        }
+    };
+    join_all((0..CALLERS).map(caller)).await;
 }
 
 fn disk(cluster: &mut Cluster, id: u32) -> &mut Disk {
@@ -363,7 +411,8 @@ mod tests {
 
     use super::*;
 
-    const EVERYTHING: Reach = Reach { network: true, packets: true, disks: true, wall_clocks: true };
+    const EVERYTHING: Reach =
+        Reach { network: true, packets: true, dns: true, load: true, disks: true, wall_clocks: true };
 
     fn names(seed: u64, reach: Reach, steps: usize) -> Vec<&'static str> {
         Schedule::new(seed, 3, reach).take(steps).map(|step| step.fault.name()).collect()
@@ -379,7 +428,7 @@ mod tests {
     #[test]
     fn a_long_schedule_has_every_fault() {
         let names: BTreeSet<_> = names(7, EVERYTHING, 500).into_iter().collect();
-        assert_eq!(names.len(), 16, "{names:?}");
+        assert_eq!(names.len(), 18, "{names:?}");
     }
 
     #[test]

@@ -1,8 +1,6 @@
 //! A cluster stays available when the network fails only in part: DNS is down, large packets are lost, or a link is slow.
 
 use std::net::{TcpListener, TcpStream, UdpSocket};
-use std::path::PathBuf;
-use std::process::Command;
 use std::time::Duration;
 
 use d_engine_client::{Client, NodeId};
@@ -10,65 +8,21 @@ use d_engine_proto::etcd::PutRequest;
 use d_engine_tests::cluster::direct::DirectNode;
 use d_engine_tests::cluster::network::{self, PrivateNetwork};
 use d_engine_tests::cluster::{Cluster, Shape, http};
+use d_engine_tests::faults::dns::Dns;
 use d_engine_tests::wait;
-use tempfile::TempDir;
 
 const ATTEMPT: Duration = Duration::from_secs(5);
-
-/// Replaces `/etc/hosts` and `/etc/resolv.conf` in the test's own namespace. The name server is on loopback.
-struct Names {
-    hosts: PathBuf,
-    _directory: TempDir,
-}
-
-impl Names {
-    fn mount() -> Self {
-        let directory = tempfile::tempdir().unwrap();
-        for (name, content) in [("hosts", ""), ("resolv.conf", "nameserver 127.0.0.1\n")] {
-            let file = directory.path().join(name);
-            std::fs::write(&file, content).unwrap();
-            let target = format!("/etc/{name}");
-            assert!(Command::new("mount").arg("--bind").arg(file).arg(target).status().unwrap().success());
-        }
-        Self { hosts: directory.path().join("hosts"), _directory: directory }
-    }
-
-    fn publish(&self, cluster: &Cluster) {
-        let lines = cluster.nodes().iter().map(|node| format!("{} n{}.test\n", node.address.ip(), node.id));
-        std::fs::write(&self.hosts, lines.collect::<String>()).unwrap();
-    }
-
-    fn withdraw(&self) {
-        std::fs::write(&self.hosts, "").unwrap();
-    }
-}
 
 fn shape() -> Shape {
     Shape { network: Some(PrivateNetwork::lay(3)), ..Shape::default() }
 }
 
 /// Starts members that know each other and themselves by name, and waits until each has saved all addresses.
-async fn cluster_with_names() -> (Cluster, Names) {
-    // Before `/run` is replaced, since `/etc/resolv.conf` may be a link into it.
-    let names = Names::mount();
-    let mut cluster = Cluster::prepare(shape()).await;
-    names.publish(&cluster);
-    for node in cluster.nodes() {
-        let mut config = std::fs::read_to_string(node.config()).unwrap();
-        for (id, address) in cluster.members() {
-            config = config.replace(&address.to_string(), &format!("n{id}.test:{}", address.port()));
-        }
-        std::fs::write(node.config(), config).unwrap();
-    }
-    cluster.start_all().await;
-    for node in cluster.nodes() {
-        wait::until("the addresses to be saved", wait::PATIENCE, || async {
-            let saved = std::fs::read_to_string(node.data().join("PEER_ADDRESSES")).ok()?;
-            (saved.lines().count() == 3).then_some(())
-        })
-        .await;
-    }
-    (cluster, names)
+async fn cluster_with_names() -> Cluster {
+    let dns = Some(Dns::mount());
+    let cluster = Cluster::start_with(Shape { dns, ..shape() }).await;
+    cluster.until_addresses_are_saved().await;
+    cluster
 }
 
 async fn write(cluster: &Cluster, key: &str, value: &str) {
@@ -85,8 +39,8 @@ async fn forwarded_put(follower: &DirectNode, value_bytes: usize) -> Result<(), 
 #[test]
 fn cluster_fails_over_and_restarts_while_dns_is_down() {
     network::inside(|| async {
-        let (mut cluster, names) = cluster_with_names().await;
-        names.withdraw();
+        let mut cluster = cluster_with_names().await;
+        cluster.dns().withdraw();
         let leader = cluster.leader(&[]).await;
         cluster.node_mut(leader).kill();
         write(&cluster, "after", "a failover").await;
@@ -101,9 +55,9 @@ fn cluster_fails_over_and_restarts_while_dns_is_down() {
 #[test]
 fn stale_saved_addresses_do_no_harm() {
     network::inside(|| async {
-        let (mut cluster, names) = cluster_with_names().await;
+        let mut cluster = cluster_with_names().await;
         cluster.kill_all();
-        names.withdraw();
+        cluster.dns().withdraw();
         // Node 1 finds each of the others at the address of the other one.
         let [one, two, three] = [1, 2, 3].map(|id| cluster.node(id).address);
         let (port, own) = (one.port(), one.ip());
@@ -111,7 +65,7 @@ fn stale_saved_addresses_do_no_harm() {
         std::fs::write(cluster.node(1).data().join("PEER_ADDRESSES"), stale).unwrap();
         // The other two elect a leader, which reaches node 1.
         cluster.start_all().await;
-        names.publish(&cluster);
+        cluster.publish_names();
         cluster.node_mut(2).kill();
         write(&cluster, "needs", "node 1").await;
         cluster.check_alive();
@@ -121,18 +75,20 @@ fn stale_saved_addresses_do_no_harm() {
 #[test]
 fn members_follow_a_name_that_moves_while_its_old_address_still_responds() {
     network::inside(|| async {
-        let (cluster, names) = cluster_with_names().await;
+        let cluster = cluster_with_names().await;
         let old = cluster.node(1).address;
         let own = TcpStream::connect(old).unwrap().local_addr().unwrap().ip();
         let new = TcpListener::bind((own, old.port())).unwrap();
         new.set_nonblocking(true).unwrap();
-        let hosts = std::fs::read_to_string(&names.hosts).unwrap();
-        std::fs::write(&names.hosts, hosts.replace(&format!("{} ", old.ip()), &format!("{own} "))).unwrap();
+        cluster.dns().publish([(1, own), (2, cluster.node(2).address.ip()), (3, cluster.node(3).address.ip())]);
         for id in [2, 3] {
             wait::until("a member to connect to the new address", wait::PATIENCE, || async {
                 new.accept().ok().filter(|(_, from)| from.ip() == cluster.node(id).address.ip())
             })
             .await;
+            let file = cluster.node(id).data().join("PEER_ADDRESSES");
+            let saved = || async { std::fs::read_to_string(&file).ok().filter(|saved| !saved.contains("n1.test")) };
+            wait::until("the old address to be dropped", wait::PATIENCE, saved).await;
         }
     });
 }
@@ -149,7 +105,7 @@ async fn followers_are_connected_before_they_need_each_other() {
 #[test]
 fn client_names_dns_when_a_lookup_hangs() {
     network::inside(|| async {
-        let _names = Names::mount();
+        let _dns = Dns::mount();
         let _silent_name_server = UdpSocket::bind("127.0.0.1:53").unwrap();
         let client = Client::builder().endpoints(["n1.test:9080"]).call_timeout(Duration::from_millis(500));
         let client = client.build().unwrap();
