@@ -24,6 +24,9 @@ use crate::config::RaftNodeConfig;
 /// DNS names of one certificate that are resolved to find the address that it connects from.
 const LOOKUPS_MAX: usize = 32;
 
+/// Returns the `host:port` of each member that this node last reached at an IP address.
+pub(crate) type MembersAt = Box<dyn Fn(IpAddr) -> Vec<String> + Send + Sync>;
+
 /// What a certificate must satisfy besides coming from `peer.ca_file`.
 #[derive(Clone, Debug)]
 pub(super) struct PeerRules {
@@ -68,10 +71,19 @@ impl PeerRules {
     }
 
     /// Checks that a certificate belongs where it connects from. Asks DNS only if nothing else shows that.
-    pub(super) async fn check_source(&self, leaf: &CertificateDer<'_>, from: Option<SocketAddr>) -> Result<(), String> {
+    pub(super) async fn check_source(
+        &self,
+        leaf: &CertificateDer<'_>,
+        from: Option<SocketAddr>,
+        members_at: Option<&MembersAt>,
+    ) -> Result<(), String> {
         let Some(member_hosts) = &self.member_hosts else { return Ok(()) };
         let source = from.map(|from| from.ip().to_canonical()).ok_or("the address of the connection is not known")?;
         if is_valid_for(leaf, &source.to_string()) || member_hosts.iter().any(|host| is_valid_for(leaf, host)) {
+            return Ok(());
+        }
+        let last_seen_there = members_at.map(|members_at| members_at(source)).unwrap_or_default();
+        if last_seen_there.iter().any(|address| is_valid_for(leaf, host_of(address))) {
             return Ok(());
         }
         let names = Identity::of(leaf).map(|identity| identity.names).unwrap_or_default();

@@ -6,7 +6,8 @@ use std::process::{Command, Output};
 
 use d_engine_proto::etcd;
 use d_engine_tests::cluster::process::{Process, bound_to_this_thread, d_engine};
-use d_engine_tests::cluster::{free_loopback, http};
+use d_engine_tests::cluster::{free_loopback, http, network};
+use d_engine_tests::faults::dns::{Dns, host_name};
 use d_engine_tests::wait::{self, PATIENCE};
 use tempfile::TempDir;
 use tokio_stream::StreamExt;
@@ -80,7 +81,11 @@ impl Members {
 
     /// Adds member `n` through member 1, and retries as kubeadm does.
     async fn add(&self, n: u16, is_learner: bool) -> etcd::Member {
-        let request = etcd::MemberAddRequest { peer_ur_ls: vec![self.url(2380 + n)], is_learner };
+        self.add_at(self.url(2380 + n), is_learner).await
+    }
+
+    async fn add_at(&self, url: String, is_learner: bool) -> etcd::Member {
+        let request = etcd::MemberAddRequest { peer_ur_ls: vec![url], is_learner };
         let added = || async {
             let response = self.client(1).cluster.member_add(request.clone()).await;
             response.err().is_none_or(|error| error.message() == "etcdserver: Peer URLs already exists").then_some(())
@@ -300,6 +305,55 @@ async fn a_client_is_no_peer_and_a_peer_is_not_root() {
         };
         wait::until(reason, PATIENCE, rejected).await;
     }
+}
+
+/// The first member does not list the second one, whose certificate has only a host name.
+#[test]
+fn peer_port_recognises_a_member_that_joined_later_while_dns_is_down() {
+    network::inside(|| async {
+        let (dns, mut members) = (Dns::mount(), Members::new("http"));
+        members.host = Ipv4Addr::LOCALHOST;
+        let (ip, url) = (members.host, |n: u16| format!("https://{}:238{n}", host_name(n.into())));
+        dns.publish([1, 2, 3].map(|id| (id, ip.into())));
+        members.make_certificates("", &["ca"]);
+        for n in [1, 2, 3] {
+            members.make_certificates(&host_name(n), &["node", &format!("m{n}")]);
+        }
+        let flags = |n: u16, cluster: &str| {
+            format!(
+                "--listen-peer-urls=https://{ip}:238{n} --initial-advertise-peer-urls={} --initial-cluster={cluster} \
+                 --peer-cert-file=certificates/m{n}.pem --peer-key-file=certificates/m{n}.key \
+                 --peer-trusted-ca-file=certificates/peer-ca.pem",
+                url(n)
+            )
+        };
+        let first = flags(1, &format!("m1={}", url(1)));
+        let second = flags(2, &format!("m1={},m2={} --initial-cluster-state=existing", url(1), url(2)));
+        members.start(1, &first);
+        let id = members.add_at(url(2), false).await.id;
+        members.start(2, &second);
+        members.move_leader(id).await;
+        for n in [1, 2] {
+            let file = members.directory.path().join(format!("m{n}.etcd/PEER_ADDRESSES"));
+            let saved = || async { std::fs::read_to_string(&file).ok().filter(|saved| saved.lines().count() == 2) };
+            wait::until("the addresses to be saved", PATIENCE, saved).await;
+        }
+
+        dns.withdraw();
+        members.start(1, &first);
+        members.start(2, &second);
+        members.move_leader(id).await;
+        members.put(2, put("key", "value")).await;
+
+        // The address alone makes no peer.
+        members.scheme = "https";
+        let rejected = || async {
+            let get = "--insecure-skip-tls-verify --command-timeout=500ms get key";
+            assert!(!members.etcdctl(2381, "m3", get).status.success());
+            members.running[&1].output().contains("from which it connects").then_some(())
+        };
+        wait::until("a certificate for another name to be rejected", PATIENCE, rejected).await;
+    });
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! The IP addresses at which the members were last reached, saved so that a node can restart while DNS is down.
 //!
-//! The file is only a hint. It is used while a name cannot be resolved, the node that responds is still checked, and
+//! The file is only a hint. An address counts until DNS lists another, the node at the other end is still checked, and
 //! whatever cannot be read is ignored. Each line has a member's `host:port`, the address behind it, and the IP address
 //! from which this node connected. A line counts only on a machine that would connect from there again:
 //! ```text
@@ -73,11 +73,25 @@ impl AddressBook {
         self.entries.lock().get(address).map(|reached| reached.remote)
     }
 
+    /// The `host:port` of each member that was last reached at this IP address.
+    pub(crate) fn members_at(&self, ip: IpAddr) -> Vec<String> {
+        let entries = self.entries.lock();
+        let found = entries.iter().filter(|(_, reached)| reached.remote.ip().to_canonical() == ip);
+        found.map(|(address, _)| address.clone()).collect()
+    }
+
     /// Records where the member with this `host:port` has responded, unless its host is an IP address.
     pub(super) fn record(&self, address: &str, reached: Reached) {
         // A simulation has no DNS, and its IP addresses are not this machine's.
         if !cfg!(simulation) && address.parse::<SocketAddr>().is_err() {
             self.entries.lock().insert(address.to_owned(), reached);
+        }
+    }
+
+    /// Drops the entry of this `host:port` if DNS no longer lists its address.
+    pub(super) fn drop_outdated(&self, address: &str, dialer: &Dialer) {
+        if self.get(address).is_some_and(|remote| dialer.is_outdated(remote)) {
+            self.entries.lock().remove(address);
         }
     }
 
@@ -151,6 +165,14 @@ mod tests {
         let book = AddressBook::load(directory.path()).await;
         let known = ["kept:1", "removed:1", "seen-from-elsewhere:1"].map(|address| book.get(address));
         assert_eq!(known, ["127.0.0.1:1".parse().ok(), None, None]);
+    }
+
+    #[tokio::test]
+    async fn a_member_is_found_only_at_its_own_ip_address() {
+        let book = AddressBook::load(tempfile::tempdir().unwrap().path()).await;
+        book.record("a:1", reached("[::ffff:127.0.0.1]:1", "127.0.0.1"));
+        book.record("b:1", reached("127.0.0.2:1", "127.0.0.1"));
+        assert_eq!(book.members_at(Ipv4Addr::LOCALHOST.into()), ["a:1"]);
     }
 
     #[tokio::test]

@@ -19,7 +19,7 @@ pub(crate) struct Inquiry(Links);
 
 impl Inquiry {
     pub(crate) fn new(address_book: AddressBook, tls: Option<Arc<Tls>>) -> Self {
-        Self(Links::new(address_book, tls, TIMEOUT))
+        Self(Links::new(Arc::new(address_book), tls, TIMEOUT))
     }
 
     /// The newest committed membership among the nodes at `addresses` that follow a leader. An error says, for each

@@ -109,7 +109,7 @@ struct Destination {
 /// All connections that this node makes.
 pub(crate) struct Links {
     destinations: Mutex<BTreeMap<String, Destination>>,
-    pub(super) address_book: AddressBook,
+    pub(super) address_book: Arc<AddressBook>,
     tls: Option<Arc<Tls>>,
     /// How long a small request may go without a response.
     pub(super) stall: Duration,
@@ -118,7 +118,7 @@ pub(crate) struct Links {
 }
 
 impl Links {
-    pub(crate) fn new(address_book: AddressBook, tls: Option<Arc<Tls>>, stall: Duration) -> Self {
+    pub(crate) fn new(address_book: Arc<AddressBook>, tls: Option<Arc<Tls>>, stall: Duration) -> Self {
         Self { destinations: Mutex::default(), address_book, tls, stall, peer_count: AtomicUsize::new(0) }
     }
 

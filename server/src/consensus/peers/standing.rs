@@ -66,6 +66,7 @@ async fn check(peers: &Peers, id: u32, address: &str, incarnation: u64, class: C
             None => peers.priorities.note_no_response(id),
         }
     }
+    peers.links.address_book.drop_outdated(address, &link.dialer);
     if link.reached().is_some_and(|reached| link.dialer.is_outdated(reached.remote)) {
         peers.links.close(address, class);
         peers.forget_other_process(id, None);
