@@ -83,6 +83,7 @@ impl Cluster {
             let mut node_config = RaftNodeConfig::default();
             node_config.raft.read_consistency.lease_duration = Duration::from_secs(10);
             node_config.raft.election.heartbeat_interval = Some(Duration::from_secs(1));
+            node_config.network.call_timeout = PATIENCE;
             let consensus_config = consensus_config(id, &members, &node_config, directory.path());
             let address = consensus_config.client_address.clone();
             let metrics = Arc::new(Metrics::new());

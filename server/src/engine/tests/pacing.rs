@@ -15,9 +15,8 @@ async fn a_lagging_member_holds_back_the_writes_of_a_busy_connection_only() {
     let (busy, other) = (connect().await, connect().await);
     let send = |client: &etcd::kv_client::KvClient<_>, key: String, bytes: usize| {
         let put = etcd::PutRequest { key: key.into(), value: vec![0; bytes].into(), ..Default::default() };
-        let (mut client, mut request) = (client.clone(), tonic::Request::new(put));
-        request.set_timeout(PATIENCE);
-        tokio::spawn(async move { client.put(request).await })
+        let mut client = client.clone();
+        tokio::spawn(async move { client.put(put).await })
     };
     let on_leader = || leader.kv.current().revision().get();
     send(&other, "first".into(), 1).await.unwrap().unwrap();
