@@ -30,26 +30,46 @@ const SERVICES: [&str; 8] = [
 /// need them before there is a cluster.
 const ALWAYS: [&str; 3] = [clients_server::SERVICE_NAME, cluster_server::SERVICE_NAME, peer_server::SERVICE_NAME];
 
-/// Keeps the reported health up to date while this future is polled.
-pub(super) async fn follow(engine: Engine, reporter: HealthReporter) {
-    for service in ALWAYS {
-        reporter.set_service_status(service, ServingStatus::Serving).await;
-    }
-    let mut leader = engine.consensus().leader_changes();
-    let mut reported = None;
-    loop {
-        leader.mark_unchanged();
-        let ready = engine.problem().is_none();
-        if reported != Some(ready) {
-            let status = if ready { ServingStatus::Serving } else { ServingStatus::NotServing };
-            for service in SERVICES {
-                reporter.set_service_status(service, status).await;
-            }
-            reported = Some(ready);
+/// What the health service reports.
+pub(super) struct Health {
+    engine: Engine,
+    reporter: HealthReporter,
+    is_ready: bool,
+}
+
+impl Health {
+    /// Reports the current status of every service. This must precede the first connection: a service without a
+    /// status is answered with `NOT_FOUND`, which also ends a watch.
+    pub(super) async fn new(engine: Engine, reporter: HealthReporter) -> Self {
+        for service in ALWAYS {
+            reporter.set_service_status(service, ServingStatus::Serving).await;
         }
-        if let Ok(Err(_)) = tokio::time::timeout(PERIOD, leader.changed()).await {
-            // Nobody publishes any more: the node has stopped.
-            tokio::time::sleep(PERIOD).await;
+        let health = Self { is_ready: engine.problem().is_none(), engine, reporter };
+        health.report().await;
+        health
+    }
+
+    /// Keeps the reported health up to date while this future is polled.
+    pub(super) async fn follow(mut self) {
+        let mut leader = self.engine.consensus().leader_changes();
+        loop {
+            leader.mark_unchanged();
+            let is_ready = self.engine.problem().is_none();
+            if self.is_ready != is_ready {
+                self.is_ready = is_ready;
+                self.report().await;
+            }
+            if let Ok(Err(_)) = tokio::time::timeout(PERIOD, leader.changed()).await {
+                // Nobody publishes any more: the node has stopped.
+                tokio::time::sleep(PERIOD).await;
+            }
+        }
+    }
+
+    async fn report(&self) {
+        let status = if self.is_ready { ServingStatus::Serving } else { ServingStatus::NotServing };
+        for service in SERVICES {
+            self.reporter.set_service_status(service, status).await;
         }
     }
 }
