@@ -24,9 +24,8 @@ struct ResourcesTests {
     @Test func whatComesForACancelledTaskIsNotLostWithIt() async throws {
         let client = try makeClient()
         let watch = try await client.watch(.key("a"), only: .puts, keysOnly: true)
-        try await client.put("a", "one")
         await #expect(throws: CancellationError.self) {
-            _ = try await cancelledTooLate { try await watch.next() }
+            _ = try await cancelledTooLate({ try await watch.next() }, cause: { try await client.put("a", "one") })
         }
         var events: [Watch.Event] = []
         while events.isEmpty {
@@ -38,14 +37,17 @@ struct ResourcesTests {
         }
         #expect(keyValue.key.text == "a" && keyValue.value.isEmpty)
 
+        let leadership = try await client.election("e").campaign("one")
         let leaders = try await client.election("e").observe()
+        #expect(try await leaders.next()?.value.text == "one")
         await #expect(throws: CancellationError.self) {
-            _ = try await cancelledTooLate { try await leaders.next() }
+            _ = try await cancelledTooLate({ try await leaders.next() }, cause: { try await leadership.resign() })
         }
         #expect(try await leaders.next(timeout: .seconds(60)) == nil)
 
+        let lock = try await client.lock("l")
         await #expect(throws: CancellationError.self) {
-            _ = try await cancelledTooLate { try await client.lock("l") }
+            _ = try await cancelledTooLate({ try await client.lock("l") }, cause: { try await lock.release() })
         }
         try await client.lock("l", timeout: .seconds(60)).release()
     }
@@ -53,7 +55,6 @@ struct ResourcesTests {
     @Test func aReaderThatTakesOverMissesNothing() async throws {
         let client = try makeClient()
         let watch = try await client.watch(.key("a"), only: .puts)
-        try await client.put("a", "one")
         let steps = Steps()
         steps.queue.suspend()
         let reader = Task(executorPreference: steps) {
@@ -68,6 +69,8 @@ struct ResourcesTests {
         await #expect(throws: CancellationError.self) {
             _ = try await cancelledTooLate {
                 try await watch.next()
+            } cause: {
+                try await client.put("a", "one")
             } meanwhile: {
                 steps.queue.resume()
                 steps.finish()

@@ -28,19 +28,22 @@ func failure<Answer>(_ call: @Sendable () async throws -> Answer) async throws -
 
 /// Makes a call in a task that is cancelled after the answer has arrived, but before the task is resumed. `meanwhile`
 /// runs in between.
+///
+/// The call must have no answer until `cause` runs: a task whose answer comes quickly enough is never suspended.
 func cancelledTooLate<Answer: Sendable>(
-    _ call: @escaping @Sendable () async throws -> Answer, meanwhile: () async throws -> Void = {}
+    _ call: @escaping @Sendable () async throws -> Answer, cause: () async throws -> Void,
+    meanwhile: () async throws -> Void = {}
 ) async throws -> Answer {
     let steps = Steps()
-    let task = Task(executorPreference: steps) {
-        steps.queue.suspend()
-        return try await call()
-    }
-    // The task's second step begins with the answer.
-    try await eventually { steps.count.load(ordering: .relaxed) == 2 }
-    task.cancel()
+    let task = Task(executorPreference: steps, operation: call)
+    steps.finish()
     do {
+        steps.queue.suspend()
         defer { steps.queue.resume() }
+        try await cause()
+        // The task's second step begins with the answer.
+        try await eventually { steps.count.load(ordering: .relaxed) == 2 }
+        task.cancel()
         try await meanwhile()
     }
     return try await task.value
