@@ -55,6 +55,9 @@ const ASK_FIRST_BYTES: usize = 64 << 10;
 /// Bytes of entries from which a request, with its headers, may be lost on a link with a wrong MTU.
 const LARGE_PACKET_BYTES: usize = 512;
 
+/// How many reasons for failed snapshot transfers are remembered, so that they are not logged again.
+const SNAPSHOT_FAILURES_MAX: usize = 8;
+
 /// The last known address of a member. The incarnation of the node that answers there is still checked.
 struct KnownAddress {
     incarnation: u64,
@@ -342,8 +345,8 @@ pub(crate) struct Connection {
     class: ConnectionClass,
     /// The stream of heartbeats; taken out while one is unanswered.
     heartbeats: Option<HeartbeatStream>,
-    /// Why the last snapshot did not arrive, as logged.
-    snapshot_failure: Option<String>,
+    /// Why snapshots did not arrive, as logged.
+    snapshot_failures: Vec<String>,
 }
 
 /// A stream of heartbeats, on which each is answered before the next is sent.
@@ -367,7 +370,14 @@ impl HeartbeatStream {
 
 impl Connection {
     fn new(peers: &Peers, target: u32, member: &Member, class: ConnectionClass) -> Self {
-        Self { peers: peers.clone(), target, member: member.clone(), class, heartbeats: None, snapshot_failure: None }
+        Self {
+            peers: peers.clone(),
+            target,
+            member: member.clone(),
+            class,
+            heartbeats: None,
+            snapshot_failures: Vec::new(),
+        }
     }
 
     /// openraft keeps this client when a learner gets another incarnation: at the first start of one that was added
@@ -627,15 +637,15 @@ impl NetSnapshot<Types> for Connection {
         self.peers.replication.note_snapshot_end(self.target);
         match sent? {
             Ok(vote) => {
-                self.snapshot_failure = None;
+                self.snapshot_failures.clear();
                 tracing::info!(to = self.target, index, "the member has received the snapshot");
                 Ok(SnapshotResponse::new(vote))
             }
             Err(status) => {
                 self.peers.replication.note_failure(self.target);
                 let reason = reason(&status);
-                // Once per reason: openraft tries again several times a second.
-                if self.snapshot_failure.as_ref() != Some(&reason) {
+                // Once per reason: openraft tries again several times a second, and behind a proxy the reasons alternate.
+                if !self.snapshot_failures.contains(&reason) {
                     let failed = match status.code() {
                         Code::ResourceExhausted => {
                             "the receiver's disk cannot store the snapshot; the transfer will be retried"
@@ -643,7 +653,8 @@ impl NetSnapshot<Types> for Connection {
                         _ => "sending a snapshot was interrupted; it resumes where it stopped",
                     };
                     tracing::warn!(to = self.target, index, reason, "{failed}");
-                    self.snapshot_failure = Some(reason);
+                    self.snapshot_failures.truncate(SNAPSHOT_FAILURES_MAX - 1);
+                    self.snapshot_failures.insert(0, reason);
                 }
                 Err(StreamingError::Unreachable(Unreachable::from_string(status.message())))
             }
