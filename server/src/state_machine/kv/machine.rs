@@ -32,7 +32,7 @@ use super::past::PastRevision;
 use super::recent::Recent;
 use super::store::Store;
 use crate::state_machine::{AppliedState, CommittedEntry, StateMachine, StoreTime};
-use crate::storage::versions::{Change, ScanOrder, StoreState, Submission, VersionStore};
+use crate::storage::versions::{Change, StoreState, Submission, VersionStore};
 use crate::storage::{LogPosition, StorageError};
 use crate::trace;
 
@@ -440,12 +440,7 @@ fn applied_state(state: StoreState) -> AppliedState {
 fn load_store(versions: &VersionStore) -> Result<Store, StorageError> {
     let restored = Store::restore(versions.recovered().clone(), &versions.recovered_records()?);
     let mut store = restored.map_err(|violation| versions.contradiction(violation.to_string()))?;
-    // At the greatest revision there can be: keys beyond the store's own are found by `validate`.
-    let mut newest = versions.scan(&[], None, Revision(u64::MAX), ScanOrder::Ascending);
-    while let Some(version) = newest.advance()? {
-        store.restore_key(version);
-    }
-    drop(newest);
+    versions.load(|version| store.restore_key(version))?;
     store.validate().map_err(|violation| versions.contradiction(violation.to_string()))?;
     Ok(store)
 }

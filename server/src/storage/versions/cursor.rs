@@ -49,7 +49,14 @@ impl<'a> Cursor<'a> {
         revision: Revision,
         order: ScanOrder,
     ) -> Self {
-        Self { walk: database.map(|database| Walk::new(database, start, end, revision, order)) }
+        // A read to the last key would only fill the cache with what comes last.
+        let fills_cache = end.is_some();
+        Self { walk: database.map(|database| Walk::new(database, start, end, revision, order, fills_cache)) }
+    }
+
+    /// Ascends, and leaves the block cache as it is: for keys that are read once.
+    pub(super) fn uncached(database: &'a Database, start: &[u8], end: Option<&[u8]>, revision: Revision) -> Self {
+        Self { walk: Ok(Walk::new(database, start, end, revision, ScanOrder::Ascending, false)) }
     }
 
     /// The next key that exists at the revision.
@@ -77,7 +84,14 @@ struct Walk<'a> {
 }
 
 impl<'a> Walk<'a> {
-    fn new(database: &'a Database, start: &[u8], end: Option<&[u8]>, revision: Revision, order: ScanOrder) -> Self {
+    fn new(
+        database: &'a Database,
+        start: &[u8],
+        end: Option<&[u8]>,
+        revision: Revision,
+        order: ScanOrder,
+        fills_cache: bool,
+    ) -> Self {
         let mut lower = Vec::with_capacity(start.len() + 8);
         encoding::put_key(&mut lower, start);
         let upper = end.map_or_else(
@@ -89,8 +103,7 @@ impl<'a> Walk<'a> {
             },
         );
         let mut options = ReadOptions::default();
-        // A read of everything, as at the start of a server, would only fill the cache with what comes last.
-        options.fill_cache(end.is_some());
+        options.fill_cache(fills_cache);
         options.set_iterate_lower_bound(lower);
         options.set_iterate_upper_bound(upper);
         Self {

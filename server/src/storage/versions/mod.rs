@@ -14,6 +14,7 @@ mod encoding;
 mod generations;
 mod history;
 mod key_version;
+mod loader;
 mod store;
 mod submission;
 mod table;

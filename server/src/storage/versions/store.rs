@@ -12,7 +12,7 @@ use tokio::sync::{oneshot, watch};
 use super::database::Database;
 use super::history::{self, ChangesQuery};
 use super::write_behind::{Bounds, WriteBehind};
-use super::{Change, Cursor, KeyVersion, RecordKey, ScanOrder, StoreState, Submission, generations};
+use super::{Change, Cursor, KeyVersion, RecordKey, ScanOrder, StoreState, Submission, generations, loader};
 use crate::storage::space::HistoryUsage;
 use crate::storage::{LogPosition, StorageError};
 
@@ -257,6 +257,12 @@ impl VersionStore {
     #[must_use]
     pub fn scan(&self, start: &[u8], end: Option<&[u8]>, revision: Revision, order: ScanOrder) -> Cursor<'_> {
         Cursor::new(self.parts().map(|open| &*open.database), start, end, revision, order)
+    }
+
+    /// Calls `take` with the newest version of every key that exists, in ascending order. To be called before anything
+    /// is submitted. Blocks on the disk.
+    pub(crate) fn load(&self, take: impl FnMut(KeyVersion)) -> Result<(), StorageError> {
+        loader::load(&self.parts()?.database, take)
     }
 
     /// One key as of `revision`, which must be written and not compacted. Blocks on the disk.

@@ -4,6 +4,7 @@ mod checkpoint;
 mod compaction;
 mod crash;
 mod fixture;
+mod loader;
 mod script;
 
 use std::collections::BTreeMap;

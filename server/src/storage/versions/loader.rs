@@ -1,0 +1,90 @@
+//! Reads the newest version of every key, as a node does when it starts or installs a snapshot.
+//!
+//! Most of that time goes to reading blocks and to first touching the memory of the versions. So the keys are divided
+//! into intervals of about equal size on disk, and each is read by a thread of its own.
+
+use std::{iter, panic, thread};
+
+use d_engine_proto::Revision;
+use rocksdb::Range;
+
+use super::KeyVersion;
+use super::cursor::Cursor;
+use super::database::Database;
+use super::encoding::{self, AFTER_VERSIONS};
+use crate::storage::StorageError;
+
+/// A smaller interval is not worth a thread.
+const INTERVAL_BYTES_MIN: u64 = 16 << 20;
+/// More threads would wait for the thread that builds the store. A simulation has only one.
+const THREADS_MAX: u64 = if cfg!(simulation) { 1 } else { 8 };
+/// Keys that share a longer prefix are read by the same thread.
+const BOUNDARY_BYTES_MAX: usize = 256;
+
+/// Calls `take` with the newest version of every key that exists, in ascending order.
+pub(super) fn load(database: &Database, take: impl FnMut(KeyVersion)) -> Result<(), StorageError> {
+    let cores = thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
+    let intervals = (bytes_before(database, None) / INTERVAL_BYTES_MIN).min(cores).clamp(1, THREADS_MAX);
+    load_divided(database, &boundaries(database, intervals), take)
+}
+
+/// Starts a thread at each boundary. This thread reads the first interval, and any for which no thread can be started.
+pub(super) fn load_divided(
+    database: &Database,
+    boundaries: &[Vec<u8>],
+    mut take: impl FnMut(KeyVersion),
+) -> Result<(), StorageError> {
+    let interval = |number: usize| {
+        let start = number.checked_sub(1).map_or(&[][..], |before| &boundaries[before]);
+        let end = boundaries.get(number).map(Vec::as_slice);
+        // At the greatest revision there can be, so that the caller notices keys beyond the store's own revision.
+        let mut cursor = Cursor::uncached(database, start, end, Revision(u64::MAX));
+        iter::from_fn(move || cursor.advance().transpose())
+    };
+    thread::scope(|scope| {
+        let start_reader = |number| {
+            let read = move || interval(number).collect::<Result<Vec<_>, _>>();
+            thread::Builder::new().name("kv-load".into()).spawn_scoped(scope, read).ok()
+        };
+        let readers: Vec<_> = iter::once(None).chain((1..=boundaries.len()).map(start_reader)).collect();
+        for (number, reader) in readers.into_iter().enumerate() {
+            match reader {
+                Some(reader) => {
+                    reader.join().unwrap_or_else(|panic| panic::resume_unwind(panic))?.into_iter().for_each(&mut take);
+                }
+                None => interval(number).try_for_each(|version| version.map(&mut take))?,
+            }
+        }
+        Ok(())
+    })
+}
+
+/// Ascending keys that divide the versions into at most `intervals` parts. A wrong estimate costs only time.
+pub(super) fn boundaries(database: &Database, intervals: u64) -> Vec<Vec<u8>> {
+    let bytes = bytes_before(database, None) / intervals;
+    let mut keys: Vec<_> = (1..intervals).map(|number| key_after(database, number * bytes, bytes / 32)).collect();
+    keys.sort_unstable();
+    keys.dedup();
+    keys
+}
+
+/// Finds a key that has `bytes` before it, or up to `tolerance` less, by bisecting one byte after the other.
+fn key_after(database: &Database, bytes: u64, tolerance: u64) -> Vec<u8> {
+    let mut key = Vec::new();
+    while key.len() < BOUNDARY_BYTES_MAX && bytes_before(database, Some(&key)) + tolerance < bytes {
+        let fits = |byte: &u8| bytes_before(database, Some(&[&key[..], &[*byte]].concat())) <= bytes;
+        key.push((0..u8::BITS).rev().fold(0, |byte, bit| Some(byte | 1 << bit).filter(fits).unwrap_or(byte)));
+    }
+    key
+}
+
+/// Estimates the bytes of the versions before a key, or of all. Reads only the tables' indexes, which are in memory.
+fn bytes_before(database: &Database, key: Option<&[u8]>) -> u64 {
+    let encode = |key| {
+        let mut encoded = Vec::new();
+        encoding::put_key(&mut encoded, key);
+        encoded
+    };
+    let (start, end) = (encode(&[]), key.map_or_else(|| AFTER_VERSIONS.to_vec(), encode));
+    database.rocks().get_approximate_sizes(&[Range::new(&start, &end)]).into_iter().sum()
+}
