@@ -10,7 +10,7 @@ use rocksdb::{DBRawIterator, ReadOptions};
 
 use super::KeyVersion;
 use super::database::Database;
-use super::encoding::{self, AFTER_VERSIONS};
+use super::encoding;
 use crate::storage::StorageError;
 
 /// Neighbouring versions read one by one before a jump is cheaper.
@@ -92,16 +92,7 @@ impl<'a> Walk<'a> {
         order: ScanOrder,
         fills_cache: bool,
     ) -> Self {
-        let mut lower = Vec::with_capacity(start.len() + 8);
-        encoding::put_key(&mut lower, start);
-        let upper = end.map_or_else(
-            || AFTER_VERSIONS.to_vec(),
-            |end| {
-                let mut upper = Vec::with_capacity(end.len() + 8);
-                encoding::put_key(&mut upper, end);
-                upper
-            },
-        );
+        let (lower, upper) = encoding::version_bounds(start, end);
         let mut options = ReadOptions::default();
         options.fill_cache(fills_cache);
         options.set_iterate_lower_bound(lower);

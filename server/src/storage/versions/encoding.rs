@@ -100,6 +100,16 @@ pub(super) fn put_key(out: &mut Vec<u8>, key: &[u8]) {
     out.extend_from_slice(&[0x00, 0x01]);
 }
 
+/// The bounds of all versions of the keys from `start` (inclusive) to `end` (exclusive; `None`: to the last).
+pub(super) fn version_bounds(start: &[u8], end: Option<&[u8]>) -> (Vec<u8>, Vec<u8>) {
+    let encode = |key: &[u8]| {
+        let mut encoded = Vec::with_capacity(key.len() + 8);
+        put_key(&mut encoded, key);
+        encoded
+    };
+    (encode(start), end.map_or_else(|| AFTER_VERSIONS.to_vec(), encode))
+}
+
 /// Appends the key of the version that `revision` left under `key`.
 pub(super) fn put_version_key(out: &mut Vec<u8>, key: &[u8], revision: Revision) {
     put_key(out, key);

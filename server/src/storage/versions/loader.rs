@@ -1,7 +1,7 @@
 //! Reads the newest version of every key, as a node does when it starts or installs a snapshot.
 //!
-//! Most of that time goes to reading blocks and to first touching the memory of the versions. So the keys are divided
-//! into intervals of about equal size on disk, and each is read by a thread of its own.
+//! Most of that time goes to reading blocks and to page faults in the new memory. So the keys are divided into
+//! intervals of about equal size on disk, and each is read by a thread of its own.
 
 use std::{iter, panic, thread};
 
@@ -11,12 +11,12 @@ use rocksdb::Range;
 use super::KeyVersion;
 use super::cursor::Cursor;
 use super::database::Database;
-use super::encoding::{self, AFTER_VERSIONS};
+use super::encoding;
 use crate::storage::StorageError;
 
 /// A smaller interval is not worth a thread.
 const INTERVAL_BYTES_MIN: u64 = 16 << 20;
-/// More threads would wait for the thread that builds the store. A simulation has only one.
+/// More threads would wait for the thread that builds the store. The simulation is single-threaded.
 const THREADS_MAX: u64 = if cfg!(simulation) { 1 } else { 8 };
 /// Keys that share a longer prefix are read by the same thread.
 const BOUNDARY_BYTES_MAX: usize = 256;
@@ -80,11 +80,6 @@ fn key_after(database: &Database, bytes: u64, tolerance: u64) -> Vec<u8> {
 
 /// Estimates the bytes of the versions before a key, or of all. Reads only the tables' indexes, which are in memory.
 fn bytes_before(database: &Database, key: Option<&[u8]>) -> u64 {
-    let encode = |key| {
-        let mut encoded = Vec::new();
-        encoding::put_key(&mut encoded, key);
-        encoded
-    };
-    let (start, end) = (encode(&[]), key.map_or_else(|| AFTER_VERSIONS.to_vec(), encode));
+    let (start, end) = encoding::version_bounds(&[], key);
     database.rocks().get_approximate_sizes(&[Range::new(&start, &end)]).into_iter().sum()
 }
