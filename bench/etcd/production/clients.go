@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
+	"slices"
 
 	"d-engine/bench/etcd/internal/load"
 	"d-engine/bench/etcd/internal/process"
@@ -12,15 +13,21 @@ import (
 
 const describeClients = "\nEach client has its own connections and one request in flight. Gets are linearizable."
 
+// The number of clients with TLS, and with ideal waiting.
+const usualClients = 64
+
 var clientsPart = part{
 	name:     "clients",
 	title:    "Separate clients",
 	describe: func(s *settings) string { return s.describeZones() + describeClients },
 	measure: func(t *trial) {
 		t.start(conditions{acrossZones: true})
-		defer t.stop()
 		for _, clients := range t.clients {
 			measureClients(t, clients)
+		}
+		t.stop()
+		if slices.Contains(t.clients, usualClients) {
+			t.recordIdealThroughput(usualClients)
 		}
 	},
 }
@@ -36,7 +43,7 @@ var tlsPart = part{
 		t.start(conditions{acrossZones: true, tls: true})
 		defer t.stop()
 		enableAuthentication(t)
-		measureClients(t, 64)
+		measureClients(t, usualClients)
 	},
 }
 
@@ -48,15 +55,20 @@ func measureClients(t *trial, clients int) {
 		if clients == 1 {
 			label = fmt.Sprintf("%s, 1 client", operation)
 		}
-		result := t.runAndRecordCPU(label, generator, load.Job{
-			Operation: operation, Prefix: keyPrefix, Keys: clients, ValueBytes: valueBytes, Callers: clients, Duration: t.duration,
-		})
+		result := t.runAndRecordCPU(label, generator, t.closedLoop(operation, clients))
 		if clients == 1 {
 			t.record(row{label + ", median", milliseconds, compared}, inMilliseconds(result.Median), result.Failed)
 			continue
 		}
 		t.record(row{label + ", throughput", perSecond, compared}, result.PerSecond, result.Failed)
 		t.record(row{label + ", p99", milliseconds, compared}, inMilliseconds(result.P99), result.Failed)
+	}
+}
+
+// Returns a job in which each client has one request in flight, for a key of its own.
+func (t *trial) closedLoop(operation load.Operation, clients int) load.Job {
+	return load.Job{
+		Operation: operation, Prefix: keyPrefix, Keys: clients, ValueBytes: valueBytes, Callers: clients, Duration: t.duration,
 	}
 }
 

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"path/filepath"
 	"time"
@@ -21,6 +22,25 @@ func (t *trial) runAndRecordCPU(label string, g generator, job load.Job) load.Re
 	t.record(row{label + ", CPU of the clients", cores, control}, (g.CPUTime()-clients).Seconds()/elapsed, 0)
 	t.record(row{label + ", CPU of the servers", cores, control}, (t.cluster.CPUTime()-servers).Seconds()/elapsed, 0)
 	return result
+}
+
+// Records the throughput if each request waited for one round trip, each put also for one fsync, and nothing queued behind
+// either. The cluster has no delays, and the clients pause for that long instead.
+func (t *trial) recordIdealThroughput(clients int) {
+	t.start(conditions{})
+	defer t.stop()
+	generator := t.generator(t.system.api, clients)
+	defer generator.Stop()
+	for _, operation := range putAndGet {
+		job := t.closedLoop(operation, clients)
+		if job.Pause = 2 * t.delay; operation == load.Put {
+			job.Pause += t.fsync
+		}
+		generator.warmUp(job)
+		result := generator.run(job)
+		label := fmt.Sprintf("%s, %d clients, throughput with ideal waiting", operation, clients)
+		t.record(row{label, perSecond, control}, result.PerSecond, result.Failed)
+	}
 }
 
 // Overwrites and syncs one block 100 times a second on the servers' disk. No durable put can be faster.

@@ -89,6 +89,7 @@ func (t *trial) stop() {
 			t.record(row{"measured delay of each fsync", milliseconds, control}, inMilliseconds(achieved.Fsync), 0)
 		}
 		t.record(row{"CPU used to inject the delays", cores, control}, achieved.Cores, 0)
+		t.injector = nil
 	}
 }
 

@@ -52,7 +52,9 @@ type Job struct {
 	// PerSecond is the rate of an open loop. If it is 0, the job is a closed loop with that many Callers. Callers and
 	// requests are spread evenly over the clients.
 	PerSecond, Callers int
-	Duration           time.Duration
+	// Pause is how long each caller of a closed loop waits after a response. It counts as latency.
+	Pause    time.Duration
+	Duration time.Duration
 }
 
 // WarmUpKey is the key that each client writes once, to connect and authenticate before anything is measured.
@@ -122,6 +124,9 @@ func (j Job) run(clients []Client) (Result, error) {
 	defer cancel()
 	if j.PerSecond > 0 {
 		return OpenLoop(ctx, j.PerSecond, request)
+	}
+	if j.Pause > 0 {
+		return closedLoopWithPauses(ctx, j.Callers, j.Pause, request)
 	}
 	return ClosedLoop(ctx, j.Callers, request), nil
 }

@@ -47,6 +47,24 @@ func ClosedLoop(ctx context.Context, callers int, request Request) Result {
 	return recorder.result()
 }
 
+func closedLoopWithPauses(ctx context.Context, callers int, pause time.Duration, request Request) (Result, error) {
+	timers := make([]*Timer, callers)
+	for caller := range timers {
+		timer, err := NewTimer()
+		if err != nil {
+			return Result{}, err
+		}
+		defer timer.Close()
+		timers[caller] = timer
+	}
+	return ClosedLoop(ctx, callers, func(ctx context.Context, caller int) error {
+		if err := request(ctx, caller); err != nil {
+			return err
+		}
+		return timers[caller].SleepUntil(time.Now().Add(pause))
+	}), nil
+}
+
 // OpenLoop sends evenly spaced requests whether or not earlier ones have completed, until ctx ends. It then waits for
 // the requests in flight. Latency counts from the time a request was due, which avoids coordinated omission.
 func OpenLoop(ctx context.Context, perSecond int, request Request) (Result, error) {

@@ -38,6 +38,16 @@ func TestOpenLoopKeepsSendingToAStalledStore(t *testing.T) {
 	}
 }
 
+// A timer never fires early, so this holds on a machine of any speed.
+func TestPausesLimitTheThroughputOfAClosedLoop(t *testing.T) {
+	ctx, stop := context.WithTimeout(t.Context(), 100*time.Millisecond)
+	defer stop()
+	result, err := closedLoopWithPauses(ctx, 2, 10*time.Millisecond, func(context.Context, int) error { return nil })
+	if err != nil || result.Failed != 0 || result.PerSecond > 200 {
+		t.Fatalf("error %v, result %+v", err, result)
+	}
+}
+
 func TestFastFailuresCountAsTimeouts(t *testing.T) {
 	ctx, stop := context.WithCancel(t.Context())
 	result := ClosedLoop(ctx, 1, func(context.Context, int) error {
