@@ -209,6 +209,7 @@ where
                 }
                 Poll::Ready(Ok(())) => {}
             }
+            let is_first = self.first.is_some();
             let request = match self.first.take() {
                 Some(first) => Some(first),
                 None => match input.poll_next_unpin(context) {
@@ -228,8 +229,13 @@ where
             self.sent = end.as_ref().map(to_position);
             self.unanswered.push_back((end, entry_bytes(&request)));
             self.announced_commit.announce(request.leader_commit.as_ref());
+            // A first request may only be meant to tell the commit position to a peer that is getting a snapshot.
+            let is_last = !is_first && omits_committed_entries(&request);
             // Cannot fail: the place was reserved, and the responses tell of a peer that is gone.
             let _ = sender.send_item(append_to_wire(self.route.take(), request));
+            if is_last {
+                self.input = None;
+            }
             self.restart_idle_timer();
         }
     }
@@ -300,6 +306,17 @@ where
         this.ended = !matches!(answer, Some(Ok(Ok(_))));
         Poll::Ready(answer)
     }
+}
+
+/// Whether a request has no entries, although later ones are committed. Its stream must end, because openraft looks for
+/// new work only between streams, or once a stream has reached the end of the log:
+/// ```text
+/// stream   is to send the entries after 37
+/// leader   learns by a heartbeat that the peer has lost its log, sends snapshot 41, and purges up to 41
+/// stream   finds no entries, and sends none; the peer has 37 by now, so it reports no conflict, for ever
+/// ```
+fn omits_committed_entries(request: &AppendEntriesRequest<Types>) -> bool {
+    request.entries.is_empty() && request.leader_commit > request.prev_log_id
 }
 
 /// Roughly the bytes of a request's entries on the wire.
@@ -458,6 +475,29 @@ mod tests {
         peer.requests.send(request(3, 4)).await.unwrap();
         assert!(poll!(appends.next()).is_pending());
         assert_eq!(peer.sent.try_recv().unwrap().entries.len(), 1);
+    }
+
+    #[tokio::test]
+    async fn a_stream_ends_once_the_entries_that_it_is_to_send_are_purged() {
+        let with_commit = |commit, request| AppendEntriesRequest { leader_commit: Some(id(commit)), ..request };
+        let (mut appends, mut peer) = open(request(0, 1));
+        // Behind the commit position, and at it: neither lacks an entry.
+        for request in [with_commit(9, request(1, 2)), with_commit(2, request(2, 2))] {
+            peer.requests.send(request).await.unwrap();
+        }
+        assert!(poll!(appends.next()).is_pending());
+        assert!(!peer.sent.is_closed());
+
+        peer.requests.send(with_commit(9, request(2, 2))).await.unwrap();
+        assert!(poll!(appends.next()).is_pending());
+        assert!(peer.sent.is_closed());
+        assert_eq!(peer.sent.recv_many(&mut Vec::new(), 16).await, 4);
+        for last in [1, 2, 2, 2] {
+            peer.matches(last).await;
+        }
+        drop(peer);
+        let answers: Vec<_> = appends.map(Result::unwrap).collect().await;
+        assert_eq!(answers, [Ok(Some(id(1))), Ok(Some(id(2)))]);
     }
 
     #[tokio::test]
