@@ -125,6 +125,8 @@ pub(super) struct Appends<S, R> {
     last: Option<LogPosition>,
     /// Where the last request ends.
     sent: Option<LogPosition>,
+    /// The commit position of the last request.
+    sent_commit: Option<LogId>,
     /// Ends once appends have been idle for [`IDLE`].
     idle_timer: Pin<Box<Sleep>>,
     responses: R,
@@ -168,6 +170,7 @@ where
             appended: WatchStream::new(appended),
             last: None,
             sent: None,
+            sent_commit: None,
             idle_timer: Box::pin(tokio::time::sleep(IDLE)),
             responses,
             unanswered: VecDeque::new(),
@@ -229,8 +232,8 @@ where
             self.sent = end.as_ref().map(to_position);
             self.unanswered.push_back((end, entry_bytes(&request)));
             self.announced_commit.announce(request.leader_commit.as_ref());
-            // A first request may only be meant to tell the commit position to a peer that is getting a snapshot.
-            let is_last = !is_first && omits_committed_entries(&request);
+            let is_last = !is_first && lacks_purged_entries(&request, self.sent_commit);
+            self.sent_commit = request.leader_commit;
             // Cannot fail: the place was reserved, and the responses tell of a peer that is gone.
             let _ = sender.send_item(append_to_wire(self.route.take(), request));
             if is_last {
@@ -308,15 +311,18 @@ where
     }
 }
 
-/// Whether a request has no entries, although later ones are committed. Its stream must end, because openraft looks for
-/// new work only between streams, or once a stream has reached the end of the log:
+/// Whether a request is empty because its entries were purged. At the end of the log, an empty request carries a commit
+/// position that is newer than the one before, and not beyond that end.
+///
+/// Such a stream must end, because openraft looks for new work only between streams, or at the end of the log:
 /// ```text
 /// stream   is to send the entries after 37
 /// leader   learns by a heartbeat that the peer has lost its log, sends snapshot 41, and purges up to 41
-/// stream   finds no entries, and sends none; the peer has 37 by now, so it reports no conflict, for ever
+/// stream   sends empty requests for ever; the peer has the snapshot, so it reports no conflict
 /// ```
-fn omits_committed_entries(request: &AppendEntriesRequest<Types>) -> bool {
-    request.entries.is_empty() && request.leader_commit > request.prev_log_id
+fn lacks_purged_entries(request: &AppendEntriesRequest<Types>, commit_before: Option<LogId>) -> bool {
+    let commit = request.leader_commit;
+    request.entries.is_empty() && (commit <= commit_before || commit > request.prev_log_id)
 }
 
 /// Roughly the bytes of a request's entries on the wire.
@@ -478,26 +484,29 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_ends_once_the_entries_that_it_is_to_send_are_purged() {
+    async fn a_stream_ends_when_its_entries_are_purged() {
         let with_commit = |commit, request| AppendEntriesRequest { leader_commit: Some(id(commit)), ..request };
-        let (mut appends, mut peer) = open(request(0, 1));
-        // Behind the commit position, and at it: neither lacks an entry.
-        for request in [with_commit(9, request(1, 2)), with_commit(2, request(2, 2))] {
-            peer.requests.send(request).await.unwrap();
-        }
-        assert!(poll!(appends.next()).is_pending());
-        assert!(!peer.sent.is_closed());
+        // The commit position stays where it is if a quorum needs this peer.
+        for commit in [9, 2] {
+            let (mut appends, mut peer) = open(request(0, 1));
+            // A request with entries, and an empty one with a new commit position: the stream stays open.
+            for request in [request(1, 2), with_commit(2, request(2, 2))] {
+                peer.requests.send(request).await.unwrap();
+            }
+            assert!(poll!(appends.next()).is_pending());
+            assert!(!peer.sent.is_closed());
 
-        peer.requests.send(with_commit(9, request(2, 2))).await.unwrap();
-        assert!(poll!(appends.next()).is_pending());
-        assert!(peer.sent.is_closed());
-        assert_eq!(peer.sent.recv_many(&mut Vec::new(), 16).await, 4);
-        for last in [1, 2, 2, 2] {
-            peer.matches(last).await;
+            peer.requests.send(with_commit(commit, request(2, 2))).await.unwrap();
+            assert!(poll!(appends.next()).is_pending());
+            assert!(peer.sent.is_closed());
+            assert_eq!(peer.sent.recv_many(&mut Vec::new(), 16).await, 4);
+            for last in [1, 2, 2, 2] {
+                peer.matches(last).await;
+            }
+            drop(peer);
+            let answers: Vec<_> = appends.map(Result::unwrap).collect().await;
+            assert_eq!(answers, [Ok(Some(id(1))), Ok(Some(id(2)))]);
         }
-        drop(peer);
-        let answers: Vec<_> = appends.map(Result::unwrap).collect().await;
-        assert_eq!(answers, [Ok(Some(id(1))), Ok(Some(id(2)))]);
     }
 
     #[tokio::test]
