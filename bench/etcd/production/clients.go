@@ -13,7 +13,7 @@ import (
 
 const describeClients = "\nEach client has its own connections and one request in flight. Gets are linearizable."
 
-// The number of clients with TLS, and with ideal waiting.
+// The number of clients with TLS, and with client-side delays.
 const usualClients = 64
 
 var clientsPart = part{
@@ -27,7 +27,7 @@ var clientsPart = part{
 		}
 		t.stop()
 		if slices.Contains(t.clients, usualClients) {
-			t.recordIdealThroughput(usualClients)
+			t.recordThroughputWithClientDelays(usualClients)
 		}
 	},
 }

@@ -26,19 +26,20 @@ func (t *trial) runAndRecordCPU(label string, g generator, job load.Job) load.Re
 
 // Records the throughput if each request waited for one round trip, each put also for one fsync, and nothing queued behind
 // either. The cluster has no delays, and the clients pause for that long instead.
-func (t *trial) recordIdealThroughput(clients int) {
+func (t *trial) recordThroughputWithClientDelays(clients int) {
 	t.start(conditions{})
 	defer t.stop()
 	generator := t.generator(t.system.api, clients)
 	defer generator.Stop()
 	for _, operation := range putAndGet {
 		job := t.closedLoop(operation, clients)
-		if job.Pause = 2 * t.delay; operation == load.Put {
+		job.Pause = 2 * t.delay
+		if operation == load.Put {
 			job.Pause += t.fsync
 		}
 		generator.warmUp(job)
 		result := generator.run(job)
-		label := fmt.Sprintf("%s, %d clients, throughput with ideal waiting", operation, clients)
+		label := fmt.Sprintf("%s, %d clients, throughput with client-side delays", operation, clients)
 		t.record(row{label, perSecond, control}, result.PerSecond, result.Failed)
 	}
 }

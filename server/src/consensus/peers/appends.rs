@@ -232,7 +232,7 @@ where
             self.sent = end.as_ref().map(to_position);
             self.unanswered.push_back((end, entry_bytes(&request)));
             self.announced_commit.announce(request.leader_commit.as_ref());
-            let is_last = !is_first && lacks_purged_entries(&request, self.sent_commit);
+            let is_last = !is_first && is_empty_after_purge(&request, self.sent_commit);
             self.sent_commit = request.leader_commit;
             // Cannot fail: the place was reserved, and the responses tell of a peer that is gone.
             let _ = sender.send_item(append_to_wire(self.route.take(), request));
@@ -320,7 +320,7 @@ where
 /// leader   learns by a heartbeat that the peer has lost its log, sends snapshot 41, and purges up to 41
 /// stream   sends empty requests for ever; the peer has the snapshot, so it reports no conflict
 /// ```
-fn lacks_purged_entries(request: &AppendEntriesRequest<Types>, commit_before: Option<LogId>) -> bool {
+fn is_empty_after_purge(request: &AppendEntriesRequest<Types>, commit_before: Option<LogId>) -> bool {
     let commit = request.leader_commit;
     request.entries.is_empty() && (commit <= commit_before || commit > request.prev_log_id)
 }
