@@ -45,7 +45,7 @@ async fn main() -> ExitCode {
     let part = |tenths: usize| entries.len() * tenths / 10;
     load.reaches(part(3)).await;
     let leader = cluster.leader(&[]).await;
-    let mut away = vec![leader];
+    let killed = leader;
     cluster.node_mut(leader).kill();
     tally.lost_leader("kill");
     say(&bar, &format!("killed node {leader}, the leader"));
@@ -63,12 +63,10 @@ async fn main() -> ExitCode {
     cluster.node_mut(leader).process().resume();
     say(&bar, &format!("resumed node {leader}"));
 
-    away.push(leader);
-
-    // Now every watcher has lost its node, whichever that was.
-    for id in cluster.nodes().iter().map(|node| node.id).filter(|id| !away.contains(id)).collect::<Vec<_>>() {
+    // Every watcher must lose its node, whichever that is. A short pause breaks no watch, so that node restarts too.
+    for id in cluster.nodes().iter().map(|node| node.id).filter(|id| *id != killed).collect::<Vec<_>>() {
         cluster.node_mut(id).restart().await;
-        say(&bar, &format!("restarted node {id}, so that every node has been down once"));
+        say(&bar, &format!("restarted node {id}, so that its watches must move"));
     }
 
     load.finish().await;
