@@ -258,12 +258,14 @@ fn impostor_address() -> String {
     format!("{CLIENTS}:{PORT}")
 }
 
-/// The membership, if every node has it, and it has every node's current data directory as a voter.
+/// The membership, if every node has it, and it has every node's current data directory as a voter. A joint
+/// configuration does not count: the next lost disk could destroy the quorum of its old voters.
 fn complete(cluster: &Cluster) -> Option<Membership> {
     let membership = cluster.machine(1).node().as_ref()?.membership();
     for machine in &cluster.machines {
         let (member, votes) = membership.members.get(&NodeId(machine.id))?;
-        if !votes || member.incarnation != machine.stored()?.0 || machine.node().as_ref()?.membership() != membership {
+        let agrees = machine.node().as_ref().is_some_and(|node| node.membership() == membership && !node.is_joint());
+        if !votes || member.incarnation != machine.stored()?.0 || !agrees {
             return None;
         }
     }
