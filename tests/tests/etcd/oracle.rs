@@ -30,7 +30,7 @@ async fn answers_are_those_of_etcd() {
     let mut random = Rng::with_seed(seed());
     let end = Instant::now() + Duration::from_secs(seconds);
     let (mut revision, mut requests) = (1, 0);
-    let mut watched = [watch(&members[0]).await, watch(&reference.client).await];
+    let mut watches = Watches { ours: watch(&members[0]).await, theirs: watch(&reference.client).await, revision };
     while Instant::now() < end || requests < REQUESTS_MIN {
         let call = Requests { random: &mut random, revision }.next();
         let member = random.usize(..members.len());
@@ -38,6 +38,10 @@ async fn answers_are_those_of_etcd() {
             // The read shows what its member has applied: everything, once the member has answered another read.
             let read = Call::Range(etcd::RangeRequest { key: "a".into(), ..Default::default() });
             ask(&members[member], &read).await.unwrap();
+        }
+        if matches!(call, Call::Compact(_)) {
+            // A compaction cancels a watch that is behind, and etcd's first events can be 100 ms late.
+            watches.compare_through(revision).await;
         }
         let (theirs, ours) = tokio::join!(ask(&reference.client, &call), ask(&members[member], &call));
         // Which of several reasons etcd gives differs between its releases.
@@ -49,12 +53,7 @@ async fn answers_are_those_of_etcd() {
         requests += 1;
     }
     println!("{requests} requests, {revision} revisions");
-    let [ours, theirs] = &mut watched;
-    let (ours, theirs) = tokio::join!(events(ours, revision), events(theirs, revision));
-    for (ours, theirs) in ours.iter().zip(&theirs) {
-        assert_eq!(ours, theirs);
-    }
-    assert_eq!(ours.len(), theirs.len());
+    watches.compare_through(revision).await;
 }
 
 pub(super) fn is_serializable(call: &Call) -> bool {
@@ -109,6 +108,28 @@ pub(crate) async fn ask(client: &Client, call: &Call) -> Result<(i64, String), (
             // The member that answers may be behind, which its header shows.
             read_answer(answer, |answer| &mut answer.header).map(|(_, answer)| (0, answer))
         }
+    }
+}
+
+/// The same watch on both systems.
+struct Watches {
+    ours: Streaming<etcd::WatchResponse>,
+    theirs: Streaming<etcd::WatchResponse>,
+    /// The events up to this revision have been compared.
+    revision: i64,
+}
+
+impl Watches {
+    async fn compare_through(&mut self, revision: i64) {
+        if revision == self.revision {
+            return;
+        }
+        let (ours, theirs) = tokio::join!(events(&mut self.ours, revision), events(&mut self.theirs, revision));
+        for (ours, theirs) in ours.iter().zip(&theirs) {
+            assert_eq!(ours, theirs);
+        }
+        assert_eq!(ours.len(), theirs.len());
+        self.revision = revision;
     }
 }
 
