@@ -15,6 +15,9 @@ use d_engine_tests::cluster::network::{self, PrivateNetwork};
 use d_engine_tests::cluster::{Cluster, Shape};
 use d_engine_tests::load::steady::Steady;
 use d_engine_tests::wait;
+use tokio::net::TcpListener;
+use tokio::sync::mpsc;
+use tonic::Status;
 
 /// A snapshot every hundred entries, and no log entries kept for followers that are behind. The lease is long, since
 /// these tests are not about elections.
@@ -177,6 +180,49 @@ fn a_follower_without_room_for_a_snapshot_serves_what_it_has_and_catches_up_with
         all_equal(&cluster).await;
         cluster.check_alive();
     });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_leader_logs_each_reason_for_failed_transfers_once() {
+    const REASONS: [&str; 2] = ["no healthy upstream", "upstream connect error"];
+    let mut cluster = Cluster::start_with(Shape { extra: POLICY.into(), ..Shape::default() }).await;
+    let leader = cluster.reign().await.leader;
+    let follower = leader % 3 + 1;
+    cluster.node_mut(follower).kill();
+    let steady = Steady::start(cluster.node(leader).direct(wait::PATIENCE)).await;
+    purged_up_to_now(&cluster, follower).await;
+    steady.finish().await;
+
+    let mut transfers = proxy_without_upstream(TcpListener::bind(cluster.node(follower).address).await.unwrap());
+    for reason in REASONS.repeat(4) {
+        let mut transfer = tokio::time::timeout(wait::PATIENCE, transfers.recv()).await.unwrap().unwrap();
+        // The leader may have given up this transfer already.
+        let _ = transfer.send_response(Status::unavailable(reason).into_http(), true);
+    }
+    // Its log is complete only once it has stopped.
+    cluster.node_mut(leader).stop().await;
+    let log = cluster.node(leader).output();
+    assert_eq!(REASONS.map(|reason| log.matches(reason).count()), [1, 1], "{log}");
+}
+
+/// Accepts connections like an HTTP/2 proxy whose member is down. Passes on the snapshot transfers, and resets every
+/// other call.
+fn proxy_without_upstream(listener: TcpListener) -> mpsc::Receiver<h2::server::SendResponse<Bytes>> {
+    let (sender, transfers) = mpsc::channel(16);
+    tokio::spawn(async move {
+        while let Ok((socket, _)) = listener.accept().await {
+            let sender = sender.clone();
+            tokio::spawn(async move {
+                let Ok(mut connection) = h2::server::handshake(socket).await else { return };
+                while let Some(Ok((request, responder))) = connection.accept().await {
+                    if request.uri().path() == "/d_engine.v1.Peer/Snapshot" {
+                        let _ = sender.send(responder).await;
+                    }
+                }
+            });
+        }
+    });
+    transfers
 }
 
 /// Starts a cluster in which node 3 has a small disk, does not lead, and has the key `before`. Returns the leader.
