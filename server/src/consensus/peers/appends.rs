@@ -232,21 +232,26 @@ where
             self.sent = end.as_ref().map(to_position);
             self.unanswered.push_back((end, entry_bytes(&request)));
             self.announced_commit.announce(request.leader_commit.as_ref());
-            let is_last = !is_first && is_empty_after_purge(&request, self.sent_commit);
+            let is_purged = !is_first && is_empty_after_purge(&request, self.sent_commit);
             self.sent_commit = request.leader_commit;
             // Cannot fail: the place was reserved, and the responses tell of a peer that is gone.
             let _ = sender.send_item(append_to_wire(self.route.take(), request));
-            if is_last {
+            // Any stream may be the one that holds the log back: see `compaction`.
+            if is_purged || self.overdue_purge().is_some() {
                 self.input = None;
             }
             self.restart_idle_timer();
         }
     }
 
+    /// The index of a purge that has become overdue since this stream began.
+    fn overdue_purge(&self) -> Option<u64> {
+        Some(self.snapshot_below.load(Ordering::Relaxed)).filter(|index| *index > self.snapshot_below_at_start)
+    }
+
     /// Whether the log that a peer needs is to be purged, if it matches up to `matched`.
     fn needs_snapshot(&self, matched: Option<&LogId>) -> bool {
-        let snapshot_below = self.snapshot_below.load(Ordering::Relaxed);
-        snapshot_below > self.snapshot_below_at_start && matched.map_or(0, LogId::index) < snapshot_below
+        self.overdue_purge().is_some_and(|index| matched.map_or(0, LogId::index) < index)
     }
 
     /// Ready once the peer has been silent for too long.
@@ -507,6 +512,23 @@ mod tests {
             let answers: Vec<_> = appends.map(Result::unwrap).collect().await;
             assert_eq!(answers, [Ok(Some(id(1))), Ok(Some(id(2)))]);
         }
+    }
+
+    #[tokio::test]
+    async fn an_overdue_purge_also_ends_the_stream_of_a_peer_that_keeps_up() {
+        let (mut appends, peer) = open_after(1, request(1, 2));
+        assert!(poll!(appends.next()).is_pending());
+        assert!(!peer.sent.is_closed(), "that purge was overdue before the stream began");
+
+        peer.snapshot_below.store(2, Ordering::Relaxed);
+        peer.requests.send(request(2, 3)).await.unwrap();
+        assert!(poll!(appends.next()).is_pending());
+        assert!(peer.sent.is_closed());
+        peer.matches(2).await;
+        peer.matches(3).await;
+        drop(peer);
+        let answers: Vec<_> = appends.map(Result::unwrap).collect().await;
+        assert_eq!(answers, [Ok(Some(id(2))), Ok(Some(id(3)))]);
     }
 
     #[tokio::test]
