@@ -60,7 +60,7 @@ impl MembershipTask {
                     application: hello.application_address.clone(),
                 };
                 match view.members.get(&id) {
-                    Some(member) if member.incarnation == hello.incarnation => return Ok(()),
+                    Some(member) if member.incarnation == hello.incarnation => return view.check_complete(),
                     Some(_) => return Err(ChangeError::IdTaken { id: NodeId(id) }),
                     None => self.check_fitness(&addresses.peer, &hello)?,
                 }
@@ -127,7 +127,7 @@ impl MembershipTask {
             return Err(ChangeError::NoMember { id: NodeId(id) });
         }
         if view.voters.contains(&id) {
-            return Ok(());
+            return view.check_complete();
         }
         view.caught_up(id)?;
         if !self.has_arrived(view, id).await {
@@ -147,7 +147,7 @@ impl MembershipTask {
         if !view.voters.contains(&id) {
             return match member.promotable {
                 true => self.commit(ChangeMembers::SetNodes(BTreeMap::from([(id, learner)]))).await,
-                false => Ok(()),
+                false => view.check_complete(),
             };
         }
         let voters: BTreeSet<u32> = view.voters.iter().copied().filter(|voter| *voter != id).collect();

@@ -34,6 +34,11 @@ impl View {
         Err(ChangeError::QuorumAtRisk { voters: voters.len(), live, needed })
     }
 
+    /// Fails while the latest change may still be lost, or the cluster still needs a quorum of the previous voters.
+    pub(super) fn check_complete(&self) -> Result<(), ChangeError> {
+        if self.joint || !self.committed { Err(ChangeError::InProgress) } else { Ok(()) }
+    }
+
     pub(super) fn caught_up(&self, id: u32) -> Result<(), ChangeError> {
         let behind = self.live.get(&id).copied();
         match behind {
@@ -69,5 +74,21 @@ impl MembershipTask {
             members,
             live,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_is_complete_only_once_its_final_configuration_is_committed() {
+        let is_complete = |(joint, committed)| {
+            let (members, voters, live) = Default::default();
+            let vote = RaftVote::new_committed(1, 1);
+            View { vote, position: None, members, voters, joint, committed, live }.check_complete().is_ok()
+        };
+        let steps = [(true, false), (true, true), (false, false), (false, true)];
+        assert_eq!(steps.map(is_complete), [false, false, false, true]);
     }
 }

@@ -1,4 +1,4 @@
-//! A leader that is on its way out of the membership.
+//! A leader that is elected during joint consensus, and cannot finish the change.
 
 use std::collections::BTreeMap;
 
@@ -45,6 +45,34 @@ fn log_of(id: u32, payloads: &[Payload]) -> MemoryStorageEngine {
     log
 }
 
+/// A log entry with these sets of voters.
+fn configuration(members: &[v1::InitialMember], voters: &[&[u32]]) -> Payload {
+    let recorded = members.iter().map(|member| {
+        let (address, incarnation) = (member.address.clone(), member.id.into());
+        (member.id, Member { peer_address: address.clone(), client_address: address, incarnation, ..Member::default() })
+    });
+    let voters = voters.iter().map(|voters| voters.iter().copied().collect()).collect();
+    Payload::Membership(RaftMembership::new(voters, recorded.collect::<BTreeMap<_, _>>()).unwrap())
+}
+
+/// An operator who is told that the change is made may stop node 2, which the previous voters still need.
+#[tokio::test]
+async fn a_repeated_change_does_not_succeed_before_it_is_complete() {
+    for (change, after) in
+        [(MemberChange::Demote(NodeId(2)), &[1][..]), (MemberChange::Promote(NodeId(3)), &[1, 2, 3][..])]
+    {
+        let (first, second, third) = (listen().await, listen().await, listen().await);
+        let members = [member(1, &first), member(2, &second), member(3, &third)];
+        let log = [configuration(&members, &[&[1, 2]]), configuration(&members, &[&[1, 2], after])];
+        let leader = Node::start(1, &members, Arc::new(log_of(1, &log)), first).await;
+        let follower = Node::start(2, &members, Arc::new(FailingAfterVote(log_of(2, &log[..1]))), second).await;
+        within(follower.consensus.failure().wait_for(Option::is_some)).await.unwrap();
+
+        let repeated = within(leader.consensus.change_members(change.clone(), false)).await;
+        assert!(matches!(repeated, Err(ChangeError::InProgress)), "{change:?}: {repeated:?}");
+    }
+}
+
 /// The configuration is the joint one from {1, 2} to {2}. Only node 1 can be elected, since its log is longer, and node 2
 /// fails right after its vote.
 #[tokio::test]
@@ -52,12 +80,7 @@ async fn a_leader_whose_only_successor_is_silent_pauses_between_attempts_to_step
     let (mut logged, _logging) = read_log();
     let (first, second) = (listen().await, listen().await);
     let members = [member(1, &first), member(2, &second)];
-    let recorded = members.iter().map(|member| {
-        let (address, incarnation) = (member.address.clone(), member.id.into());
-        (member.id, Member { peer_address: address.clone(), client_address: address, incarnation, ..Member::default() })
-    });
-    let joint = RaftMembership::new(vec![[1, 2].into(), [2].into()], recorded.collect::<BTreeMap<_, _>>()).unwrap();
-    let log = [Payload::Membership(joint), Payload::Blank];
+    let log = [configuration(&members, &[&[1, 2], &[2]]), Payload::Blank];
     let _leader = Node::start(1, &members, Arc::new(log_of(1, &log)), first).await;
     let successor = Node::start(2, &members, Arc::new(FailingAfterVote(log_of(2, &log[..1]))), second).await;
     within(successor.consensus.failure().wait_for(Option::is_some)).await.unwrap();
