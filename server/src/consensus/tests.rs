@@ -4,11 +4,11 @@
 mod disks;
 mod forwarding;
 mod groups;
-mod joint;
 mod members;
 mod power_cuts;
 mod promises;
 mod snapshots;
+mod unfinished_changes;
 
 use std::fs;
 use std::path::Path;

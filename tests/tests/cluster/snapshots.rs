@@ -186,7 +186,7 @@ fn a_follower_without_room_for_a_snapshot_serves_what_it_has_and_catches_up_with
 async fn the_leader_logs_each_reason_for_failed_transfers_once() {
     const REASONS: [&str; 2] = ["no healthy upstream", "upstream connect error"];
     let mut cluster = Cluster::start_with(Shape { extra: POLICY.into(), ..Shape::default() }).await;
-    let leader = cluster.reign().await.leader;
+    let leader = cluster.leader(&[]).await;
     let follower = leader % 3 + 1;
     cluster.node_mut(follower).kill();
     let steady = Steady::start(cluster.node(leader).direct(wait::PATIENCE)).await;

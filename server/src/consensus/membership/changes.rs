@@ -142,7 +142,11 @@ impl MembershipTask {
     /// Makes a voter a learner that nobody promotes. If that voter is this node, hands over leadership instead and
     /// returns `NotLeader`.
     async fn demote(&self, view: &View, id: u32, force: bool) -> Result<(), ChangeError> {
-        let member = view.members.get(&id).ok_or(ChangeError::NoMember { id: NodeId(id) })?;
+        let Some(member) = view.members.get(&id) else {
+            // The caller of a repeated removal takes `NoMember` for success.
+            view.check_complete()?;
+            return Err(ChangeError::NoMember { id: NodeId(id) });
+        };
         let learner = Member { promotable: false, ..member.clone() };
         if !view.voters.contains(&id) {
             return match member.promotable {

@@ -110,8 +110,8 @@ pub enum ChangeError {
     /// The change would remove or demote the leader, but that found no successor.
     #[error("the leader must transfer leadership first: {0}")]
     HandOver(TransferError),
-    /// An earlier change is not committed yet.
-    #[error("an earlier membership change is not committed yet: try again, or start the members that are down")]
+    /// An earlier change is not committed yet, or is still in joint consensus.
+    #[error("an earlier membership change is not complete yet: try again, or start the members that are down")]
     InProgress,
     /// Too many changes wait for their turn.
     #[error("too many membership changes are pending: the limit is {MEMBER_CHANGES_WAITING_MAX}; try again later")]

@@ -47,7 +47,7 @@ pub(super) enum Rejection {
     RecentlyHeard,
     #[error("the leader cannot reach the node at {0}; check that address and the network")]
     Unreachable(String),
-    #[error("another membership change is not committed yet")]
+    #[error("another membership change is not complete yet")]
     ChangeInProgress,
     #[error("member {0} has to catch up and be promoted first; if it is permanently gone, remove it")]
     OtherLearner(u32),
@@ -120,9 +120,7 @@ fn check_quorum(evidence: &Evidence<'_>) -> Result<(), Rejection> {
 /// A promotable learner is a replacement, a move or an addition that is not finished. One that does not respond delays
 /// only voters: two learners that have both lost their data would otherwise wait for each other.
 fn check_no_other_change(id: u32, view: &View) -> Result<(), Rejection> {
-    if view.joint || !view.committed {
-        return Err(Rejection::ChangeInProgress);
-    }
+    view.check_complete().map_err(|_| Rejection::ChangeInProgress)?;
     let learners = view.members.iter().filter(|(other, member)| member.promotable && !view.voters.contains(other));
     let mut others = learners.map(|(other, _)| *other).filter(|other| *other != id);
     let other = others.find(|other| view.voters.contains(&id) || view.live.contains_key(other));

@@ -1,4 +1,4 @@
-//! A leader that is elected during joint consensus, and cannot finish the change.
+//! A leader that is elected during a membership change, and cannot finish it.
 
 use std::collections::BTreeMap;
 
@@ -55,21 +55,35 @@ fn configuration(members: &[v1::InitialMember], voters: &[&[u32]]) -> Payload {
     Payload::Membership(RaftMembership::new(voters, recorded.collect::<BTreeMap<_, _>>()).unwrap())
 }
 
-/// An operator who is told that the change is made may stop node 2, which the previous voters still need.
+/// Otherwise the change may still be lost, or an operator may stop a node that the previous voters still need.
 #[tokio::test]
-async fn a_repeated_change_does_not_succeed_before_it_is_complete() {
-    for (change, after) in
-        [(MemberChange::Demote(NodeId(2)), &[1][..]), (MemberChange::Promote(NodeId(3)), &[1, 2, 3][..])]
-    {
+async fn a_repeated_change_is_not_reported_as_made_before_it_is_complete() {
+    for case in ["add", "promote", "demote", "remove"] {
         let (first, second, third) = (listen().await, listen().await, listen().await);
-        let members = [member(1, &first), member(2, &second), member(3, &third)];
-        let log = [configuration(&members, &[&[1, 2]]), configuration(&members, &[&[1, 2], after])];
-        let leader = Node::start(1, &members, Arc::new(log_of(1, &log)), first).await;
-        let follower = Node::start(2, &members, Arc::new(FailingAfterVote(log_of(2, &log[..1]))), second).await;
+        let all = [member(1, &first), member(2, &second), member(3, &third)];
+        let [two, three] = [2, 3].map(|count| configuration(&all[..count], &[&[1, 2]]));
+        let log = match case {
+            "add" => [two, three],
+            "promote" => [three, configuration(&all, &[&[1, 2], &[1, 2, 3]])],
+            "demote" => [three, configuration(&all, &[&[1, 2], &[1]])],
+            _ => [three, two],
+        };
+        let leader = Node::start(1, &all, Arc::new(log_of(1, &log)), first).await;
+        let follower = Node::start(2, &all, Arc::new(FailingAfterVote(log_of(2, &log[..1]))), second).await;
         within(follower.consensus.failure().wait_for(Option::is_some)).await.unwrap();
 
-        let repeated = within(leader.consensus.change_members(change.clone(), false)).await;
-        assert!(matches!(repeated, Err(ChangeError::InProgress)), "{change:?}: {repeated:?}");
+        let change = |change| within(leader.consensus.change_members(change, false));
+        let repeated = match case {
+            "add" => {
+                let peer_address = all[2].address.clone();
+                let placement = v1::MemberPlacement { id: 3, peer_address, is_new: true, promotable: false };
+                within(leader.consensus.place_member(placement)).await
+            }
+            "promote" => change(MemberChange::Promote(NodeId(3))).await,
+            "demote" => change(MemberChange::Demote(NodeId(2))).await,
+            _ => change(MemberChange::Remove(NodeId(3))).await,
+        };
+        assert!(matches!(repeated, Err(ChangeError::InProgress)), "{case}: {repeated:?}");
     }
 }
 
