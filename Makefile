@@ -4,7 +4,7 @@ XTASK := scripts/xtask
 # Where `make install` puts the binary: for all users if it may, else for this one.
 PREFIX ?= $(if $(filter 0,$(shell id -u)),/usr/local,$(HOME)/.local)
 # The last release, which the next one has to work with. `RELEASED=f600031 make upgrade` upgrades from the first one.
-RELEASED ?= c2d6f1e9
+RELEASED ?= 795dfbb8
 
 .DEFAULT_GOAL := help
 .PHONY: help setup setup-install setup-demo setup-test setup-all setup-arm64 setup-bench demo test test-all build install example soak simulate guard-update figures bench bench-quick bench-languages

@@ -18,8 +18,8 @@ const EXAMPLES: &str = "configuration/examples";
 /// How the container starts a node.
 const CONTAINER: &str = "configuration/container.json";
 
-/// Values for keys whose default is not a value.
-const SAMPLES: [(&str, &str); 21] = [
+/// Values for keys whose default is not a value, or is empty.
+const SAMPLES: &[(&str, &str)] = &[
     ("cluster.listen_address", "\"127.0.0.1:9081\""),
     ("cluster.advertise_address", "\"127.0.0.1:9081\""),
     ("cluster.initial_cluster", "\"1=127.0.0.1:9081\""),
@@ -41,6 +41,26 @@ const SAMPLES: [(&str, &str); 21] = [
     ("monitoring.listen_address", "\"127.0.0.1:9181\""),
     ("monitoring.otlp_endpoint", "\"http://127.0.0.1:4317\""),
     ("cluster.application_address", "\"127.0.0.1:8080\""),
+    ("cluster.name", "\"first\""),
+    ("cluster.advertise_urls", "[\"http://127.0.0.1:9081\"]"),
+    ("cluster.extra_listen_addresses", "[\"127.0.0.1:9082\"]"),
+    ("cluster.plain_listen_addresses", "[\"127.0.0.1:9083\"]"),
+    ("peer.listen_addresses", "[\"127.0.0.1:9084\"]"),
+    ("peer.cert_file", "\"certificates/n1.pem\""),
+    ("peer.key_file", "\"certificates/n1.key\""),
+    ("peer.ca_file", "\"certificates/peer-ca.pem\""),
+    ("peer.allowed_common_names", "[\"n1\"]"),
+    ("peer.allowed_hosts", "[\"localhost\"]"),
+    ("tls.tls12_cipher_suites", "[\"TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256\"]"),
+    ("access.jwt_audience", "\"d-engine\""),
+    ("access.jwt_issuer", "\"https://issuer.example\""),
+    ("monitoring.extra_listen_addresses", "[\"127.0.0.1:9182\"]"),
+];
+
+/// The keys that begin with a prefix of the one group cannot be set together with those of the other.
+const EXCLUSIVE: [&[&str]; 2] = [
+    &["cluster.application_address", "tls.peer_"],
+    &["cluster.name", "cluster.advertise_urls", "cluster.plain_listen_addresses", "peer."],
 ];
 
 /// A public key for the sample of `access.jwt_key_file`.
@@ -94,7 +114,7 @@ fn server(directory: &Path, name: &str, arguments: &[&str], environment: &[(Stri
 async fn serves(address: &str, directory: &Path, node: &mut Process) {
     let mut put = Command::new(d_engine());
     put.current_dir(directory).args(["--endpoints", address, "--timeout", "5s", "kv", "put", "started", "yes"]);
-    if directory.join("certificates").exists() {
+    if directory.join("certificates/client.pem").exists() {
         put.env("D_ENGINE_TLS_CA", "certificates/peer-ca.pem");
         put.env("D_ENGINE_TLS_CERT", "certificates/client.pem").env("D_ENGINE_TLS_KEY", "certificates/client.key");
     }
@@ -110,27 +130,31 @@ async fn serves(address: &str, directory: &Path, node: &mut Process) {
 fn directory_with_samples() -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join("issuer.pem"), ISSUER).unwrap();
+    run(Command::new(repository().join("examples/tls/make-certificates")).args(["node", "n1"]).current_dir(&directory));
     directory
+}
+
+/// The environment variable that stands for a line of a file.
+fn variable(line: &str) -> Option<(String, String)> {
+    let (key, value) = line.split_once(" = ")?;
+    Some((format!("D_ENGINE__{}", key.to_uppercase().replace('.', "__")), value.replace(['"', '[', ']'], "")))
 }
 
 #[test]
 fn every_key_is_read_from_a_file_and_from_the_environment() {
     network::inside(async || {
-        let file = lists().join(KEYS);
-        let directory = directory_with_samples();
-        let mut node = server(directory.path(), "file", &["--config", file.to_str().unwrap()], &[]);
-        serves("127.0.0.1:9081", directory.path(), &mut node).await;
-        assert!(node.stop(wait::PATIENCE).await.success());
-
-        let keys = fs::read_to_string(file).unwrap();
-        let variable = |line: &str| {
-            let (key, value) = line.split_once(" = ")?;
-            Some((format!("D_ENGINE__{}", key.to_uppercase().replace('.', "__")), value.trim_matches('"').to_owned()))
-        };
-        let environment: Vec<_> = keys.lines().filter_map(variable).collect();
-        let directory = directory_with_samples();
-        let mut node = server(directory.path(), "environment", &[], &environment);
-        serves("127.0.0.1:9081", directory.path(), &mut node).await;
+        let all = fs::read_to_string(lists().join(KEYS)).unwrap();
+        for left_out in EXCLUSIVE {
+            let keys: Vec<_> = all.lines().filter(|line| !left_out.iter().any(|key| line.starts_with(key))).collect();
+            let variables: Vec<_> = keys.iter().copied().filter_map(variable).collect();
+            for (arguments, environment) in [(&["--config", KEYS][..], &[][..]), (&[], &variables)] {
+                let directory = directory_with_samples();
+                fs::write(directory.path().join(KEYS), keys.join("\n")).unwrap();
+                let mut node = server(directory.path(), "node", arguments, environment);
+                serves("127.0.0.1:9081", directory.path(), &mut node).await;
+                assert!(node.stop(wait::PATIENCE).await.success());
+            }
+        }
     });
 }
 

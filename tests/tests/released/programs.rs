@@ -37,18 +37,18 @@ impl<E: std::fmt::Debug> Ended for Result<(), E> {
 }
 
 macro_rules! releases {
-    ($($name:ident)*) => {
+    ($($name:ident = $commit:literal),*) => {
         $(
             #[allow(unused, unreachable_pub, clippy::all, clippy::pedantic, reason = "kept as they were")]
             mod $name {
                 use super::{Ended, run};
-                include!(concat!("../../released/", stringify!($name), "/programs.rs"));
+                include!(concat!("../../released/", $commit, "/programs.rs"));
             }
         )*
         const ALL: &[&[Program]] = &[$($name::ALL),*];
     };
 }
-releases!(c2d6f1e9 dd2df5d3 f600031);
+releases!(v0_1 = "f600031", v0_2 = "dd2df5d3", v0_3 = "c2d6f1e9", v0_4 = "795dfbb8");
 
 /// Copies every example out of the documentation of this checkout that is not as it was in an earlier release.
 pub(crate) fn record(release: &Release) {
