@@ -491,8 +491,8 @@ pub const HEARTBEATS_PER_ELECTION_MIN: u64 = 3;
 pub const HEARTBEATS_PER_LEASE_MIN: u64 = 2;
 
 /// Heartbeats in one lease, or in the shortest election timeout if that is shorter, unless configured. As few as may
-/// be: openraft gives up on a heartbeat when the next is due, and its answer waits for the writes before it, so the
-/// pause must exceed a round trip and an fsync.
+/// be: openraft sends a member its next heartbeat only after the response to the last one, so a pause shorter than a
+/// round trip gains nothing.
 pub const HEARTBEATS_PER_LEASE_DEFAULT: u64 = 3;
 
 /// How far the rates of two members' clocks may differ, in percent.

@@ -1,6 +1,5 @@
-//! What programs depend on: the client alone needs no server code, and no crate that nobody has decided on; an application
-//! that embeds the engine as in the manual gets the small stand-in for a large crate; and the demo and the clients
-//! of other languages need nothing that the tests would have to compile again.
+//! What programs depend on: the client alone needs no server code, and no crate that nobody has decided on; and the
+//! demo and the clients of other languages need nothing that the tests would have to compile again.
 
 use std::collections::BTreeSet;
 
@@ -50,35 +49,6 @@ fn the_client_alone_brings_what_is_listed_and_no_server_code() {
     let listed: BTreeSet<String> = CLIENT_NEEDS.split_whitespace().map(str::to_owned).collect();
     let is = found.iter().map(String::as_str).collect::<Vec<_>>().join(" ");
     assert_eq!(found, listed, "cargo needs something else than what is listed here:\n{is}");
-}
-
-/// The lines of the manual, in a program outside of this workspace.
-#[test]
-fn a_program_with_the_lines_of_the_manual_has_the_small_histograms() {
-    let document = std::fs::read_to_string(root().join("docs/guides/embedding.md")).expect("the page about embedding");
-    let lines =
-        document.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next()).expect("lines for Cargo.toml");
-    let lines = lines.replace("../d-engine", &root().display().to_string());
-    let program = tempfile::tempdir().unwrap();
-    let write = |name: &str, text: &str| std::fs::write(program.path().join(name), text).unwrap();
-    write(
-        "Cargo.toml",
-        &format!("[package]\nname = \"program\"\nedition = \"2024\"\n[lib]\npath = \"lib.rs\"\n{lines}"),
-    );
-    write("lib.rs", "");
-    // The versions that are already downloaded.
-    std::fs::copy(root().join("Cargo.lock"), program.path().join("Cargo.lock")).unwrap();
-    let output = cargo()
-        .args(["tree", "--offline", "--invert", "base2histogram", "--depth", "0"])
-        .current_dir(program.path())
-        .output()
-        .expect("cargo runs");
-    let tree = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(tree.contains("server/base2histogram"), "{tree}{}", String::from_utf8_lossy(&output.stderr));
-
-    // The source package of one crate has the workspace's manifest, but not the folder of the stand-in.
-    let manifest = std::fs::read_to_string(root().join("Cargo.toml")).expect("a manifest");
-    assert!(!manifest.contains("[patch"), "a patch belongs into .cargo/config.toml");
 }
 
 /// Cargo compiles a crate once for each set of features: a set that only a test asks for costs minutes, twice.

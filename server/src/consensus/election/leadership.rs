@@ -47,6 +47,7 @@ use tokio::time::Instant;
 use crate::clock::Moment;
 use crate::config::consensus::Timings;
 use crate::consensus::log::{Applied, Raft};
+use crate::consensus::types::server_state;
 use crate::limits::{LEASE_MS_MIN, lease_ms_below};
 use crate::metrics::Metrics;
 use crate::state_machine::StoreTime;
@@ -345,7 +346,7 @@ struct Observed {
 impl Monitor {
     /// Runs until openraft stops.
     pub(crate) async fn run(mut self) {
-        let mut changes = self.raft.server_metrics();
+        let mut changes = server_state(&self.raft);
         let mut all = self.raft.metrics();
         let mut promised = self.promises.0.subscribe();
         let mut last_tick = Instant::now();

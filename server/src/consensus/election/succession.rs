@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::Fatal;
 use tokio::sync::{oneshot, watch};
@@ -27,7 +28,7 @@ use crate::clock::Moment;
 use crate::config::consensus::Timings;
 use crate::consensus::failure::Poison;
 use crate::consensus::log::Raft;
-use crate::consensus::types::{RaftVote, Types};
+use crate::consensus::types::{RaftVote, Types, server_state};
 
 /// The members hear the last of the leader at different moments. Until the lease has ended for enough of them, the
 /// first one asks so many times in the time of a heartbeat.
@@ -59,10 +60,13 @@ impl Succession {
         succession
     }
 
-    /// Whether this node may campaign from now on.
+    /// Whether this node may campaign from now on. To be called again whenever its role changes.
     pub(crate) fn allow(&self, may_campaign: bool) {
         self.may_campaign.store(may_campaign, Ordering::Release);
-        self.raft.runtime_config().elect(may_campaign);
+        // openraft lets a leader campaign once its transfer has taken an election timeout. If that leader won, it would
+        // serve nothing in the new term either: see `transfer`.
+        let leads = server_state(&self.raft).borrow_watched().state == ServerState::Leader;
+        self.raft.runtime_config().elect(may_campaign && !leads);
     }
 
     pub(crate) fn may_campaign(&self) -> bool {
@@ -75,7 +79,7 @@ impl Succession {
     }
 
     async fn run(self: Arc<Self>, mut breaks: watch::Receiver<Option<RaftVote>>) {
-        let (mut node, mut ranking) = (self.raft.server_metrics(), self.priorities.subscribe());
+        let (mut node, mut ranking) = (server_state(&self.raft), self.priorities.subscribe());
         loop {
             let has_priority = self.priorities.of(self.node_id) > 0;
             tokio::select! {

@@ -1,6 +1,6 @@
 //! A restarted voter keeps the lease it acknowledged before.
 //!
-//! openraft keeps it in memory only, which would allow this:
+//! Without that, this could happen:
 //! ```text
 //! leader A                 voter B                          candidate C
 //! heartbeat ──────────────► acknowledges: no other vote
@@ -10,7 +10,8 @@
 //! reads under its lease: stale
 //! ```
 //! So for one maximum election timeout after its start, a node grants no vote and does not campaign, unless that cannot
-//! break a promise.
+//! break a promise. openraft does the same only if the stored vote is for an elected leader, and makes an exception for
+//! a candidate with that leader's ID.
 //!
 //! The current timeout is used, so a node restarted with a shorter one forgets an older promise too early. That is why
 //! members are given shorter timeouts one at a time: the others keep their promises until the leader knows the new
@@ -22,7 +23,7 @@ use crate::clock::Moment;
 use crate::config::consensus::Timings;
 use crate::consensus::failure::StartError;
 use crate::consensus::log::Raft;
-use crate::consensus::types::{RaftVote, Types};
+use crate::consensus::types::Types;
 use crate::storage::{Identity, StorageState};
 
 /// The time after boot in which this node must not help to elect anyone.
@@ -74,13 +75,9 @@ impl VoteWithholding {
         }
     }
 
-    /// Whether `request` must be denied although openraft might grant it. `promised` is the vote on record: its
-    /// leader may ask for a transfer, since it gave up the lease this node must protect.
-    pub(crate) fn denies(self, request: &VoteRequest<Types>, promised: &RaftVote) -> bool {
-        let over = self.is_over();
-        let transferred = request.leadership_transfer
-            && promised.is_committed()
-            && request.vote.leader_id().term == promised.leader_id().term + 1;
-        !over && !transferred
+    /// Whether `request` must be denied although openraft might grant it. The leader on record may ask for a
+    /// transfer, since it gave up the lease this node must protect.
+    pub(crate) fn denies(self, request: &VoteRequest<Types>) -> bool {
+        !self.is_over() && request.leadership_transfer_from.is_none()
     }
 }

@@ -106,6 +106,7 @@ impl RaftStateMachine<Types> for Applier {
         Strm: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
     {
         while let Some((entry, responder)) = entries.try_next().await? {
+            let entry = self.log.restore_payload(entry).await?;
             let position = to_position(&entry.log_id);
             self.durable.wait_for(|durable| *durable >= Some(position)).await.map_err(io::Error::other)?;
             let (store_time, answers) = self.apply_entry(position, &entry.payload).await?;

@@ -16,10 +16,6 @@
 //! member at 100, to be purged up to 200     member at 250, to be purged up to 400     member at 400, up to 600, ...
 //! ```
 //! So when the log has been held back for long, the streams that hold it are ended, and their members get a snapshot.
-//!
-//! The other streams are then reopened, because a member that keeps up can hold the log back too. After a late conflict
-//! from a heartbeat, openraft ignores the acknowledgements of the open stream until that ends or idles, and under
-//! constant load it does neither.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -43,6 +43,8 @@ use crate::work::Thread;
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 /// Payload bytes of one group commit.
 const GROUP_BYTES_MAX: usize = 8 << 20;
+/// Payload bytes of an entry that may wait in memory until it is applied.
+const PREFETCHED_BYTES_MAX: usize = 8 << 10;
 /// Jobs that may wait for the writer; openraft waits when the queue is full.
 const JOBS_MAX: usize = 1024;
 
@@ -211,6 +213,16 @@ impl Log {
         records.into_iter().map(|record| entry::decode(record).map_err(io::Error::other)).collect()
     }
 
+    /// Reads an entry of `entries_stream` again if its payload may have been left out.
+    pub(super) async fn restore_payload(&self, entry: Entry) -> io::Result<Entry> {
+        if !matches!(entry.payload, Payload::Blank) {
+            return Ok(entry);
+        }
+        let index = entry.log_id.index();
+        let whole = self.read_some(index, index + 1).await?.pop().filter(|whole| whole.log_id == entry.log_id);
+        whole.ok_or_else(|| io::Error::other(format!("the log lacks the committed entry {index}")))
+    }
+
     /// The entries of `[start, end)`, page by page; the last page is empty if the log ends before `end`.
     fn pages(self, start: u64, end: u64) -> impl Stream<Item = io::Result<Vec<Entry>>> + Send {
         stream::try_unfold(Some(start), move |next| {
@@ -234,14 +246,12 @@ impl RaftLogReader<Types> for Log {
         self.clone().pages(start, end).try_concat().await
     }
 
-    /// openraft purges without waiting for the replication tasks that it has closed. Such a task would send whatever it
-    /// reads as the entries from `start` on, so it gets none if that entry is gone.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        let entries = self.read_some(start, end).await?;
-        Ok(if entries.first().is_some_and(|first| first.log_id.index() == start) { entries } else { Vec::new() })
+        self.read_some(start, end).await
     }
 
-    /// Page by page, so that a long replay never stands in memory as a whole.
+    /// The entries to apply. openraft holds thousands of them in memory while the state machine is behind, so a large
+    /// one is returned as a blank entry: see [`Log::restore_payload`].
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = Result<Entry, io::Error>> + OptionalSend
     where
         RB: RangeBounds<u64> + Clone + std::fmt::Debug + OptionalSend,
@@ -255,7 +265,7 @@ impl RaftLogReader<Types> for Log {
                     Ok(page) if page.is_empty() => Err(io::Error::other(format!("the log lacks entries before {end}"))),
                     page => page,
                 })
-                .map_ok(|page| stream::iter(page.into_iter().map(Ok)))
+                .map_ok(|page| stream::iter(page.into_iter().map(omit_large_payload).map(Ok)))
                 .try_flatten(),
         )
     }
@@ -325,6 +335,13 @@ impl RaftLogStorage<Types> for Log {
         let upto = to_position(&upto);
         self.shared.window.write().purge(upto);
         self.submit(Job::Purge(upto)).await
+    }
+}
+
+fn omit_large_payload(entry: Entry) -> Entry {
+    match &entry.payload {
+        Payload::Normal(batch) if batch.bytes() > PREFETCHED_BYTES_MAX => Entry { payload: Payload::Blank, ..entry },
+        _ => entry,
     }
 }
 
@@ -487,10 +504,12 @@ impl Group {
 mod tests {
     use std::time::Duration;
 
+    use bytes::Bytes;
     use openraft::async_runtime::oneshot::Oneshot;
 
     use super::*;
-    use crate::consensus::types::Payload;
+    use crate::consensus::types::{Batch, Payload};
+    use crate::state_machine::StoreTime;
     use crate::storage::MemoryStorageEngine;
 
     type Signals = openraft::alias::OneshotOf<Types>;
@@ -545,15 +564,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn replication_never_reads_later_entries_in_place_of_purged_ones() {
-        let engine = Arc::new(MemoryStorageEngine::default());
-        let mut log = start(&engine);
-        append(&mut log, (0..9).map(|index| blank(1, index)).collect()).await.unwrap();
-        log.purge(LogId::new_term_index(1, 4)).await.unwrap();
-        log.stop().await;
-        let mut log = start(&engine);
-        assert_eq!(indexes(&log.limited_get_log_entries(3, 7).await.unwrap()), []);
-        assert_eq!(indexes(&log.limited_get_log_entries(5, 7).await.unwrap()), [(1, 5), (1, 6)]);
+    async fn large_entries_wait_in_the_log_until_they_are_applied() {
+        let mut log = start(&Arc::default());
+        let batch = |bytes| Batch::encode(StoreTime::default(), [Bytes::from(vec![7; bytes])].iter());
+        let entry = |index, bytes| Entry { payload: Payload::Normal(batch(bytes)), ..blank(1, index) };
+        let entries = vec![blank(1, 0), entry(1, 100), entry(2, 1 << 20)];
+        append(&mut log, entries.clone()).await.unwrap();
+        let prefetched: Vec<_> = log.entries_stream(0..3).await.try_collect().await.unwrap();
+        assert!(matches!(prefetched[1].payload, Payload::Normal(_)));
+        assert!(matches!(prefetched[2].payload, Payload::Blank));
+        for (prefetched, appended) in prefetched.into_iter().zip(&entries) {
+            let restored = log.restore_payload(prefetched).await.unwrap();
+            assert!(entry::encode(&restored).payload == entry::encode(appended).payload);
+        }
     }
 
     #[tokio::test]

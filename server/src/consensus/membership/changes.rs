@@ -17,7 +17,7 @@ use super::request::{ChangeError, Job, MemberChange};
 use super::view::View;
 use crate::clock::Moment;
 use crate::consensus::requests::applied_by;
-use crate::consensus::types::{LogId, Member, Types};
+use crate::consensus::types::{LogId, Member, Types, change_membership};
 
 impl MembershipTask {
     /// As [`change_now`](Self::change_now), but gives members the time to be heard: a leader that was just elected has
@@ -183,9 +183,12 @@ impl MembershipTask {
         precondition: Option<Precondition<Types>>,
     ) -> Result<LogId, ChangeError> {
         let interrupted = |reason: String| ChangeError::Interrupted { reason };
-        let position = match self.raft.change_membership_if(change, true, precondition).await {
+        let timeout = self.transfer.timings.liveness_timeout();
+        let position = match change_membership(&self.raft, change, precondition, timeout).await {
             Ok(response) => response.log_id,
-            Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_)))) => {
+            Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
+                ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),
+            ))) => {
                 return Err(ChangeError::InProgress);
             }
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {

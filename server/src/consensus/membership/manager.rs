@@ -38,7 +38,7 @@ use crate::consensus::failure::Poison;
 use crate::consensus::log::Raft;
 use crate::consensus::peers::Peers;
 use crate::consensus::requests::Forwarding;
-use crate::consensus::types::Member;
+use crate::consensus::types::{Member, server_state};
 use crate::limits::MEMBER_CHANGES_WAITING_MAX;
 use crate::metrics::{ChangeOutcome, Metrics};
 
@@ -114,7 +114,7 @@ impl MembershipTask {
 
     /// Follows the membership: where members are reached, and whether this node may campaign.
     async fn follow_membership(self, vote_withholding: VoteWithholding) {
-        let mut metrics = self.raft.server_metrics();
+        let mut metrics = server_state(&self.raft);
         let mut known = BTreeMap::new();
         let local = &self.bootstrap.local;
         let mut is_only_process = self.bootstrap.is_only_process.subscribe();
@@ -157,7 +157,7 @@ impl MembershipTask {
         mut introduced: mpsc::Receiver<Introduction>,
         poison: Poison,
     ) {
-        let mut ended = self.raft.server_metrics();
+        let mut ended = server_state(&self.raft);
         let mut round = tokio::time::interval(ROUND);
         round.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut arrivals: VecDeque<Introduction> = VecDeque::new();

@@ -5,11 +5,11 @@ use tokio::sync::watch;
 
 use crate::consensus::election::publish_new;
 use crate::consensus::log::Raft;
-use crate::consensus::types::Membership;
+use crate::consensus::types::{Membership, server_state};
 
 /// Publishes every membership once it is committed, and can no longer be taken back. Ends with openraft.
 pub(crate) async fn publish(raft: Raft, published: watch::Sender<Membership>) {
-    let mut metrics = raft.server_metrics();
+    let mut metrics = server_state(&raft);
     loop {
         let stored = metrics.borrow_watched().committed_membership_config.clone();
         let membership = Membership::of(&stored);

@@ -1,19 +1,5 @@
 //! One stream of appends to one peer: requests out, answers in, in the same order.
 //!
-//! openraft credits an answer that matches up to X with the send time of the *newest* request that ends at X, and takes
-//! that time as the moment until which the peer is known to follow this leader. A request that only tells a new commit
-//! position ends where the one before it ends, so an old answer would vouch for a newer request:
-//! ```text
-//! leader A                                 peer B
-//! R1: entries up to X        ────────────► stores them, answers, then follows leader C
-//! R2: commit, still up to X  ──────╮
-//! answer to R1 arrives             │       "heard from B after R2 was sent": the lease is renewed,
-//!                                  ╰─────► a read is confirmed, both wrongly
-//! ```
-//! So an answer is passed on only once no unanswered request ends where it does; the last answer says the same. And
-//! requests are taken from openraft only while it polls for an answer, in one task, so that none can slip in between
-//! this decision and openraft's own accounting.
-//!
 //! openraft produces a request for every new commit position. A request without entries costs as much as one with
 //! entries, and under load the next entries carry the position anyway. So while appends are in flight, openraft is
 //! polled only when there are new entries; a bare commit position is sent once nothing has moved for a moment. The
@@ -30,7 +16,7 @@ use std::time::Duration;
 use d_engine_proto::{LogIndex, v1};
 use futures_util::{Stream, StreamExt, ready};
 use openraft::errors::RPCError;
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, Sleep};
@@ -91,7 +77,7 @@ impl RecentRequesters {
     }
 }
 
-type Answer = Result<StreamAppendResult<Types>, RPCError<Types>>;
+type Answer = Result<AppendResult<Types>, RPCError<Types>>;
 
 /// An open append stream to a peer, and when to give it up.
 pub(super) struct PeerStream<R> {
@@ -125,13 +111,11 @@ pub(super) struct Appends<S, R> {
     last: Option<LogPosition>,
     /// Where the last request ends.
     sent: Option<LogPosition>,
-    /// The commit position of the last request.
-    sent_commit: Option<LogId>,
     /// Ends once appends have been idle for [`IDLE`].
     idle_timer: Pin<Box<Sleep>>,
     responses: R,
-    /// Where each unanswered request ends, and its bytes.
-    unanswered: VecDeque<(Option<LogId>, usize)>,
+    /// The bytes of each unanswered request.
+    unanswered: VecDeque<usize>,
     /// When the peer last responded, or was sent a request while none was unanswered.
     silent_since: Instant,
     /// Ends no later than the timeout of the oldest unanswered request, and is extended only then.
@@ -170,7 +154,6 @@ where
             appended: WatchStream::new(appended),
             last: None,
             sent: None,
-            sent_commit: None,
             idle_timer: Box::pin(tokio::time::sleep(IDLE)),
             responses,
             unanswered: VecDeque::new(),
@@ -212,7 +195,6 @@ where
                 }
                 Poll::Ready(Ok(())) => {}
             }
-            let is_first = self.first.is_some();
             let request = match self.first.take() {
                 Some(first) => Some(first),
                 None => match input.poll_next_unpin(context) {
@@ -228,37 +210,26 @@ where
                 self.silent_since = Instant::now();
                 self.patience.as_mut().reset(self.silent_since + self.stall);
             }
-            let end = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-            self.sent = end.as_ref().map(to_position);
-            self.unanswered.push_back((end, entry_bytes(&request)));
+            self.sent = request.last_log_id().as_ref().map(to_position);
+            self.unanswered.push_back(entry_bytes(&request));
             self.announced_commit.announce(request.leader_commit.as_ref());
-            let is_purged = !is_first && is_empty_after_purge(&request, self.sent_commit);
-            self.sent_commit = request.leader_commit;
             // Cannot fail: the place was reserved, and the responses tell of a peer that is gone.
             let _ = sender.send_item(append_to_wire(self.route.take(), request));
-            // Any stream may be the one that holds the log back: see `compaction`.
-            if is_purged || self.overdue_purge().is_some() {
-                self.input = None;
-            }
             self.restart_idle_timer();
         }
     }
 
-    /// The index of a purge that has become overdue since this stream began.
-    fn overdue_purge(&self) -> Option<u64> {
-        Some(self.snapshot_below.load(Ordering::Relaxed)).filter(|index| *index > self.snapshot_below_at_start)
-    }
-
     /// Whether the log that a peer needs is to be purged, if it matches up to `matched`.
     fn needs_snapshot(&self, matched: Option<&LogId>) -> bool {
-        self.overdue_purge().is_some_and(|index| matched.map_or(0, LogId::index) < index)
+        let index = self.snapshot_below.load(Ordering::Relaxed);
+        index > self.snapshot_below_at_start && matched.map_or(0, LogId::index) < index
     }
 
     /// Ready once the peer has been silent for too long.
     fn poll_timeout(&mut self, context: &mut Context<'_>) -> Poll<()> {
         ready!(self.patience.as_mut().poll(context));
-        let oldest = self.unanswered.front().map_or(0, |(_, bytes)| *bytes);
-        let all: usize = self.unanswered.iter().map(|(_, bytes)| bytes).sum();
+        let oldest = self.unanswered.front().copied().unwrap_or(0);
+        let all: usize = self.unanswered.iter().sum();
         let transfer = shared_transfer(oldest.max(all.min(CONGESTED_BYTES)), self.peer_count);
         let deadline = self.silent_since + self.stall + transfer;
         self.patience.as_mut().reset(deadline);
@@ -266,26 +237,21 @@ where
     }
 
     fn receive(&mut self, context: &mut Context<'_>) -> Poll<Option<Answer>> {
-        loop {
-            let Some(response) = ready!(self.responses.poll_next_unpin(context)) else { return Poll::Ready(None) };
-            self.silent_since = Instant::now();
-            self.patience.as_mut().reset(self.silent_since + self.stall);
-            self.restart_idle_timer();
-            self.unanswered.pop_front();
-            let answer = response.map_err(unreachable).and_then(append_result_from_wire);
-            match &answer {
-                Ok(Ok(matched)) if self.needs_snapshot(matched.as_ref()) => {
-                    tracing::warn!(
-                        peer = self.peer,
-                        "a member accepts log entries more slowly than they are written; sending it a snapshot instead"
-                    );
-                    let status = Status::aborted("the peer is too slow to catch up from the retained log");
-                    return Poll::Ready(Some(Err(unreachable(status))));
-                }
-                Ok(Ok(matched)) if self.unanswered.front().is_some_and(|(end, _)| end <= matched) => {}
-                _ => return Poll::Ready(Some(answer)),
-            }
+        let Some(response) = ready!(self.responses.poll_next_unpin(context)) else { return Poll::Ready(None) };
+        self.silent_since = Instant::now();
+        self.patience.as_mut().reset(self.silent_since + self.stall);
+        self.restart_idle_timer();
+        self.unanswered.pop_front();
+        let answer = response.map_err(unreachable).and_then(append_result_from_wire);
+        if matches!(&answer, Ok(Ok(matched)) if self.needs_snapshot(matched.as_ref())) {
+            tracing::warn!(
+                peer = self.peer,
+                "a member accepts log entries more slowly than they are written; sending it a snapshot instead"
+            );
+            let status = Status::aborted("the peer is too slow to catch up from the retained log");
+            return Poll::Ready(Some(Err(unreachable(status))));
         }
+        Poll::Ready(Some(answer))
     }
 }
 
@@ -316,20 +282,6 @@ where
     }
 }
 
-/// Whether a request is empty because its entries were purged. At the end of the log, an empty request carries a commit
-/// position that is newer than the one before, and not beyond that end.
-///
-/// Such a stream must end, because openraft looks for new work only between streams, or at the end of the log:
-/// ```text
-/// stream   is to send the entries after 37
-/// leader   learns by a heartbeat that the peer has lost its log, sends snapshot 41, and purges up to 41
-/// stream   sends empty requests for ever; the peer has the snapshot, so it reports no conflict
-/// ```
-fn is_empty_after_purge(request: &AppendEntriesRequest<Types>, commit_before: Option<LogId>) -> bool {
-    let commit = request.leader_commit;
-    request.entries.is_empty() && (commit <= commit_before || commit > request.prev_log_id)
-}
-
 /// Roughly the bytes of a request's entries on the wire.
 pub(super) fn entry_bytes(request: &AppendEntriesRequest<Types>) -> usize {
     const OVERHEAD_BYTES: usize = 32;
@@ -341,7 +293,7 @@ pub(super) fn entry_bytes(request: &AppendEntriesRequest<Types>) -> usize {
 mod tests {
     use futures_util::poll;
     use openraft::errors::RPCError;
-    use openraft::raft::StreamAppendError;
+    use openraft::raft::AppendError;
     use tokio_stream::wrappers::ReceiverStream;
 
     use super::*;
@@ -417,20 +369,6 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_does_not_vouch_for_a_later_request_that_ends_where_it_does() {
-        let (mut appends, mut peer) = open(request(0, 3));
-        assert!(poll!(appends.next()).is_pending());
-        peer.requests.send(request(3, 3)).await.unwrap();
-        assert!(poll!(appends.next()).is_pending());
-        assert_eq!(peer.sent.try_recv().unwrap().entries.len(), 3);
-        assert_eq!(peer.sent.try_recv().unwrap().entries.len(), 0);
-        peer.matches(3).await;
-        assert!(poll!(appends.next()).is_pending(), "only the first request is answered");
-        peer.matches(3).await;
-        assert_eq!(appends.next().await.unwrap().unwrap(), Ok(Some(id(3))));
-    }
-
-    #[tokio::test]
     async fn answers_to_requests_with_entries_are_passed_on_one_by_one() {
         let (mut appends, peer) = open(request(0, 1));
         peer.requests.send(request(1, 2)).await.unwrap();
@@ -489,55 +427,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_ends_when_its_entries_are_purged() {
-        let with_commit = |commit, request| AppendEntriesRequest { leader_commit: Some(id(commit)), ..request };
-        // The commit position stays where it is if a quorum needs this peer.
-        for commit in [9, 2] {
-            let (mut appends, mut peer) = open(request(0, 1));
-            // A request with entries, and an empty one with a new commit position: the stream stays open.
-            for request in [request(1, 2), with_commit(2, request(2, 2))] {
-                peer.requests.send(request).await.unwrap();
-            }
-            assert!(poll!(appends.next()).is_pending());
-            assert!(!peer.sent.is_closed());
-
-            peer.requests.send(with_commit(commit, request(2, 2))).await.unwrap();
-            assert!(poll!(appends.next()).is_pending());
-            assert!(peer.sent.is_closed());
-            assert_eq!(peer.sent.recv_many(&mut Vec::new(), 16).await, 4);
-            for last in [1, 2, 2, 2] {
-                peer.matches(last).await;
-            }
-            drop(peer);
-            let answers: Vec<_> = appends.map(Result::unwrap).collect().await;
-            assert_eq!(answers, [Ok(Some(id(1))), Ok(Some(id(2)))]);
-        }
-    }
-
-    #[tokio::test]
-    async fn an_overdue_purge_also_ends_the_stream_of_a_peer_that_keeps_up() {
-        let (mut appends, peer) = open_after(1, request(1, 2));
-        assert!(poll!(appends.next()).is_pending());
-        assert!(!peer.sent.is_closed(), "that purge was overdue before the stream began");
-
-        peer.snapshot_below.store(2, Ordering::Relaxed);
-        peer.requests.send(request(2, 3)).await.unwrap();
-        assert!(poll!(appends.next()).is_pending());
-        assert!(peer.sent.is_closed());
-        peer.matches(2).await;
-        peer.matches(3).await;
-        drop(peer);
-        let answers: Vec<_> = appends.map(Result::unwrap).collect().await;
-        assert_eq!(answers, [Ok(Some(id(2))), Ok(Some(id(3)))]);
-    }
-
-    #[tokio::test]
     async fn a_conflict_is_passed_on_at_once_and_ends_the_stream() {
         let (mut appends, peer) = open(request(3, 3));
         peer.requests.send(request(3, 3)).await.unwrap();
         assert!(poll!(appends.next()).is_pending());
-        peer.answers.send(Ok(append_result_to_wire(&Err(StreamAppendError::Conflict(id(3)))))).await.unwrap();
-        assert_eq!(appends.next().await.unwrap().unwrap(), Err(StreamAppendError::Conflict(id(3))));
+        let conflict = Err(AppendError::Conflict { log_id: id(3), hint: None });
+        peer.answers.send(Ok(append_result_to_wire(&conflict))).await.unwrap();
+        assert_eq!(appends.next().await.unwrap().unwrap(), conflict);
         assert!(appends.next().await.is_none());
     }
 

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::pin::pin;
 
 use futures_util::{StreamExt, TryFutureExt};
-use openraft::raft::StreamAppendError;
+use openraft::raft::AppendError;
 use tokio::sync::mpsc;
 
 use super::network::Peers;
@@ -79,7 +79,7 @@ impl Voter {
                 response = responses.next() => {
                     let result = append_result_from_wire(response?.ok()?).ok()?;
                     let round = unanswered.pop_front()?;
-                    if !matches!(result, Err(StreamAppendError::HigherVote(_))) {
+                    if !matches!(result, Err(AppendError::HigherVote(_))) {
                         // The round may have its quorum already.
                         let _ = round.try_send(self.id);
                     }

@@ -18,8 +18,8 @@ use openraft::network::{
     Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption, RaftNetworkFactory,
 };
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
@@ -152,8 +152,7 @@ impl Peers {
         self.priorities.keep_only(self.local.node_id, |id| members.contains_key(&id));
     }
 
-    /// The current address of a member; `member` may be outdated, since openraft keeps the one that it first connected
-    /// with.
+    /// The current address of a member; `member` is outdated until the membership records that it has moved.
     pub(crate) fn address_of(&self, id: u32, member: &Member) -> String {
         let known_addresses = self.known_addresses.lock();
         let known = known_addresses.get(&id).filter(|known| known.incarnation == member.incarnation);
@@ -380,16 +379,6 @@ impl Connection {
         }
     }
 
-    /// openraft keeps this client when a learner gets another incarnation: at the first start of one that was added
-    /// before, and by a self-replacement. A voter's incarnation never changes.
-    fn learn_incarnation(&mut self) {
-        if let Some(known) = self.peers.known_addresses.lock().get(&self.target)
-            && known.incarnation != self.member.incarnation
-        {
-            (self.member.incarnation, self.member.peer_address) = (known.incarnation, known.address.clone());
-        }
-    }
-
     fn client(&self, class: ConnectionClass) -> Result<PeerClient<Channel>, RPCError<Types>> {
         self.peers.client(&self.peers.address_of(self.target, &self.member), class).map_err(unreachable)
     }
@@ -414,8 +403,7 @@ impl Connection {
         &mut self,
         mut request: AppendEntriesRequest<Types>,
         patience: Duration,
-    ) -> Result<StreamAppendResult<Types>, RPCError<Types>> {
-        self.learn_incarnation();
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         self.peers.announced_commit.announce(request.leader_commit.as_ref());
         let named_by_openraft = request.prev_log_id;
         request.prev_log_id = self.peers.acknowledged.last(self.follower(request.vote)).max(named_by_openraft);
@@ -435,7 +423,7 @@ impl Connection {
         self.peers.promises.note(self.target, &answer);
         match append_result_from_wire(answer)? {
             // openraft knows already, or learns it by its next append.
-            Err(StreamAppendError::Conflict(_)) if names_more => Ok(Ok(None)),
+            Err(AppendError::Conflict { .. }) if names_more => Ok(Ok(None)),
             result => Ok(result),
         }
     }
@@ -456,7 +444,7 @@ impl Connection {
     async fn answer_without_entries(
         &mut self,
         request: &AppendEntriesRequest<Types>,
-    ) -> Result<Option<StreamAppendResult<Types>>, RPCError<Types>> {
+    ) -> Result<Option<AppendResult<Types>>, RPCError<Types>> {
         let bytes = entry_bytes(request);
         if bytes < LARGE_PACKET_BYTES {
             return Ok(None);
@@ -467,7 +455,7 @@ impl Connection {
         let inherited = latest_first.find(|id| to_position(id).term.get() < request.vote.leader_id().term);
         if let Some(entry) = inherited.or(last) {
             let answer = self.ask_for_entry(request.vote, entry).await?;
-            if !matches!(answer, Err(StreamAppendError::Conflict(_))) {
+            if !matches!(answer, Err(AppendError::Conflict { .. })) {
                 return Ok(Some(answer));
             }
         }
@@ -481,11 +469,7 @@ impl Connection {
     }
 
     /// Asks whether the member has an entry on its disk, by appending nothing after it.
-    async fn ask_for_entry(
-        &mut self,
-        vote: RaftVote,
-        entry: LogId,
-    ) -> Result<StreamAppendResult<Types>, RPCError<Types>> {
+    async fn ask_for_entry(&mut self, vote: RaftVote, entry: LogId) -> Result<AppendResult<Types>, RPCError<Types>> {
         let empty = AppendEntriesRequest { vote, prev_log_id: Some(entry), entries: Vec::new(), leader_commit: None };
         let request = append_to_wire(Some(self.route()), empty);
         let mut client = self.client(self.class)?;
@@ -511,7 +495,7 @@ impl NetStreamAppend<Types> for Connection {
         &'s mut self,
         mut input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>, RPCError<Types>>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>, RPCError<Types>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
@@ -525,10 +509,7 @@ impl NetStreamAppend<Types> for Connection {
             return Box::pin(async { Ok(answers.boxed()) });
         }
         Box::pin(async move {
-            // openraft backs off inside the stream of requests. A transport polls that only once it is connected, so
-            // without waiting for the first request here an unreachable peer would be tried without a pause.
             let Some(first) = input.next().await else { return Ok(stream::empty().boxed()) };
-            self.learn_incarnation();
             let (peer, replication) = (self.target, Arc::clone(&self.peers.replication));
             let note_failure = move |_: &RPCError<Types>| replication.note_failure(peer);
             if let Some(answer) = self.answer_without_entries(&first).await.inspect_err(&note_failure)? {
@@ -626,15 +607,15 @@ impl NetSnapshot<Types> for Connection {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        self.learn_incarnation();
         let index = snapshot.snapshot.position().index.get();
         // Looked up for every attempt: openraft retries with the member as it was at the first one.
         let address = self.peers.address_of(self.target, &self.member);
+        let transfer = self.peers.replication.snapshot_transfer(self.target);
         let sent = tokio::select! {
             closed = cancel => Err(closed),
             sent = send_snapshot(&self.peers, self.route(), &address, vote, snapshot.snapshot) => Ok(sent),
         };
-        self.peers.replication.note_snapshot_end(self.target);
+        drop(transfer);
         match sent? {
             Ok(vote) => {
                 self.snapshot_failures.clear();

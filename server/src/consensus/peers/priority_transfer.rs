@@ -15,7 +15,7 @@ use crate::consensus::election::{
     Candidate, Ineligible, MANUAL_TRANSFER_HOLD, Preference, Ranking, Requirements, Transfer, TransferError,
     responsive_members,
 };
-use crate::consensus::types::{LogId, Member};
+use crate::consensus::types::{LogId, Member, server_state};
 
 /// The shortest time between two checks.
 const ROUND: Duration = Duration::from_secs(1);
@@ -42,7 +42,7 @@ pub(crate) struct PriorityTransfer {
 impl PriorityTransfer {
     /// Runs until openraft stops.
     pub(crate) async fn run(self) {
-        let (mut node, mut ranking) = (self.transfer.raft.server_metrics(), self.peers.priorities.subscribe());
+        let (mut node, mut ranking) = (server_state(&self.transfer.raft), self.peers.priorities.subscribe());
         let (mut preference, mut term_and_membership) = (Preference::default(), None);
         let (mut logged, mut logged_hold) = (BTreeMap::new(), None);
         while self.transfer.raft.metrics().borrow_watched().running_state.is_ok() {

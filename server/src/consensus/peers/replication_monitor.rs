@@ -74,9 +74,9 @@ impl ReplicationHealth {
         self.receiving_snapshot.lock().insert(id);
     }
 
-    pub(super) fn note_snapshot_end(&self, id: u32) {
-        self.receiving_snapshot.lock().remove(&id);
-        self.failed.lock().remove(&id);
+    /// The transfer of a snapshot to a member ends when the result is dropped.
+    pub(super) fn snapshot_transfer(&self, id: u32) -> SnapshotTransfer<'_> {
+        SnapshotTransfer { health: self, id }
     }
 
     /// Why this node cannot commit entries as the leader, or receives none as a follower.
@@ -86,6 +86,19 @@ impl ReplicationHealth {
 
     fn has_failed_since(&self, id: u32, since: Moment) -> bool {
         !self.receiving_snapshot.lock().contains(&id) && self.failed.lock().get(&id).is_some_and(|at| *at >= since)
+    }
+}
+
+/// A guard, because openraft cancels a transfer by dropping its future.
+pub(super) struct SnapshotTransfer<'a> {
+    health: &'a ReplicationHealth,
+    id: u32,
+}
+
+impl Drop for SnapshotTransfer<'_> {
+    fn drop(&mut self) {
+        self.health.receiving_snapshot.lock().remove(&self.id);
+        self.health.failed.lock().remove(&self.id);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use d_engine_proto::v1;
 use openraft::errors::{RPCError, Unreachable};
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteRequest, VoteResponse};
 use tonic::Status;
 
 use crate::consensus::types::{LogId, RaftVote, Types, entry, from_vote, to_position, to_vote};
@@ -68,26 +68,22 @@ pub(crate) fn append_from_wire(request: v1::AppendRequest) -> Result<AppendEntri
     })
 }
 
-pub(crate) fn append_result_to_wire(result: &StreamAppendResult<Types>) -> v1::AppendResponse {
+pub(crate) fn append_result_to_wire(result: &AppendResult<Types>) -> v1::AppendResponse {
     use v1::append_response::{Matched, Result as Wire};
     let result = match result {
         Ok(last) => Wire::Matched(Matched { last: last.as_ref().map(log_id_to_wire) }),
-        Err(StreamAppendError::Conflict(id)) => Wire::Conflict(log_id_to_wire(id)),
-        Err(StreamAppendError::HigherVote(vote)) => Wire::HigherVote(vote_to_wire(vote)),
+        Err(AppendError::Conflict { log_id, .. }) => Wire::Conflict(log_id_to_wire(log_id)),
+        Err(AppendError::HigherVote(vote)) => Wire::HigherVote(vote_to_wire(vote)),
     };
     v1::AppendResponse { result: Some(result), ..v1::AppendResponse::default() }
 }
 
-pub(super) fn append_result_from_wire(
-    response: v1::AppendResponse,
-) -> Result<StreamAppendResult<Types>, RPCError<Types>> {
+pub(super) fn append_result_from_wire(response: v1::AppendResponse) -> Result<AppendResult<Types>, RPCError<Types>> {
     use v1::append_response::Result as Wire;
     Ok(match response.result {
         Some(Wire::Matched(matched)) => Ok(matched.last.map(log_id_from_wire)),
-        Some(Wire::Conflict(id)) => Err(StreamAppendError::Conflict(log_id_from_wire(id))),
-        Some(Wire::HigherVote(vote)) => {
-            Err(StreamAppendError::HigherVote(vote_from_wire(Some(vote)).map_err(unreachable)?))
-        }
+        Some(Wire::Conflict(id)) => Err(AppendError::Conflict { log_id: log_id_from_wire(id), hint: None }),
+        Some(Wire::HigherVote(vote)) => Err(AppendError::HigherVote(vote_from_wire(Some(vote)).map_err(unreachable)?)),
         None => return Err(unreachable(Status::invalid_argument("an append response has no result"))),
     })
 }
@@ -97,13 +93,21 @@ pub(super) fn vote_request_to_wire(route: v1::Route, request: &VoteRequest<Types
         route: Some(route),
         vote: Some(vote_to_wire(&request.vote)),
         last_log: request.last_log_id.as_ref().map(log_id_to_wire),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
     }
 }
 
-pub(crate) fn vote_request_from_wire(request: &v1::VoteRequest) -> Result<VoteRequest<Types>, Status> {
-    let mut vote = VoteRequest::new(vote_from_wire(request.vote)?, request.last_log.map(log_id_from_wire));
-    vote.leadership_transfer = request.leadership_transfer;
+/// The message does not name the leader that asked for a transfer. A successor campaigns in the term after that
+/// leader's, and a term has one leader. So if `promised`, this node's vote, is for the leader of that term, it is the
+/// one. Any other transfer is an ordinary election here: it must not override the lease of another leader.
+pub(crate) fn vote_request_from_wire(
+    request: &v1::VoteRequest,
+    promised: RaftVote,
+) -> Result<VoteRequest<Types>, Status> {
+    let mut vote = VoteRequest::<Types>::new(vote_from_wire(request.vote)?, request.last_log.map(log_id_from_wire));
+    let is_next_term = promised.leader_id().term.checked_add(1) == Some(vote.vote.leader_id().term);
+    vote.leadership_transfer_from =
+        (request.leadership_transfer && promised.is_committed() && is_next_term).then_some(promised);
     Ok(vote)
 }
 

@@ -261,6 +261,24 @@ async fn a_process_with_a_copy_of_a_member_s_directory_gets_no_vote_and_the_memb
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn only_a_transfer_from_the_current_leader_overrides_its_lease() {
+    let (cluster, mut voter, transfer) = voter_and_candidate().await;
+    let leader = cluster.leader().await.consensus.leader().unwrap();
+    let (route, vote) = (transfer.route.unwrap(), transfer.vote.unwrap());
+    let from_another_leader = v1::VoteRequest { vote: Some(v1::Vote { term: leader.term + 2, ..vote }), ..transfer };
+    let with_the_leaders_id = v1::VoteRequest {
+        route: Some(v1::Route { from: leader.leader_id, from_process: 0, ..route }),
+        vote: Some(v1::Vote { node_id: leader.leader_id, ..vote }),
+        leadership_transfer: false,
+        ..transfer
+    };
+    for request in [from_another_leader, with_the_leaders_id] {
+        assert!(!within(voter.vote(request)).await.unwrap().into_inner().granted, "{request:?}");
+    }
+    assert!(within(voter.vote(transfer)).await.unwrap().into_inner().granted);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_voter_that_lacks_what_it_has_acknowledged_elects_nobody() {
     let (cluster, mut voter, request) = voter_and_candidate().await;
     let leader = cluster.leader().await.consensus.leader().unwrap();

@@ -9,6 +9,7 @@ use openraft::raft::responder::Responder;
 use openraft::{OptionalSend, RaftTypeConfig};
 
 use super::entry::Batch;
+use super::joint_consensus::JointChange;
 use super::member::Member;
 use super::runtime::Runtime;
 use crate::storage::{LogPosition, Vote};
@@ -21,7 +22,7 @@ pub(crate) struct Types;
 pub(super) type LeaderId = leader_id_std::LeaderId<u64, u32>;
 pub(crate) type LogId = openraft::alias::LogIdOf<Types>;
 pub(crate) type RaftVote = openraft::alias::VoteOf<Types>;
-pub(crate) type Payload = openraft::EntryPayload<Batch, u32, Member>;
+pub(crate) type Payload = openraft::EntryPayload<Batch, RaftMembership>;
 pub(crate) type Entry = openraft::alias::EntryOf<Types>;
 pub(crate) type RaftMembership = openraft::Membership<u32, Member>;
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<Types>;
@@ -36,6 +37,8 @@ impl RaftTypeConfig for Types {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = openraft::impls::Vote<LeaderId>;
+    type Membership = RaftMembership;
+    type MembershipEdit = JointChange;
     type Payload = Payload;
     type Entry = openraft::Entry<<LeaderId as openraft::vote::RaftLeaderId>::Committed, Payload>;
     type AsyncRuntime = Runtime;

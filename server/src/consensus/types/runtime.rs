@@ -33,6 +33,14 @@ impl openraft::Instant for RaftInstant {
     fn now() -> Self {
         Self(Moment::now())
     }
+
+    fn checked_add(&self, duration: Duration) -> Option<Self> {
+        Some(*self + duration).filter(|later| *later - *self == duration)
+    }
+
+    fn checked_sub(&self, duration: Duration) -> Option<Self> {
+        Some(*self - duration).filter(|earlier| *self - *earlier == duration)
+    }
 }
 
 impl Add<Duration> for RaftInstant {

@@ -9,7 +9,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 
 use crate::clock::Moment;
 use crate::consensus::membership::manager::MembershipTask;
-use crate::consensus::types::Member;
+use crate::consensus::types::{Member, server_state};
 use crate::limits::{SELF_REPLACEMENT_WINDOW, SELF_REPLACEMENTS_MAX};
 
 impl MembershipTask {
@@ -17,7 +17,7 @@ impl MembershipTask {
     pub(crate) async fn count_replacements(self) {
         let (local, state) = (&self.bootstrap.local, &self.bootstrap.self_replacement);
         let incarnation = |members: &BTreeMap<u32, Member>, id| members.get(&id).map(|member| member.incarnation);
-        let mut metrics = self.raft.server_metrics();
+        let mut metrics = server_state(&self.raft);
         let mut before = BTreeMap::new();
         loop {
             let committed = metrics.borrow_watched().committed_membership_config.clone();

@@ -1,0 +1,85 @@
+//! Makes every change of the voters pass through joint consensus.
+//!
+//! openraft skips the joint configuration where the old and the new quorums intersect, as when one voter is added or
+//! removed. The change would then commit without a quorum of the previous voters: the leader of two voters could demote
+//! the other one by itself. `membership` and `roles` rely on that quorum.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::time::Duration;
+
+use openraft::errors::{ClientWriteError, MembershipError, RaftError};
+use openraft::membership::{RaftMembership as _, RaftMembershipEdit};
+use openraft::raft::ClientWriteResponse;
+use openraft::storage::RaftStateMachine;
+use openraft::{ChangeMembers, Precondition, RaftMetrics, ServerState};
+
+use super::member::Member;
+use super::raft::{RaftMembership, Types, to_position};
+
+/// One step of a membership change. If the change names new voters, the step ends in the joint configuration.
+#[derive(Debug)]
+pub(crate) struct JointChange(ChangeMembers<u32, Member>);
+
+impl fmt::Display for JointChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl RaftMembershipEdit<RaftMembership> for JointChange {
+    type Error = <ChangeMembers<u32, Member> as RaftMembershipEdit<RaftMembership>>::Error;
+
+    fn apply(self, now: &RaftMembership, retain: bool) -> Result<RaftMembership, MembershipError<u32, Self::Error>> {
+        let goal = self.0.apply(now, retain)?;
+        let has_new_voters = goal.get_joint_config().iter().any(|voters| !now.get_joint_config().contains(voters));
+        Ok(if has_new_voters { now.joint_with(&goal) } else { goal })
+    }
+}
+
+/// Makes a change, if the precondition holds, and leaves joint consensus. A demoted voter stays a learner.
+///
+/// openraft rejects a change until the leader has committed an entry of its own term. `timeout` bounds the wait for
+/// that entry.
+pub(crate) async fn change_membership(
+    raft: &openraft::Raft<Types, impl RaftStateMachine<Types>>,
+    change: ChangeMembers<u32, Member>,
+    precondition: Option<Precondition<Types>>,
+    timeout: Duration,
+) -> Result<ClientWriteResponse<Types>, RaftError<Types, ClientWriteError<Types>>> {
+    let is_decided = |metrics: &RaftMetrics<Types>| {
+        let committed_in = metrics.local_committed.map(|id| to_position(&id).term.get());
+        metrics.state != ServerState::Leader || committed_in == Some(metrics.current_term)
+    };
+    // After a timeout, the change itself fails with the reason.
+    let _ = raft.wait(Some(timeout)).metrics(is_decided, "the first entry of the term is committed").await;
+    let first = raft.change_membership_if(JointChange(change), true, precondition).await?;
+    if first.membership.as_ref().is_none_or(|membership| membership.get_joint_config().len() == 1) {
+        return Ok(first);
+    }
+    let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: Some(first.log_id) };
+    raft.change_membership_if(JointChange(ChangeMembers::AddVoterIds(BTreeSet::new())), true, [unchanged]).await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    /// The sets of voters after one step, among members 1 to 3.
+    fn after(voters: &[&[u32]], change: ChangeMembers<u32, Member>) -> Vec<Vec<u32>> {
+        let voters = voters.iter().map(|ids| ids.iter().copied().collect()).collect();
+        let members: BTreeMap<_, _> = (1..=3).map(|id| (id, Member::default())).collect();
+        let next = JointChange(change).apply(&RaftMembership::new(voters, members).unwrap(), true).unwrap();
+        next.get_joint_config().iter().map(|ids| ids.iter().copied().collect()).collect()
+    }
+
+    #[test]
+    fn a_change_of_one_voter_passes_through_joint_consensus() {
+        assert_eq!(after(&[&[1, 2]], ChangeMembers::RemoveVoters([2].into())), [vec![1, 2], vec![1]]);
+        assert_eq!(after(&[&[1, 2]], ChangeMembers::AddVoterIds([3].into())), [vec![1, 2], vec![1, 2, 3]]);
+        assert_eq!(after(&[&[1, 2], &[1]], ChangeMembers::AddVoterIds([].into())), [[1]]);
+        assert_eq!(after(&[&[1, 2]], ChangeMembers::RemoveNodes([3].into())), [[1, 2]]);
+    }
+}

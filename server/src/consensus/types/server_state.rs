@@ -1,0 +1,71 @@
+//! Follows a node's vote, role, leader and membership.
+//!
+//! openraft's server metrics also carry the time of the last contact with the leader, so on a follower they change with
+//! every append. One task drops that field, and the tasks that follow the other fields sleep until one of those changes.
+
+use std::sync::{Arc, OnceLock};
+
+use openraft::alias::WatchReceiverOf;
+use openraft::async_runtime::watch::{WatchReceiver, WatchSender};
+use openraft::metrics::RaftServerMetrics;
+use openraft::storage::RaftStateMachine;
+use openraft::type_config::TypeConfigExt;
+
+use super::raft::Types;
+
+type Receiver = WatchReceiverOf<Types, RaftServerMetrics<Types>>;
+
+/// Shared by all callers of [`server_state`] on one node.
+#[derive(Clone, Default)]
+struct Shared(Arc<OnceLock<Receiver>>);
+
+/// openraft's server metrics without `last_leader_contact`. The channel closes when openraft stops.
+pub(crate) fn server_state(raft: &openraft::Raft<Types, impl RaftStateMachine<Types>>) -> Receiver {
+    #[expect(clippy::disallowed_methods, reason = "this is the replacement")]
+    let start = || without_contact(raft.server_metrics());
+    raft.extension::<Shared>().0.get_or_init(start).clone()
+}
+
+fn without_contact(mut source: Receiver) -> Receiver {
+    let read = |source: &Receiver| {
+        let mut state = source.borrow_watched().clone();
+        state.last_leader_contact = None;
+        state
+    };
+    let (sender, receiver) = Types::watch_channel(read(&source));
+    drop(Types::spawn(async move {
+        while source.changed().await.is_ok() {
+            sender.send_if_different(read(&source));
+        }
+    }));
+    receiver
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::{Instant, ServerState};
+
+    use super::*;
+    use crate::consensus::types::{RaftInstant, RaftVote};
+
+    #[tokio::test]
+    async fn contact_with_the_leader_is_not_a_change() {
+        let (sender, source) = Types::watch_channel(RaftServerMetrics::<Types> {
+            id: 1,
+            vote: RaftVote::new(0, 1),
+            state: ServerState::Follower,
+            current_leader: None,
+            last_leader_contact: None,
+            membership_config: Arc::default(),
+            committed_membership_config: Arc::default(),
+        });
+        let mut state = without_contact(source);
+        sender.send_if_modified(|metrics| metrics.current_leader.replace(2).is_none());
+        state.changed().await.unwrap();
+        assert_eq!(state.borrow_watched().current_leader, Some(2));
+
+        sender.send_if_modified(|metrics| metrics.last_leader_contact.replace(RaftInstant::now().into()).is_none());
+        drop(sender);
+        assert!(state.changed().await.is_err());
+    }
+}
