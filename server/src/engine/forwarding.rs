@@ -330,11 +330,20 @@ impl Engine {
         if matches!(call, Call::Command(_)) {
             return self.retry(deadline, attempt).await;
         }
-        // Retried whatever became of the last attempt.
+        // Retried whatever became of the last attempt. A change that may have been made must not end as "not applied".
+        // Clients rely on nothing after a failed renewal or read, and etcd's act on "no leader".
+        let is_change = !matches!(call, Call::Renewals(_) | Call::TimeToLive(_));
+        let mut unknown = None;
         loop {
-            match attempt().await {
-                Err(error) if self.should_retry(&error, deadline).await => {}
-                done => return done,
+            let error = match attempt().await {
+                Ok(answer) => return Ok(answer),
+                Err(error) => error,
+            };
+            if !self.should_retry(&error, deadline).await {
+                return Err(unknown.unwrap_or(error));
+            }
+            if is_change && error.detail().outcome() != v1::Outcome::NotApplied {
+                unknown = Some(error);
             }
         }
     }

@@ -2,6 +2,7 @@
 
 mod behind;
 mod counters;
+mod member_changes;
 mod pacing;
 mod pipeline;
 mod policy;

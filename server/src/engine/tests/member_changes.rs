@@ -1,0 +1,67 @@
+//! What a member reports of a change that it forwards, if the leader's responses leave the outcome open.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use d_engine_proto::v1::change_member_request::Change;
+use d_engine_proto::v1::forwarded_answer::Answer;
+use futures_util::FutureExt;
+use prost::Message;
+
+use super::*;
+use crate::services::serve_peers;
+
+/// The engine of a learner. Its leader responds to each forwarded change or renewal with the next of these errors.
+async fn learner_with_responses(errors: Vec<v1::ErrorDetail>) -> (Engine, [tempfile::TempDir; 2]) {
+    let listeners = [listen().await, listen().await];
+    let members = [member(1, &listeners[0]), v1::InitialMember { learner: true, ..member(2, &listeners[1]) }];
+    let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let mut node_config = RaftNodeConfig::default();
+    node_config.raft.read_consistency.lease_duration = Duration::from_secs(10);
+    node_config.raft.election.heartbeat_interval = Some(Duration::from_secs(1));
+    let mut nodes = Vec::new();
+    for ((listener, directory), id) in listeners.into_iter().zip(&directories).zip(1..) {
+        let kv = Arc::new(KvStateMachine::open(&directory.path().join("state")).unwrap());
+        let (log, metrics) = (Arc::new(MemoryStorageEngine::default()), Arc::new(Metrics::new()));
+        let config = consensus_config(id, &members, &node_config, directory.path());
+        let (consensus, peers) = Consensus::start(config, log, kv.clone(), metrics.clone(), None).await.unwrap();
+        tokio::spawn(serve_peers(listener, peers, &node_config, None, metrics.clone(), std::future::pending()));
+        nodes.push((consensus, kv, metrics));
+    }
+    let next = AtomicUsize::new(0);
+    let respond = move |call, _| {
+        let is_report =
+            matches!(v1::ForwardedCall::decode(call).unwrap().call, Some(v1::forwarded_call::Call::DiskReport(_)));
+        let detail = if is_report { None } else { errors.get(next.fetch_add(1, Ordering::Relaxed)).cloned() };
+        let answer = Some(Answer::Error(v1::ForwardedError { detail, message: "as the test wants it".to_owned() }));
+        std::future::ready(bytes::Bytes::from(v1::ForwardedAnswer { answer }.encode_to_vec())).boxed()
+    };
+    nodes[0].0.handle_forwarded(Arc::new(respond), || false);
+    let (consensus, kv, metrics) = nodes[1].clone();
+    within(consensus.leader_changes().wait_for(Option::is_some)).await.unwrap();
+    // Keeps the leader running.
+    tokio::spawn(async move {
+        let _nodes = nodes;
+        std::future::pending::<()>().await;
+    });
+    (Engine::new(consensus, kv, config(), metrics), directories)
+}
+
+/// The first attempt may have made the change, which may even be why the last one is rejected.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rejected_retry_does_not_hide_that_a_change_may_have_been_made() {
+    let attempts = [
+        v1::ErrorDetail::of(ErrorCode::LeadershipLost, Outcome::Unknown),
+        v1::ErrorDetail::of(ErrorCode::NotLeader, Outcome::NotApplied),
+        v1::ErrorDetail::of(ErrorCode::FailedPrecondition, Outcome::NotApplied),
+    ];
+    let (engine, _directories) = learner_with_responses([&attempts[..], &attempts, &attempts[1..]].concat()).await;
+    let placement = v1::MemberPlacement { id: 3, is_new: true, ..Default::default() };
+    let added = engine.place_member_anywhere(placement, soon()).await;
+    assert_eq!(added.unwrap_err().detail().outcome(), Outcome::Unknown);
+
+    // The second time, every attempt is certain.
+    for outcome in [Outcome::Unknown, Outcome::NotApplied] {
+        let removed = engine.change_member_anywhere(Change::Remove(v1::RemoveMember { id: 3 }), soon()).await;
+        assert_eq!(removed.unwrap_err().detail().outcome(), outcome);
+    }
+}
