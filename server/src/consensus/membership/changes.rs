@@ -42,6 +42,9 @@ impl MembershipTask {
         if self.leadership.lease_was_given_up(view.vote.leader_id().term) {
             return Err(ChangeError::NotLeader);
         }
+        // Every result below rests on the latest membership, also "nothing to do" and "no such member", which the
+        // caller of a repeated change takes for success.
+        view.check_complete()?;
         let change = match job {
             Job::Change(change) => change,
             Job::Place(placement) => return self.place(&view, placement).await,
@@ -60,7 +63,7 @@ impl MembershipTask {
                     application: hello.application_address.clone(),
                 };
                 match view.members.get(&id) {
-                    Some(member) if member.incarnation == hello.incarnation => return view.check_complete(),
+                    Some(member) if member.incarnation == hello.incarnation => return Ok(()),
                     Some(_) => return Err(ChangeError::IdTaken { id: NodeId(id) }),
                     None => self.check_fitness(&addresses.peer, &hello)?,
                 }
@@ -127,7 +130,7 @@ impl MembershipTask {
             return Err(ChangeError::NoMember { id: NodeId(id) });
         }
         if view.voters.contains(&id) {
-            return view.check_complete();
+            return Ok(());
         }
         view.caught_up(id)?;
         if !self.has_arrived(view, id).await {
@@ -142,16 +145,12 @@ impl MembershipTask {
     /// Makes a voter a learner that nobody promotes. If that voter is this node, hands over leadership instead and
     /// returns `NotLeader`.
     async fn demote(&self, view: &View, id: u32, force: bool) -> Result<(), ChangeError> {
-        let Some(member) = view.members.get(&id) else {
-            // The caller of a repeated removal takes `NoMember` for success.
-            view.check_complete()?;
-            return Err(ChangeError::NoMember { id: NodeId(id) });
-        };
+        let member = view.members.get(&id).ok_or(ChangeError::NoMember { id: NodeId(id) })?;
         let learner = Member { promotable: false, ..member.clone() };
         if !view.voters.contains(&id) {
             return match member.promotable {
                 true => self.commit(ChangeMembers::SetNodes(BTreeMap::from([(id, learner)]))).await,
-                false => view.check_complete(),
+                false => Ok(()),
             };
         }
         let voters: BTreeSet<u32> = view.voters.iter().copied().filter(|voter| *voter != id).collect();

@@ -26,7 +26,7 @@ impl MembershipTask {
         let v1::MemberPlacement { id, peer_address, is_new, promotable } = placement;
         let unfit = |reason: String| ChangeError::Unfit { address: peer_address.clone(), reason };
         match view.members.iter().find(|(_, member)| member.peer_address == peer_address) {
-            Some((there, _)) if *there == id => return view.check_complete(),
+            Some((there, _)) if *there == id => return Ok(()),
             Some((there, _)) => return Err(unfit(format!("member {there} has that address"))),
             None => {}
         }

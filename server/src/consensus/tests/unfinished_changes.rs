@@ -58,7 +58,7 @@ fn configuration(members: &[v1::InitialMember], voters: &[&[u32]]) -> Payload {
 /// Otherwise the change may still be lost, or an operator may stop a node that the previous voters still need.
 #[tokio::test]
 async fn a_repeated_change_is_not_reported_as_made_before_it_is_complete() {
-    for case in ["add", "promote", "demote", "remove"] {
+    for case in ["add", "promote", "demote", "remove", "promote removed"] {
         let (first, second, third) = (listen().await, listen().await, listen().await);
         let all = [member(1, &first), member(2, &second), member(3, &third)];
         let [two, three] = [2, 3].map(|count| configuration(&all[..count], &[&[1, 2]]));
@@ -79,7 +79,7 @@ async fn a_repeated_change_is_not_reported_as_made_before_it_is_complete() {
                 let placement = v1::MemberPlacement { id: 3, peer_address, is_new: true, promotable: false };
                 within(leader.consensus.place_member(placement)).await
             }
-            "promote" => change(MemberChange::Promote(NodeId(3))).await,
+            "promote" | "promote removed" => change(MemberChange::Promote(NodeId(3))).await,
             "demote" => change(MemberChange::Demote(NodeId(2))).await,
             _ => change(MemberChange::Remove(NodeId(3))).await,
         };
