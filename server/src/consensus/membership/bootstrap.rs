@@ -4,6 +4,9 @@
 //! hello: all fresh, all with the same list. Their incarnations go into the first membership. Since the one node that
 //! may form it asks everybody first, a node whose peers already form a cluster never bootstraps another.
 //!
+//! Members that are marked as joining are asked too: they may have joined long ago, and have the data that the founder
+//! has lost. But they may also be started only once the cluster runs, so the founder does not wait for them for long.
+//!
 //! A restarted node says hello too, to learn whether the cluster still knows this data directory, and whether another
 //! process has a copy of it (`identity`). So does a node that waits to be added, and a member that hears no leader: it
 //! may have been removed, or addresses may have changed (`membership::manager`). `handshake` decides what the
@@ -40,6 +43,9 @@ const HELLO_PERIOD: Duration = Duration::from_millis(100);
 const HELLO_PERIOD_MAX: Duration = Duration::from_secs(5);
 /// Rounds between two log lines about missing nodes.
 const ROUNDS_PER_REPORT: u32 = 50;
+/// Rounds in which a founder waits for joining members that do not respond: three seconds if they refuse connections,
+/// and much longer if the hellos time out.
+const JOINING_ROUNDS: u32 = 30;
 
 /// What this node says about itself, and the list it was started with.
 pub(crate) struct Bootstrap {
@@ -146,6 +152,7 @@ impl Bootstrap {
         let mut rounds = 0;
         let mut period = HELLO_PERIOD;
         let mut stage = Stage::Starting;
+        let mut has_met_cluster = false;
         loop {
             let Some(local_membership) = self.local_membership(&raft).await else { return Ok(()) };
             if local_membership.is_member && local_membership.may_be_successor {
@@ -157,7 +164,11 @@ impl Bootstrap {
             if local_membership.is_member {
                 self.refuse_double(&peers, &local_membership, &hellos).await?;
             }
-            match next_step(self.standing(&local_membership), &hellos, missing.len()) {
+            has_met_cluster |=
+                local_membership.is_member || !are_all_empty(&hellos) || self.misdirected.get().is_some();
+            let awaits_joining = has_met_cluster || rounds < JOINING_ROUNDS;
+            let awaited = missing.keys().filter(|id| awaits_joining || !self.is_joining(**id));
+            match next_step(self.standing(&local_membership), &hellos, awaited.count()) {
                 // Until its entry is committed, it may have to renew or withdraw its request.
                 Step::Confirm if local_membership.may_be_successor => hellos.clear(),
                 Step::Confirm => {
@@ -233,7 +244,7 @@ impl Bootstrap {
         let missing = missing.iter().map(|(id, found)| format!("node {id} at {}", found.join(", at ")));
         let missing = missing.collect::<Vec<_>>().join("; ");
         let founder = self.founder();
-        if self.initial_cluster.iter().any(|member| member.id == self.local.node_id && member.joining) {
+        if self.is_joining(self.local.node_id) {
             tracing::warn!(missing, "this node has no data and is configured to join: start a member that has data");
         } else if let Some(file) = &self.new_cluster_file {
             tracing::warn!(
@@ -308,7 +319,9 @@ impl Bootstrap {
                 Standing::Recorded
             }
             true => Standing::Unrecorded,
-            false if self.founder() == Some(self.local.node_id) => Standing::Founder,
+            false if local_membership.members.is_empty() && self.founder() == Some(self.local.node_id) => {
+                Standing::Founder
+            }
             false => Standing::Outside,
         }
     }
@@ -402,11 +415,12 @@ impl Bootstrap {
             }
         }
         for initial in &self.initial_cluster {
-            // An initial member that was removed is not waited for, nor one that joins later.
+            // An initial member that was removed is not waited for. A node that has a log forms no cluster, so it need
+            // not ask the joining members, whose IDs `node::auto_id` may have made up.
             let awaited = if local_membership.is_member {
                 local_membership.members.contains_key(&initial.id)
             } else {
-                !initial.joining
+                !initial.joining || local_membership.members.is_empty()
             };
             let known = addresses.entry(initial.id).or_default();
             if awaited && !known.contains(&initial.address) {
@@ -442,6 +456,10 @@ impl Bootstrap {
 
     pub(super) fn is_configured(&self, id: u32, address: &str) -> bool {
         self.initial_cluster.iter().any(|member| member.id == id && member.address == *address)
+    }
+
+    fn is_joining(&self, id: u32) -> bool {
+        self.initial_cluster.iter().any(|member| member.id == id && member.joining)
     }
 
     /// The node that forms a new cluster.

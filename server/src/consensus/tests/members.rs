@@ -343,6 +343,37 @@ async fn an_id_serves_again_with_another_directory_once_the_member_was_removed()
     within(node.consensus.propose(Bytes::from_static(b"x"))).await.unwrap();
 }
 
+/// The list of a cluster that grows from node 1, and the listeners of its two members.
+async fn growing_cluster() -> ([v1::InitialMember; 2], [TcpListener; 2]) {
+    let (first, second) = (listen().await, listen().await);
+    ([member(1, &first), v1::InitialMember { joining: true, ..member(2, &second) }], [first, second])
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_founder_that_lost_its_disk_forms_no_cluster_beside_a_member_that_joined_later() {
+    let (members, [first, second]) = growing_cluster().await;
+    let founder = Node::start(1, &members, Arc::<MemoryStorageEngine>::default(), first).await;
+    let joined = Node::start(2, &members, Arc::<MemoryStorageEngine>::default(), second).await;
+    until("it votes", || voters(&joined).contains(&2)).await;
+    founder.stop().await;
+
+    let wiped = Guest::new(1).start(&members, false).await;
+    let failure = wiped.consensus.failure();
+    until("it has decided", || failure.borrow().is_some() || wiped.consensus.cluster_id().is_some()).await;
+    assert_eq!(wiped.consensus.cluster_id(), None);
+    let failure = failure.borrow().clone().unwrap();
+    assert!(matches!(failure, StartError::Refused(MembershipRefused::LostDirectory { .. })), "{failure}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_founder_starts_without_joining_members_that_do_not_run_yet() {
+    let (members, [first, second]) = growing_cluster().await;
+    drop(second);
+    let founder = Node::start(1, &members, Arc::<MemoryStorageEngine>::default(), first).await;
+    within(founder.consensus.leader_changes().wait_for(Option::is_some)).await.unwrap();
+    assert_eq!(voters(&founder), [1]);
+}
+
 /// Node 2 has not heard of the removal, and hears from nobody: it has moved, and so has the leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_was_added_again_does_not_believe_a_peer_that_knows_only_its_lost_directory() {
