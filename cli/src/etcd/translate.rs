@@ -11,6 +11,7 @@ use d_engine_server::config::{
 };
 use d_engine_server::limits::{self, HEARTBEAT_MS_MIN, HEARTBEATS_PER_ELECTION_MIN, LEASE_MS_MIN};
 use d_engine_server::storage::has_log;
+use d_engine_server::tls::peer_port_trusts_client_ca;
 use serde_json::{Value, json};
 
 use super::flags::Treatment;
@@ -54,6 +55,13 @@ pub(super) fn translate(settings: &Settings, base: RaftNodeConfig) -> Result<Raf
         }
     }
     let mut config = config.validate().map_err(invalid)?;
+    if peer_port_trusts_client_ca(&config) {
+        warnings.push(
+            "clients and peers have the same CA, so a client certificate that is also a server certificate for its \
+             host is accepted on the peer port; to prevent that, list the members in --peer-cert-allowed-cn"
+                .to_owned(),
+        );
+    }
     warnings.extend(ignored.iter().map(|origin| format!("ignoring {origin}, which has no effect in d-engine")));
     config.warnings.extend(warnings.iter().map(|warning| d_engine_common::text::visible(warning)));
     Ok(config)
@@ -248,28 +256,16 @@ impl<'a> Translation<'a> {
         self.copy("peer-cert-file", "peer.cert_file");
         self.copy("peer-key-file", "peer.key_file");
         self.copy("peer-trusted-ca-file", "peer.ca_file");
-        let mut is_restricted = false;
         for (flag, key) in [
             ("peer-cert-allowed-cn", "peer.allowed_common_names"),
             ("peer-cert-allowed-hostname", "peer.allowed_hosts"),
         ] {
             if let Some(given) = self.get(flag) {
                 self.set(flag, key, given.list().collect::<Vec<_>>());
-                is_restricted = true;
             }
         }
         if self.settings.switched_on("peer-skip-client-san-verification")?.is_some() {
             self.set("peer-skip-client-san-verification", "peer.verify_source", false);
-        }
-        let content = |flag| std::fs::read(&self.get(flag)?.value).ok();
-        if !is_restricted
-            && content("trusted-ca-file").is_some_and(|clients| Some(clients) == content("peer-trusted-ca-file"))
-        {
-            self.warnings.push(
-                "clients and peers have the same CA, so a client certificate that is also a server certificate for its \
-                 host is accepted on the peer port; to prevent that, list the members in --peer-cert-allowed-cn"
-                    .to_owned(),
-            );
         }
         Ok(())
     }

@@ -256,6 +256,45 @@ async fn a_member_without_its_data_neither_votes_nor_forms_a_second_cluster() {
     members.logs(1, "waits for a member of its existing cluster").await;
 }
 
+#[test]
+fn a_ca_that_clients_and_peers_share_is_found_however_its_files_are_written() {
+    let members = Members::new("https");
+    members.make_certificates(&members.host.to_string(), &["node", "member"]);
+    let directory = members.directory.path().join("certificates");
+    let read = |name: &str| std::fs::read_to_string(directory.join(format!("{name}.pem"))).unwrap();
+    let new_ca = |arguments: &str| {
+        let line = format!("req -x509 -new -out new.pem {arguments}");
+        let made = Command::new("openssl").current_dir(&directory).args(line.split(' ')).output().unwrap();
+        assert!(made.status.success(), "{made:?}");
+        read("new")
+    };
+    let warns = |clients: String, more: &str| {
+        std::fs::write(directory.join("clients.pem"), clients).unwrap();
+        let (client, peer) = (members.url(2371), members.url(2381));
+        let line = format!(
+            "etcd --check-config --listen-client-urls={client} --listen-peer-urls={peer} \
+             --initial-advertise-peer-urls={peer} --cert-file=member.pem --key-file=member.key \
+             --trusted-ca-file=clients.pem --peer-cert-file=member.pem --peer-key-file=member.key \
+             --peer-trusted-ca-file=peer-ca.pem {more}"
+        );
+        let checked = Command::new(d_engine()).current_dir(&directory).args(line.split_whitespace()).output().unwrap();
+        assert!(checked.status.success(), "{checked:?}");
+        String::from_utf8_lossy(&[checked.stdout, checked.stderr].concat()).contains("have the same CA")
+    };
+    assert!(warns(read("peer-ca"), ""));
+    assert!(warns(read("peer-ca") + "\n", ""), "a copy with another line");
+    assert!(warns(read("client-ca") + &read("peer-ca"), ""), "a bundle");
+    assert!(warns(read("peer-ca"), "--peer-cert-allowed-cn=,"), "a list without names");
+    assert!(warns(new_ca("-subj /CN=peer-ca -key peer-ca.key"), ""), "a renewed certificate");
+    assert!(
+        warns(new_ca("-subj /CN=sub -key client-ca.key -CA peer-ca.pem -CAkey peer-ca.key"), ""),
+        "an intermediate"
+    );
+    assert!(!warns(read("peer-ca"), "--peer-cert-allowed-cn=member"));
+    assert!(!warns(read("client-ca"), ""));
+    assert!(!warns(new_ca("-subj /CN=peer-ca -key client-ca.key"), ""), "another CA with the same name");
+}
+
 /// As with kubeadm, one CA issues all certificates.
 #[tokio::test]
 async fn a_client_is_no_peer_and_a_peer_is_not_root() {

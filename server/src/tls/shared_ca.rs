@@ -1,0 +1,44 @@
+//! Finds a configuration in which a certificate that was issued to a client may pass as that of a peer.
+
+use std::path::Path;
+
+use d_engine_common::text;
+use rustls::RootCertStore;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use x509_cert::Certificate;
+use x509_cert::der::Decode;
+
+use crate::config::RaftNodeConfig;
+
+/// Whether a separate peer port trusts a CA of the clients, and does not restrict peers by name. Reads the CA files;
+/// what is wrong with them is reported when they are loaded.
+#[must_use]
+pub fn peer_port_trusts_client_ca(node: &RaftNodeConfig) -> bool {
+    let (Some(clients), Some(peers)) = (&node.tls.client_ca_file, &node.peer.ca_file) else { return false };
+    if !node.peer.allowed_common_names.is_empty() || !node.peer.allowed_hosts.is_empty() {
+        return false;
+    }
+    let (clients, peers) = (certificates(clients), certificates(peers));
+    clients.iter().any(|client| peers.iter().any(|peer| have_same_key(client, peer) || is_issued_by(client, peer)))
+}
+
+fn certificates(path: &Path) -> Vec<CertificateDer<'static>> {
+    let pem = std::fs::read(path).map(text::pem).unwrap_or_default();
+    CertificateDer::pem_slice_iter(&pem).map_while(Result::ok).collect()
+}
+
+/// A CA whose certificate was renewed is still the same CA.
+fn have_same_key(one: &CertificateDer<'_>, other: &CertificateDer<'_>) -> bool {
+    let mut store = RootCertStore::empty();
+    store.add_parsable_certificates([one.clone(), other.clone()]);
+    matches!(&store.roots[..], [one, other] if one.subject_public_key_info == other.subject_public_key_info)
+}
+
+/// Whether `ca` is an intermediate of `issuer`, by their names: a client can then present a chain that leads there.
+fn is_issued_by(ca: &CertificateDer<'_>, issuer: &CertificateDer<'_>) -> bool {
+    let (Ok(ca), Ok(issuer)) = (Certificate::from_der(ca), Certificate::from_der(issuer)) else { return false };
+    let (ca, issuer) = (ca.tbs_certificate, issuer.tbs_certificate);
+    // Unrelated root CAs often have the same name.
+    ca.issuer != ca.subject && ca.issuer == issuer.subject
+}
