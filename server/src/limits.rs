@@ -16,6 +16,16 @@ pub const REQUEST_BYTES_MAX: usize = protocol::REQUEST_BYTES_MAX as usize;
 /// large reach the check that can name what is wrong with it.
 pub const CLIENT_MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + 64 * 1024;
 
+/// Entries in all lists of a message, at any depth; one with more is not decoded. The margin above the limits of
+/// transactions and reads lets a request that is somewhat too large reach the check that can name its limit.
+pub const LIST_ENTRIES_MAX: usize = 8192;
+
+/// What an entry of a list counts as once it is decoded, besides its encoded bytes.
+pub const LIST_ENTRY_BYTES: usize = 256;
+
+/// Bytes that are decompressed or decoded for a caller that is not authenticated: as many as its headers may have.
+pub const UNAUTHENTICATED_BYTES_MAX: usize = HEADER_BYTES_MAX as usize;
+
 /// Largest `etcd.request_bytes_max`: the most that etcd recommends.
 pub const ETCD_REQUEST_BYTES_MAX: usize = 10 << 20;
 
@@ -520,6 +530,10 @@ pub const fn election_timeout_max_ms_default(lease_or_min_ms: u64) -> u64 {
 
 const _: () = {
     assert!(protocol::REQUEST_BYTES_MAX <= u32::MAX as u64, "the constant above must not truncate");
+    // Every valid request, and every message with log entries, is decoded.
+    assert!(protocol::TXN_OPERATIONS_MAX < LIST_ENTRIES_MAX as u64);
+    assert!(protocol::GET_MANY_KEYS_MAX < LIST_ENTRIES_MAX as u64);
+    assert!(APPEND_ENTRIES_MAX < LIST_ENTRIES_MAX as u64);
     // A key, and a whole page of a range, fit in what a request or an answer may carry.
     assert!(protocol::KEY_BYTES_MAX < protocol::REQUEST_BYTES_MAX);
     // Otherwise a plan that a follower forwarded could be applied, and its answer lost.

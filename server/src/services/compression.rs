@@ -1,14 +1,14 @@
-//! Requests that a client has compressed. They are decompressed before anything looks at them, so that every check and
-//! every service reads them as if they had come like that. Answers are not compressed: gRPC leaves that to the server,
+//! Requests that a client has compressed. `decoding` has them decompressed before any service sees them, so that every
+//! service reads them as if they had come like that. Answers are not compressed: gRPC leaves that to the server,
 //! and most clients announce that they can read gzip whether or not they want it.
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::HeaderValue;
+use axum::http::{HeaderMap, HeaderValue};
 use axum::response::Response;
+use bytes::Bytes;
 use d_engine_proto::v1::Outcome;
 use d_engine_proto::{EncodedCodec, ErrorCode};
-use futures_util::StreamExt;
 use tonic::codec::CompressionEncoding;
 use tonic::{Code, Status, Streaming};
 
@@ -21,7 +21,7 @@ const ACCEPTED: (&str, HeaderValue) = ("grpc-accept-encoding", HeaderValue::from
 
 /// The answer to a request whose encoding is not supported.
 pub(super) fn refuse_other_encodings(request: &Request) -> Option<Response> {
-    if matches!(encoding(request), None | Some(b"identity" | b"gzip")) {
+    if matches!(encoding(request.headers()), None | Some(b"identity" | b"gzip")) {
         return None;
     }
     let message = "the request uses an unsupported compression: use gzip or no compression".to_owned();
@@ -30,26 +30,23 @@ pub(super) fn refuse_other_encodings(request: &Request) -> Option<Response> {
     Some(refusal)
 }
 
-fn encoding(request: &Request) -> Option<&[u8]> {
-    request.headers().get(ENCODING).map(HeaderValue::as_bytes)
+fn encoding(headers: &HeaderMap) -> Option<&[u8]> {
+    headers.get(ENCODING).map(HeaderValue::as_bytes)
 }
 
-/// The request with plain messages. `bytes_max` is the largest message that any service for clients takes; each checks
-/// its own limit afterwards.
-pub(super) fn decompressed(mut request: Request, bytes_max: usize) -> Request {
-    if encoding(&request) != Some(b"gzip") {
-        return request;
+/// Whether the messages of a request may be compressed. If so, removes the header that says it.
+pub(super) fn take_gzip_header(headers: &mut HeaderMap) -> bool {
+    encoding(headers) == Some(b"gzip") && headers.remove(ENCODING).is_some()
+}
+
+/// One message with its envelope, as a plain one. Stops with `OutOfRange` as soon as that exceeds `bytes_max`.
+pub(super) async fn decompress(message: Bytes, bytes_max: usize) -> Result<Bytes, Status> {
+    let gzip = Some(CompressionEncoding::Gzip);
+    match Streaming::new_request(EncodedCodec, Body::from(message), gzip, Some(bytes_max)).message().await {
+        Ok(Some(message)) => enveloped([&[0; ENVELOPE_BYTES][..], &message[..]].concat()),
+        Ok(None) => Err(Status::internal("the message is truncated")),
+        // As tonic refuses a plain message that is too large.
+        Err(error) if error.code() == Code::ResourceExhausted => Err(Status::out_of_range(error.message())),
+        Err(error) => Err(error),
     }
-    request.headers_mut().remove(ENCODING);
-    request.map(|body| {
-        let messages = Streaming::new_request(EncodedCodec, body, Some(CompressionEncoding::Gzip), Some(bytes_max));
-        Body::from_stream(messages.map(|message| {
-            let message = message.map_err(|error| match error.code() {
-                // As tonic refuses a plain message that is too large.
-                Code::ResourceExhausted => Status::out_of_range(error.message()),
-                _ => error,
-            })?;
-            enveloped([&[0; ENVELOPE_BYTES][..], &message[..]].concat())
-        }))
-    })
 }

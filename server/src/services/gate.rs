@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use axum::http::{Extensions, HeaderMap, header};
+use axum::http::{Extensions, HeaderMap, HeaderValue, header};
 use tonic::Request;
 
 use super::clients::Clients;
-use crate::engine::{Caller, Engine};
+use crate::engine::{Caller, Engine, EngineError};
 use crate::tls::{AccessFile, Caller as Connection, Permissions};
 
 /// Where etcd's clients put the token.
@@ -21,6 +21,18 @@ pub(super) struct Gate {
     clients: Arc<Clients>,
     /// Whether all requests come from the application that embeds the node. Never true for the gate of a port.
     is_in_process: bool,
+}
+
+/// The parts of a request that tell who sends it, for a check while its body is being read.
+pub(super) struct Credentials {
+    token: Option<HeaderValue>,
+    connection: Option<Connection>,
+}
+
+impl Credentials {
+    pub(super) fn of(headers: &HeaderMap, extensions: &Extensions) -> Self {
+        Self { token: token_header(headers).cloned(), connection: extensions.get().cloned() }
+    }
 }
 
 impl Gate {
@@ -58,21 +70,42 @@ impl Gate {
             return self.engine.trusted();
         }
         let connection = extensions.get::<Connection>();
+        let caller = self.caller(token_header(headers), connection);
+        self.count(connection, caller.as_ref());
+        self.engine.on_behalf_of(caller)
+    }
+
+    /// Authenticates the sender of a request that is not decoded yet. A request that fails here reaches no service, so
+    /// it is counted and written to the audit log here.
+    pub(super) async fn authenticate(&self, credentials: Credentials, method: &'static str) -> Result<(), EngineError> {
+        let connection = credentials.connection.as_ref();
+        let caller = self.caller(credentials.token.as_ref(), connection);
+        let engine = self.engine.on_behalf_of(caller.clone());
+        let authenticated = engine.audit_denial(method, engine.authenticate().await);
+        authenticated.inspect_err(|_| self.count(connection, caller.as_ref()))
+    }
+
+    fn caller(&self, token_header: Option<&HeaderValue>, connection: Option<&Connection>) -> Option<Arc<Caller>> {
         // While `tls.allow_plain` lets callers in, the cluster is still moving to TLS, and they pass the file by.
         let file = self.file.clone().filter(|_| connection.is_none_or(|connection| connection.speaks_tls));
         let file = file.map(|file| Permissions::new(file, connection));
-        let caller = Caller::new(file, connection, token(headers), self.engine.issuer());
+        Caller::new(file, connection, token_header.map(token), self.engine.issuer())
+    }
+
+    fn count(&self, connection: Option<&Connection>, caller: Option<&Arc<Caller>>) {
         if let Some(connection) = connection {
-            self.clients.note(connection, caller.as_ref());
+            self.clients.note(connection, caller);
         }
-        self.engine.on_behalf_of(caller)
     }
 }
 
-fn token(headers: &HeaderMap) -> Option<&str> {
-    let text = |name: &str| Some(headers.get(name)?.to_str().unwrap_or_default());
-    let token = text(TOKEN).or_else(|| text(header::AUTHORIZATION.as_str()))?;
-    Some(token.strip_prefix("Bearer ").unwrap_or(token))
+fn token_header(headers: &HeaderMap) -> Option<&HeaderValue> {
+    headers.get(TOKEN).or_else(|| headers.get(header::AUTHORIZATION))
+}
+
+fn token(header: &HeaderValue) -> &str {
+    let token = header.to_str().unwrap_or_default();
+    token.strip_prefix("Bearer ").unwrap_or(token)
 }
 
 #[cfg(test)]
@@ -84,7 +117,7 @@ mod tests {
         let found = |headers: &[(&'static str, &'static str)]| {
             let headers: HeaderMap =
                 headers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect();
-            token(&headers).map(str::to_owned)
+            token_header(&headers).map(|header| token(header).to_owned())
         };
         assert_eq!(found(&[]), None);
         assert_eq!(found(&[("authorization", "2.ab")]).unwrap(), "2.ab");

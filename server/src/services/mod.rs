@@ -9,6 +9,7 @@ mod calls;
 mod clients;
 mod compression;
 mod deadline;
+mod decoding;
 mod error;
 mod etcd;
 #[cfg(fuzzing)]
@@ -41,3 +42,6 @@ pub(crate) use server::{Socket, serve_clients, serve_only_peers};
 
 /// What the paths of d-engine's own methods begin with.
 const PACKAGE: &str = "/d_engine.v1.";
+
+/// What the paths of calls between members begin with.
+const MEMBERS: &str = "/d_engine.v1.Peer/";

@@ -2,6 +2,9 @@
 //!
 //! A message is decoded operation by operation, so that operations for which there is no room yet stay encoded, and the
 //! keys and values of the others share the message's memory. Answers are sent from the memory they were encoded into.
+//!
+//! The rules of `decoding` apply to each operation, and one that breaks them fails alone. For a caller that is not
+//! authenticated, all operations in flight must be small together.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,10 +14,10 @@ use axum::extract::Request;
 use axum::http::HeaderMap;
 use axum::http::header::{CONTENT_TYPE, HeaderValue};
 use bytes::{Buf, Bytes};
-use d_engine_proto::fields::{Field, Fields};
+use d_engine_proto::fields::{Field, Fields, put_message};
 use d_engine_proto::v1::{self, Outcome};
-use d_engine_proto::{EncodedCodec, ErrorCode, puts};
-use futures_util::future::BoxFuture;
+use d_engine_proto::{DetailedStatus, EncodedCodec, ErrorCode, puts};
+use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
 use futures_util::{FutureExt, StreamExt};
 use http_body::{Body, Frame};
 use prost::Message as _;
@@ -22,12 +25,13 @@ use tonic::{Code, Status, Streaming};
 
 use super::calls::Calls;
 use super::deadline::Deadlines;
+use super::decoding::{Size, too_many_entries};
 use super::error::status;
 use super::slow::SlowCalls;
-use crate::engine::{Answered, Deadline, ENVELOPE_BYTES, Engine, Message, Pipeline};
+use crate::engine::{Answered, Deadline, ENVELOPE_BYTES, Engine, EngineError, Message, Pipeline};
 use crate::limits::{
-    CLIENT_MESSAGE_BYTES_MAX, IN_PROCESS_CALLS_MAX, PIPELINE_BATCH_BYTES_MAX, PIPELINE_MESSAGES_PER_TURN,
-    REQUEST_BYTES_MAX, SLOW_CALL,
+    CLIENT_MESSAGE_BYTES_MAX, IN_PROCESS_CALLS_MAX, LIST_ENTRIES_MAX, PIPELINE_BATCH_BYTES_MAX,
+    PIPELINE_MESSAGES_PER_TURN, REQUEST_BYTES_MAX, SLOW_CALL,
 };
 use crate::metrics::Metrics;
 use crate::tls::Caller;
@@ -54,6 +58,7 @@ pub(super) fn response(body: impl Body<Data = Bytes, Error = Status> + Send + 's
 
 /// The answers of one stream. Dropping it withdraws what can be withdrawn.
 struct Answers {
+    engine: Engine,
     pipeline: Pipeline,
     deadlines: Deadlines,
     metrics: Arc<Metrics>,
@@ -63,6 +68,9 @@ struct Answers {
     open: bool,
     /// What is left to decode of the current message.
     message: Bytes,
+    /// Decides whether the caller is authenticated, once an operation of that message depends on it. `None`: the
+    /// credentials were valid when the message arrived.
+    authentication: Option<MaybeDone<BoxFuture<'static, Result<(), EngineError>>>>,
     /// Ready when the client is to be told that this server stops; `None` once it is told.
     draining: Option<BoxFuture<'static, ()>>,
     /// The error that ends the stream once the answers that are ready have been sent.
@@ -77,11 +85,12 @@ impl Answers {
             // A server that is gone has stopped.
             let _ = draining.wait_for(|draining| *draining).await;
         };
-        let mut pipeline = Pipeline::new(engine);
+        let mut pipeline = Pipeline::new(engine.clone());
         if calls.gate.is_in_process() {
             pipeline.allow_calls(IN_PROCESS_CALLS_MAX);
         }
         Self {
+            engine,
             pipeline,
             deadlines: calls.deadlines,
             metrics: calls.metrics.clone(),
@@ -89,6 +98,7 @@ impl Answers {
             requests,
             open: true,
             message: Bytes::new(),
+            authentication: None,
             draining: Some(draining.boxed()),
             mistake: None,
             ended: false,
@@ -100,7 +110,9 @@ impl Answers {
         let mut messages = 0;
         while self.pipeline.has_room() {
             if self.message.has_remaining() {
-                self.begin_next()?;
+                if self.begin_next(context)?.is_pending() {
+                    return Ok(());
+                }
                 continue;
             }
             if !self.open || messages == PIPELINE_MESSAGES_PER_TURN {
@@ -113,6 +125,10 @@ impl Answers {
                 Poll::Ready(Some(Ok(message))) => {
                     messages += 1;
                     self.message = message;
+                    self.authentication = self.engine.check_credentials().is_err().then(|| {
+                        let engine = self.engine.clone();
+                        maybe_done(async move { engine.authenticate().await }.boxed())
+                    });
                     self.pipeline.arrive();
                 }
                 Poll::Ready(Some(Err(refusal))) => return Err(refused(&refusal)),
@@ -123,30 +139,45 @@ impl Answers {
         Ok(())
     }
 
-    /// Begins the next operation of the current message.
-    fn begin_next(&mut self) -> Result<(), Status> {
+    /// Begins the next operation of the current message. Pending while that waits for the caller to be authenticated.
+    fn begin_next(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Status>> {
         let mut fields = Fields::of(&self.message);
-        let Some(field) = fields.next() else { return Ok(()) };
+        let Some(field) = fields.next() else { return Poll::Ready(Ok(())) };
         let length = self.message.len() - fields.rest();
-        let begun = match field.map_err(malformed)? {
-            (OPERATIONS, Field::Bytes(operation)) => match usual_get(&self.message, operation) {
-                Some((id, timeout_us, get)) => {
-                    self.pipeline.get(id, get, length, self.deadlines.of_operation(timeout_us))
-                }
-                None => {
-                    let operation = match usual_put(&self.message, operation) {
-                        Some(put) => put,
-                        None => v1::Operation::decode(self.message.slice_ref(operation)).map_err(malformed)?,
-                    };
-                    let timeout = self.deadlines.of_operation(operation.timeout_us);
-                    self.pipeline.begin(operation, length, timeout)
-                }
-            },
+        let (OPERATIONS, Field::Bytes(operation)) = field.map_err(malformed)? else {
             // A field of a newer version.
-            _ => Ok(()),
+            self.message.advance(length);
+            return Poll::Ready(Ok(()));
+        };
+        let mut denial = None;
+        if let Some(authentication) = &mut self.authentication {
+            let bytes = self.pipeline.bytes_in_flight() + length;
+            let is_small = Size { bytes, entries: 0 }.is_small()
+                && Size { bytes, ..Size::of_operation(operation).map_err(malformed)? }.is_small();
+            if !is_small {
+                ready!(authentication.poll_unpin(context));
+                denial = Pin::new(authentication).output_mut().and_then(|result| result.clone().err());
+            }
+        }
+        let begun = if let Some(denial) = denial {
+            self.pipeline.reject(outline(operation)?, denial)
+        } else if let Some((id, timeout_us, get)) = usual_get(&self.message, operation) {
+            self.pipeline.get(id, get, length, self.deadlines.of_operation(timeout_us))
+        } else if let Some(put) = usual_put(&self.message, operation) {
+            let timeout = self.deadlines.of_operation(put.timeout_us);
+            self.pipeline.begin(put, length, timeout)
+        } else {
+            let size = Size::of_operation(operation).map_err(malformed)?;
+            if size.entries > LIST_ENTRIES_MAX {
+                self.pipeline.reject(outline(operation)?, too_many_entries())
+            } else {
+                let operation = v1::Operation::decode(self.message.slice_ref(operation)).map_err(malformed)?;
+                let timeout = self.deadlines.of_operation(operation.timeout_us);
+                self.pipeline.begin(operation, size.decoded_bytes(), timeout)
+            }
         };
         self.message.advance(length);
-        begun.map_err(|misuse| mistake(misuse.to_string()))
+        Poll::Ready(begun.map_err(|misuse| mistake(misuse.to_string())))
     }
 
     /// The next message with answers, if there are any.
@@ -230,6 +261,23 @@ pub(super) fn enveloped(mut message: Vec<u8>) -> Result<Bytes, Status> {
     Ok(message.into())
 }
 
+/// An operation with its id, and an empty request of the same kind.
+fn outline(operation: &[u8]) -> Result<v1::Operation, Status> {
+    let (mut outline, mut emptied) = (v1::Operation::default(), Vec::new());
+    for field in Fields::of(operation) {
+        match field.map_err(malformed)? {
+            (1, Field::Number(id)) => outline.id = id,
+            (number, Field::Bytes(_)) => {
+                emptied.clear();
+                put_message(&mut emptied, number, |_| {});
+                outline.merge(&emptied[..]).map_err(malformed)?;
+            }
+            _ => {}
+        }
+    }
+    Ok(outline)
+}
+
 /// The id, the timeout and the request of an operation that is a get without a trace: these are so frequent that
 /// reading them field by field pays.
 pub(super) fn usual_get(message: &Bytes, operation: &[u8]) -> Option<(u64, u64, v1::GetRequest)> {
@@ -297,6 +345,11 @@ fn malformed(error: impl std::fmt::Display) -> Status {
 
 /// The end of a stream whose client is gone, or sent what cannot be read.
 fn refused(refusal: &Status) -> Status {
+    // A large compressed message from a caller that is not authenticated.
+    if let Some(mut denial) = DetailedStatus::from_status(refusal) {
+        denial.detail.set_outcome(Outcome::Unknown);
+        return denial.into();
+    }
     match refusal.code() {
         Code::OutOfRange => {
             let message = format!(

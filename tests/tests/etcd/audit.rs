@@ -100,7 +100,7 @@ async fn a_client_can_neither_hide_a_failed_login_nor_write_a_huge_line() {
     etcd::auth_client::AuthClient::new(client.channel.clone()).authenticate(login).await.unwrap_err();
     assert_eq!(line_with(&file, "guesser").await["outcome"], "refused");
 
-    let create = etcd::WatchCreateRequest { key: vec![0xff; 1 << 20].into(), ..Default::default() };
+    let create = etcd::WatchCreateRequest { key: vec![0xff; 8 << 10].into(), ..Default::default() };
     let create = etcd::WatchRequest { request_union: Some(etcd::watch_request::RequestUnion::CreateRequest(create)) };
     let mut watches = etcd::watch_client::WatchClient::new(client.channel.clone());
     let _open = watches.watch(futures_util::stream::iter([create])).await;

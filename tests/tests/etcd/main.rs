@@ -5,6 +5,7 @@ mod access;
 mod audit;
 mod binary;
 mod crowds;
+mod decoding;
 mod files;
 mod gateway;
 mod import;

@@ -20,6 +20,7 @@ use super::caller::Caller;
 use crate::clock::unix_time;
 use crate::engine::operation::keys_of;
 use crate::engine::{Deadline, Engine, EngineError};
+use crate::limits::CALL_TIMEOUT_DEFAULT;
 use crate::state_machine::kv::{Author, Denied, Keys, KvError, Need, Right, Store, Touch, Touches, keys_of_command};
 use crate::tls::{Forbidden, Permissions};
 
@@ -120,6 +121,31 @@ impl Engine {
                 self.permit(store, |file| check_need(file, store, need), |login| store.check_login(login, need))?;
             self.check_provisional(author, store.access())
         })
+    }
+
+    /// Checks only that this member knows the caller, or needs not know it. What the caller may do is checked later.
+    pub(crate) fn check_credentials(&self) -> Result<(), EngineError> {
+        if !self.inner.kv.has_users() && !self.has_file() {
+            return Ok(());
+        }
+        self.inner.kv.with_store(|store| {
+            // The dry run counts the request when its permissions are checked, and must not count it twice.
+            if store.access().mode() == AccessMode::Rehearsal && !self.has_file() {
+                return Ok(());
+            }
+            let known = self.permit(store, |file| file.check(Need::Name), |login| store.check_login(login, Need::Name));
+            known.map(drop).map_err(without_right)
+        })
+    }
+
+    /// As [`check_credentials`](Self::check_credentials), but denies only once this member has caught up: the user may
+    /// have been added, or authentication disabled, a moment ago.
+    pub(crate) async fn authenticate(&self) -> Result<(), EngineError> {
+        if self.check_credentials().is_ok() {
+            return Ok(());
+        }
+        Box::pin(self.catch_up(Deadline::now() + CALL_TIMEOUT_DEFAULT)).await?;
+        self.check_credentials()
     }
 
     /// Checks what only those may do who may do everything.

@@ -126,6 +126,11 @@ impl Pipeline {
         self.table.has_room() && !self.is_full()
     }
 
+    /// The bytes of all operations in flight.
+    pub(crate) fn bytes_in_flight(&self) -> usize {
+        self.table.bytes()
+    }
+
     /// Whether a whole message of answers waits to be sent.
     pub(crate) fn is_full(&self) -> bool {
         self.answers.is_full()
@@ -213,6 +218,21 @@ impl Pipeline {
         }
         let origin = Origin::new("Kv/Get", self.now, None);
         self.begin_read(id, origin, Query::Get(request), bytes, self.now + timeout);
+        Ok(())
+    }
+
+    /// Answers an operation with an error. Only its id and the kind of its request are read.
+    ///
+    /// # Errors
+    /// As [`begin`](Self::begin).
+    pub(crate) fn reject(&mut self, operation: v1::Operation, error: EngineError) -> Result<(), Misuse> {
+        let (id, method) = (operation.id, operation.request.as_ref().map_or("", method_of));
+        if method.is_empty() || id == 0 || self.table.contains(id) {
+            // A cancellation or a misuse, neither of which has an answer of its own.
+            return self.begin(operation, 0, Duration::ZERO);
+        }
+        self.engine.write_check(method, None, Err(&error));
+        self.push(id, Origin::new(method, self.now, None), Err(error));
         Ok(())
     }
 

@@ -167,6 +167,10 @@ impl Table {
         self.flights.len()
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub(super) fn has_room(&self) -> bool {
         self.flights.len() < PIPELINE_OPERATIONS_MAX
             && self.bytes < PIPELINE_BYTES_MAX

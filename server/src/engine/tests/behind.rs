@@ -170,3 +170,27 @@ async fn a_watch_ends_on_a_member_that_hears_its_leader_and_applies_nothing_any_
     assert_eq!(DetailedStatus::from_status(&ended.await).unwrap().code(), Some(ErrorCode::Unavailable));
     assert!(engine.leader().is_some());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_is_behind_catches_up_before_it_rejects_credentials() {
+    use v1::access_change::Change;
+    let hold = Hold::default();
+    let cluster = start(&hold).await;
+    let change = async |change| {
+        let change = Some(v1::AccessChange { change: Some(change) });
+        cluster.0[0].engine.change_access(v1::ChangeAccessRequest { change }, soon()).await.unwrap();
+    };
+    let password = Some(v1::Password { form: Some(v1::password::Form::Text("password".to_owned())) });
+    change(Change::AddUser(v1::UserPassword { user: "root".to_owned(), password, keep_old: false })).await;
+    change(Change::GiveRole(v1::UserRole { user: "root".to_owned(), role: "root".to_owned() })).await;
+    change(Change::SetMode(v1::AccessMode::On.into())).await;
+    let anonymous = cluster.0[1].engine.on_behalf_of(crate::engine::Caller::new(None, None, None, None));
+    until("authentication is enabled there", || anonymous.check_credentials().is_err()).await;
+    assert_eq!(code(anonymous.authenticate().await), Some(ErrorCode::Unauthenticated));
+
+    let release = hold_up(&hold);
+    change(Change::SetMode(v1::AccessMode::Off.into())).await;
+    // Polled in this order, so the check begins while the member is behind.
+    let (authenticated, ()) = futures_util::future::join(anonymous.authenticate(), async { drop(release) }).await;
+    authenticated.unwrap();
+}

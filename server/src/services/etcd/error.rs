@@ -39,6 +39,11 @@ pub(crate) fn to_status(error: EngineError) -> Status {
     status((code, text))
 }
 
+/// The error for a request to `method` whose lists have too many entries to be decoded.
+pub(crate) fn too_many_entries(method: &str) -> Status {
+    status(if method == "etcdserverpb.KV/Txn" { TOO_MANY_OPERATIONS } else { TOO_LARGE })
+}
+
 fn denied_status(denied: &Denied) -> Status {
     status(match denied {
         Denied::Nobody => (Code::InvalidArgument, "user name is empty"),
@@ -66,6 +71,7 @@ pub(super) const VALUE_PROVIDED: Reason = (Code::InvalidArgument, "value is prov
 pub(super) const LEASE_PROVIDED: Reason = (Code::InvalidArgument, "lease is provided");
 pub(super) const INVALID_SORT: Reason = (Code::InvalidArgument, "invalid sort option");
 pub(super) const TOO_MANY_OPERATIONS: Reason = (Code::InvalidArgument, "too many operations in txn request");
+pub(super) const NESTED_TOO_DEEP: Reason = (Code::InvalidArgument, "txn request is nested too deeply (txn_depth_max)");
 pub(super) const DUPLICATE_KEY: Reason = (Code::InvalidArgument, "duplicate key given in txn request");
 pub(super) const FORBIDDEN: Reason = (Code::PermissionDenied, "permission denied");
 pub(super) const MEMBER_NOT_FOUND: Reason = (Code::NotFound, "member not found");

@@ -53,8 +53,10 @@ use super::observe::observe_etcd;
 use super::watch::cut_off;
 use crate::config::{EtcdConfig, RaftNodeConfig};
 use crate::engine::{Deadline, Engine};
-use crate::limits::REQUEST_BYTES_MAX;
+use crate::limits::{LIST_ENTRIES_MAX, REQUEST_BYTES_MAX};
 use crate::metrics::Metrics;
+pub(super) use error::{to_status, too_many_entries};
+pub(super) use gateway::is_gateway;
 
 /// The release of etcd whose API this is. Clients decide by it what they can use.
 pub const VERSION: &str = "3.7.4";
@@ -79,6 +81,11 @@ impl Settings {
     /// check whose error clients know.
     pub(super) fn message_bytes_max(&self) -> usize {
         self.limits.request_bytes_max.max(REQUEST_BYTES_MAX) + (512 << 10)
+    }
+
+    /// List entries in a message from a client: enough for every transaction that the rules allow.
+    pub(super) fn entries_max(&self) -> usize {
+        LIST_ENTRIES_MAX.max(rules::txn_entries_max(self.limits.txn_operations_max))
     }
 }
 
@@ -108,7 +115,7 @@ pub(super) fn add(
     // The gateway calls these services directly, past the middleware around the port, so they have their own.
     let services = add_services(Routes::default(), etcd.clone()).into_axum_router();
     let services = services.layer(from_fn_with_state(Arc::clone(metrics), observe_etcd));
-    let gateway = gateway::router(Routes::from(services), gate.trusted().clone(), etcd.settings.message_bytes_max());
+    let gateway = gateway::router(Routes::from(services), gate.clone(), &etcd.settings);
     let scrape = scrape::route(gate.clone(), Arc::clone(metrics));
     Routes::from(add_services(routes, etcd).into_axum_router().merge(gateway).merge(scrape))
 }
@@ -131,7 +138,7 @@ impl Etcd {
     /// Begins every call that deals with revisions: makes sure that the store has one.
     async fn begin<T>(&self, request: &Request<T>) -> Result<Call, Status> {
         let (engine, deadline) = (self.gate.engine_for(request), self.deadlines.of(request)?);
-        engine.have_revision(deadline).await.map_err(error::to_status)?;
+        engine.have_revision(deadline).await.map_err(to_status)?;
         Ok(Call { engine, deadline })
     }
 

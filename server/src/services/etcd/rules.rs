@@ -6,10 +6,11 @@ use bytes::Bytes;
 use d_engine_proto::etcd;
 use d_engine_proto::etcd::range_request::{SortOrder, SortTarget};
 use d_engine_proto::etcd::request_op::Request as Op;
+use d_engine_proto::limits::TXN_DEPTH_MAX;
 
 use super::error::{
-    DUPLICATE_KEY, INVALID_SORT, KEY_NOT_FOUND, KEY_NOT_PROVIDED, LEASE_PROVIDED, Reason, TOO_MANY_OPERATIONS,
-    VALUE_PROVIDED,
+    DUPLICATE_KEY, INVALID_SORT, KEY_NOT_FOUND, KEY_NOT_PROVIDED, LEASE_PROVIDED, NESTED_TOO_DEEP, Reason,
+    TOO_MANY_OPERATIONS, VALUE_PROVIDED,
 };
 use super::translate::keys;
 use crate::limits::ETCD_TXN_OPERATIONS_DEFAULT;
@@ -37,11 +38,14 @@ pub(super) fn check_delete(delete: &etcd::DeleteRangeRequest) -> Result<(), Reas
     check_key(&delete.key)
 }
 
+/// Entries in all lists of a transaction, including those of nested transactions. etcd bounds only their depth.
+pub(super) fn txn_entries_max(operations_max: usize) -> usize {
+    3 * operations_max.max(ETCD_TXN_OPERATIONS_DEFAULT)
+}
+
 /// `operations_max` bounds the entries in each list: comparisons, and operations of either branch.
 pub(super) fn check_txn(txn: &etcd::TxnRequest, operations_max: usize) -> Result<(), Reason> {
-    // Of all lists together, including those of nested transactions. etcd bounds only their depth.
-    let mut total_max = 3 * operations_max.max(ETCD_TXN_OPERATIONS_DEFAULT);
-    check_operations(txn, operations_max, &mut total_max)?;
+    check_operations(txn, 1, operations_max, &mut txn_entries_max(operations_max))?;
     Writes::of(&txn.success)?;
     Writes::of(&txn.failure).map(drop)
 }
@@ -51,7 +55,10 @@ fn check_key(key: &Bytes) -> Result<(), Reason> {
 }
 
 /// A nested transaction may have as many entries as the longest list of the outer one leaves.
-fn check_operations(txn: &etcd::TxnRequest, max: usize, total: &mut usize) -> Result<(), Reason> {
+fn check_operations(txn: &etcd::TxnRequest, depth: u64, max: usize, total: &mut usize) -> Result<(), Reason> {
+    if depth > TXN_DEPTH_MAX {
+        return Err(NESTED_TOO_DEEP);
+    }
     let longest = txn.compare.len().max(txn.success.len()).max(txn.failure.len());
     let left = max.checked_sub(longest).ok_or(TOO_MANY_OPERATIONS)?;
     let all = txn.compare.len() + txn.success.len() + txn.failure.len();
@@ -61,7 +68,7 @@ fn check_operations(txn: &etcd::TxnRequest, max: usize, total: &mut usize) -> Re
         Some(Op::RequestRange(range)) => check_range(range),
         Some(Op::RequestPut(put)) => check_put(put),
         Some(Op::RequestDeleteRange(delete)) => check_delete(delete),
-        Some(Op::RequestTxn(nested)) => check_operations(nested, left, total),
+        Some(Op::RequestTxn(nested)) => check_operations(nested, depth + 1, left, total),
         None => Err(KEY_NOT_FOUND),
     })
 }

@@ -69,7 +69,8 @@ fn writes(plan: &v1::Plan) -> bool {
     })
 }
 
-/// Checks a plan before it is proposed, and again when it is applied. The decoder's own limit bounds the nesting.
+/// Checks a plan before it is proposed, and again when it is applied. The decoder's own limit bounds the nesting:
+/// `txn_depth_max` is checked where a request arrives, because older members apply deeper plans.
 pub(super) fn validate(plan: &v1::Plan) -> Result<(), KvError> {
     for check in &plan.checks {
         required(check.range.as_ref(), "range of a check")?;

@@ -8,21 +8,36 @@ use prost_reflect::{DeserializeOptions, DynamicMessage, Kind, MessageDescriptor,
 use serde::de::IgnoredAny;
 use tonic::Status;
 
+use crate::services::decoding::Size;
+use crate::services::etcd::too_many_entries;
+
 /// Messages in the body of one streaming request. All of them are decoded before the first one is handled.
 const MESSAGES_MAX: usize = 65_536;
 
 /// Every way to write a line break in a JSON string.
 const LINE_BREAKS: [&[u8]; 6] = [br"\n", br"\r", br"\u000a", br"\u000A", br"\u000d", br"\u000D"];
 
+/// Whether a body may be parsed for a caller that is not authenticated.
+pub(super) fn is_small(body: &[u8]) -> bool {
+    let bytes = body.len();
+    Size { bytes, entries: 0 }.is_small() && Size { bytes, entries: list_entries(body) }.is_small()
+}
+
 /// The messages in `body`: all of them if `method` accepts a stream, and otherwise the first, as in etcd.
 ///
-/// One malformed message fails the whole request, so that no message is dropped silently.
-pub(super) fn messages(method: &MethodDescriptor, body: &[u8]) -> Result<Vec<Vec<u8>>, Status> {
+/// One malformed message fails the whole request, so that no message is dropped silently. So does one whose lists have
+/// more than `entries_max` entries, which is not parsed.
+pub(super) fn messages(method: &MethodDescriptor, body: &[u8], entries_max: usize) -> Result<Vec<Vec<u8>>, Status> {
     let input = method.input();
+    let check_entries = |json: &[u8]| match json.len() > entries_max && list_entries(json) > entries_max {
+        true => Err(too_many_entries(&format!("{}/{}", method.parent_service().full_name(), method.name()))),
+        false => Ok(()),
+    };
     // An empty body stands for a message without fields.
     let body = if body.trim_ascii().is_empty() { &b"{}"[..] } else { body };
     let body = unwrap_base64(&input, body);
     if !method.is_client_streaming() {
+        check_entries(&body)?;
         return Ok(vec![encode(&input, &body).map_err(|error| Status::invalid_argument(error.to_string()))?]);
     }
     let mut values = serde_json::Deserializer::from_slice(&body).into_iter::<IgnoredAny>();
@@ -33,11 +48,35 @@ pub(super) fn messages(method: &MethodDescriptor, body: &[u8]) -> Result<Vec<Vec
             return Err(Status::invalid_argument(limit));
         }
         let (number, end) = (messages.len() + 1, values.byte_offset());
+        check_entries(&body[start..end])?;
         let message = value.and_then(|_| encode(&input, &body[start..end]));
         messages.push(message.map_err(|error| Status::invalid_argument(format!("message {number}: {error}")))?);
         start = end;
     }
     Ok(messages)
+}
+
+/// The entries of all arrays in a JSON text. If the text is malformed, at least those before the error.
+fn list_entries(mut json: &[u8]) -> usize {
+    // Whether each value that has begun and not ended is an array.
+    let (mut open, mut entries, mut is_entry_next) = (Vec::new(), 0, false);
+    while let Some((&byte, rest)) = json.trim_ascii_start().split_first() {
+        json = rest;
+        entries += usize::from(is_entry_next && byte != b']');
+        match byte {
+            b'[' | b'{' => open.push(byte == b'['),
+            b']' | b'}' => drop(open.pop()),
+            b'"' => {
+                while let Some(character) = first_character(json) {
+                    json = &json[character.len()..];
+                }
+                json = json.get(1..).unwrap_or_default();
+            }
+            _ => {}
+        }
+        is_entry_next = matches!(byte, b'[' | b',') && open.last() == Some(&true);
+    }
+    entries
 }
 
 fn encode(message: &MessageDescriptor, json: &[u8]) -> serde_json::Result<Vec<u8>> {
@@ -112,7 +151,7 @@ mod tests {
     fn read(service: &str, method: &str, body: &str) -> Result<Vec<Vec<u8>>, String> {
         let service = ETCD.get_service_by_name(service).unwrap();
         let method = service.methods().find(|known| known.name() == method).unwrap();
-        messages(&method, body.as_bytes()).map_err(|status| status.message().to_owned())
+        messages(&method, body.as_bytes(), 4).map_err(|status| status.message().to_owned())
     }
 
     #[test]
@@ -125,6 +164,27 @@ mod tests {
         for wrapped in [r"Zm9v\nYmE=\n", r"Zm\r\n9vYmE=", r"Zm9v\u000AYmE\u000d="] {
             assert_eq!(txn(wrapped), txn("Zm9vYmE="), "{wrapped}");
         }
+    }
+
+    #[test]
+    fn only_the_entries_of_arrays_are_counted() {
+        for (json, entries) in [
+            (r#"{"a":1,"b":{"c":[ ],"d":[]}}"#, 0),
+            (r#"{"a":[1, "x" ,{"b":2,"c":[[],{}]}],"d":3}"#, 5),
+            (r#"{"a":"[1,2]\",[","b":["\\",",\u0022"]}"#, 2),
+        ] {
+            assert_eq!(list_entries(json.as_bytes()), entries, "{json}");
+        }
+    }
+
+    #[test]
+    fn the_limit_on_entries_holds_for_each_message() {
+        let watch = |filters: &str| {
+            let message = format!(r#"{{"create_request":{{"filters":[{filters}]}}}}"#);
+            read("etcdserverpb.Watch", "Watch", &message.repeat(2)).map(|messages| messages.len())
+        };
+        assert_eq!(watch("0,0,0,0"), Ok(2));
+        assert_eq!(watch("0,0,0,0,0").unwrap_err(), "etcdserver: request is too large");
     }
 
     #[test]

@@ -1,0 +1,187 @@
+//! Counts the list entries of an encoded message without decoding it.
+//!
+//! It must count at least what prost allocates, also in a message that prost rejects halfway. So it rejects every field
+//! that reaches beyond its message, which prost notices only after it has decoded the field.
+
+use std::mem;
+
+use d_engine_proto::fields::Malformed;
+
+use super::schema::{SCHEMA, Shape};
+
+/// Nested messages with lists. prost decodes no more than 100.
+const DEPTH_MAX: usize = 128;
+
+/// Reads one message, which may arrive in pieces. It looks only at the keys and lengths of fields, and only in messages
+/// that have lists.
+pub(super) struct EntryCounter {
+    entries: usize,
+    /// The innermost message that is being read.
+    current: Open,
+    /// The messages around it.
+    outer: Vec<Open>,
+    /// Bytes to pass over before the next varint.
+    skipped: usize,
+    /// What that varint is.
+    expected: Expected,
+    /// What has been read of it, and how many bits those are.
+    varint: (u64, u32),
+}
+
+#[derive(Clone, Copy)]
+struct Open {
+    shape: Option<Shape>,
+    /// Its bytes that are neither read, nor skipped, nor part of an open nested message.
+    left: usize,
+}
+
+#[derive(Clone, Copy)]
+enum Expected {
+    Key,
+    Number,
+    /// The length of a field, which is examined if it has a shape.
+    Length(Option<Shape>),
+}
+
+impl EntryCounter {
+    /// For a message of `bytes` bytes. Without a shape, it is skipped.
+    pub(super) fn new(shape: Option<Shape>, bytes: usize) -> Self {
+        let (left, skipped) = if shape.is_some() { (bytes, 0) } else { (0, bytes) };
+        let current = Open { shape, left };
+        Self { entries: 0, current, outer: Vec::new(), skipped, expected: Expected::Key, varint: (0, 0) }
+    }
+
+    /// The entries that have begun so far.
+    pub(super) fn entries(&self) -> usize {
+        self.entries
+    }
+
+    /// Reads the next piece of the message.
+    pub(super) fn read(&mut self, mut piece: &[u8]) -> Result<(), Malformed> {
+        loop {
+            let skipped = self.skipped.min(piece.len());
+            self.skipped -= skipped;
+            let Some((&byte, rest)) = piece[skipped..].split_first() else { return Ok(()) };
+            piece = rest;
+            let (value, bits) = self.varint;
+            // A message may end only between two fields.
+            while self.current.left == 0 && bits == 0 && matches!(self.expected, Expected::Key) {
+                self.current = self.outer.pop().ok_or(Malformed)?;
+            }
+            self.take(1)?;
+            let value = value | u64::from(byte & 0x7f).checked_shl(bits).ok_or(Malformed)?;
+            if byte < 0x80 {
+                self.varint = (0, 0);
+                self.handle(value)?;
+            } else {
+                self.varint = (value, bits + 7);
+            }
+        }
+    }
+
+    fn handle(&mut self, varint: u64) -> Result<(), Malformed> {
+        match mem::replace(&mut self.expected, Expected::Key) {
+            // By the wire type.
+            Expected::Key => match varint & 7 {
+                0 => self.expected = Expected::Number,
+                1 => self.skipped = self.take(8)?,
+                2 => {
+                    let field = self.current.shape.and_then(|shape| SCHEMA.field(shape, varint >> 3));
+                    self.entries += usize::from(field.is_some_and(|field| field.is_list));
+                    self.expected = Expected::Length(field.and_then(|field| field.nested));
+                }
+                // The bounds of a group. prost skips its fields, and here they count as those of the message.
+                3 | 4 => {}
+                5 => self.skipped = self.take(4)?,
+                _ => return Err(Malformed),
+            },
+            Expected::Number => {}
+            Expected::Length(None) => self.skipped = self.take(varint)?,
+            Expected::Length(_) if self.outer.len() == DEPTH_MAX => return Err(Malformed),
+            Expected::Length(shape) => {
+                let nested = Open { shape, left: self.take(varint)? };
+                self.outer.push(mem::replace(&mut self.current, nested));
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes bytes from what is left of the current message, and returns their number.
+    fn take(&mut self, bytes: u64) -> Result<usize, Malformed> {
+        let bytes = usize::try_from(bytes).map_err(|_| Malformed)?;
+        self.current.left = self.current.left.checked_sub(bytes).ok_or(Malformed)?;
+        Ok(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use d_engine_proto::v1::{self, txn_operation::Operation};
+    use prost::Message;
+
+    use super::*;
+
+    fn counted(message: &[u8], piece_bytes: usize) -> Result<usize, Malformed> {
+        let mut counter = EntryCounter::new(SCHEMA.method("/d_engine.v1.Kv/Txn").input, message.len());
+        message.chunks(piece_bytes).try_for_each(|piece| counter.read(piece)).map(|()| counter.entries())
+    }
+
+    fn decoded(txn: &v1::TxnRequest) -> usize {
+        let operations = txn.then.iter().chain(&txn.otherwise).map(|operation| match &operation.operation {
+            Some(Operation::Txn(nested)) => 1 + decoded(nested),
+            _ => 1,
+        });
+        txn.compare.len() + operations.sum::<usize>()
+    }
+
+    fn random_txn(random: &mut fastrand::Rng, depth: u32) -> v1::TxnRequest {
+        let [then, otherwise] = [random.usize(..4), random.usize(..3)].map(|count| {
+            let operations = (0..count).map(|_| match random.u32(..3) {
+                0 if depth > 0 => Some(Operation::Txn(random_txn(random, depth - 1))),
+                // A value that looks like a list.
+                1 => Some(Operation::Put(v1::PutRequest { value: b"\x12\0".repeat(70).into(), ..Default::default() })),
+                _ => None,
+            });
+            operations.map(|operation| v1::TxnOperation { operation }).collect()
+        });
+        let compare = vec![v1::Compare { relation: 1, ..Default::default() }; random.usize(..3)];
+        v1::TxnRequest { compare, then, otherwise, read: Some(v1::ReadOptions::default()), session: None }
+    }
+
+    #[test]
+    fn no_fewer_entries_are_counted_than_prost_decodes_even_of_a_corrupt_message() {
+        let mut random = fastrand::Rng::with_seed(crate::seed::seed());
+        for _ in 0..2000 {
+            let txn = random_txn(&mut random, 3);
+            let mut message = txn.encode_to_vec();
+            assert_eq!(counted(&message, random.usize(1..50)), Ok(decoded(&txn)), "{txn:?}");
+
+            let at = random.usize(..message.len());
+            message[at] = random.u8(..);
+            // What was decoded before an error stays in it.
+            let mut partial = v1::TxnRequest::default();
+            let _ = partial.merge(&message[..]);
+            let entries = counted(&message, random.usize(1..50));
+            assert!(entries.is_err() || entries.is_ok_and(|entries| entries >= decoded(&partial)), "{message:?}");
+        }
+    }
+
+    #[test]
+    fn unknown_fields_hide_no_entries() {
+        let entry: &[u8] = &[0x12, 0];
+        let group: &[u8] = &[0x2b, 0x30, 1, 0x2c];
+        for unknown in [&[0x28, 0x80, 1][..], &[0x29; 9], &[0x2a, 2, 0x12, 0], group, &[0x2d; 5]] {
+            let message = [entry, unknown, entry].concat();
+            assert_eq!(v1::TxnRequest::decode(&message[..]).map(|txn| decoded(&txn)), Ok(2), "{unknown:?}");
+            assert_eq!(counted(&message, 1), Ok(2), "{unknown:?}");
+        }
+    }
+
+    #[test]
+    fn a_field_that_reaches_beyond_its_message_is_malformed() {
+        // An operation of two bytes, whose nested transaction claims the four that follow.
+        assert_eq!(counted(&[0x12, 2, 0x32, 4, 0x12, 0, 0x12, 0], 8), Err(Malformed));
+        // An operation that ends between the key and the length of its transaction.
+        assert_eq!(counted(&[0x12, 1, 0x32, 4, 0x12, 0, 0x12, 0], 8), Err(Malformed));
+    }
+}

@@ -1,0 +1,134 @@
+//! Where the request of each gRPC method has lists, according to the protocol's descriptors.
+
+use std::collections::HashMap;
+use std::sync::LazyLock;
+
+use d_engine_proto::FILE_DESCRIPTOR_SET;
+use prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescriptor};
+
+use crate::services::PACKAGE;
+use crate::services::methods::ETCD;
+
+/// The schema of all services that a node may serve.
+pub(super) static SCHEMA: LazyLock<Schema> = LazyLock::new(Schema::new);
+
+pub(super) struct Schema {
+    /// By path.
+    methods: HashMap<String, Method>,
+    unknown: Method,
+    /// Of an operation in a pipeline.
+    pub(super) operation: Option<Shape>,
+    /// For each [`Shape`], the full name of the message and the fields that matter.
+    shapes: Vec<(String, Vec<Field>)>,
+}
+
+pub(super) struct Method {
+    /// As in the metrics: `Kv/Put`, or `etcdserverpb.KV/Put`.
+    pub(super) name: String,
+    pub(super) is_etcd: bool,
+    /// Of its request. `None`: that has no lists.
+    pub(super) input: Option<Shape>,
+}
+
+/// A type of message that has lists, in itself or in a nested message.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Shape(usize);
+
+/// A field that is a list, or a message with lists, or both.
+#[derive(Clone, Copy)]
+pub(super) struct Field {
+    number: u32,
+    pub(super) is_list: bool,
+    pub(super) nested: Option<Shape>,
+}
+
+impl Schema {
+    fn new() -> Self {
+        let unknown = Method { name: "unknown".to_owned(), is_etcd: false, input: None };
+        let mut schema = Self { methods: HashMap::new(), unknown, operation: None, shapes: Vec::new() };
+        let descriptors = [
+            FILE_DESCRIPTOR_SET,
+            tonic_health::pb::FILE_DESCRIPTOR_SET,
+            tonic_reflection::pb::v1::FILE_DESCRIPTOR_SET,
+            tonic_reflection::pb::v1alpha::FILE_DESCRIPTOR_SET,
+        ];
+        // They are generated, and a test finds the methods of each.
+        let pool = DescriptorPool::decode(&descriptors.concat()[..]).unwrap_or_default();
+        for (pool, is_etcd) in [(&pool, false), (&*ETCD, true)] {
+            for service in pool.services() {
+                for method in service.methods() {
+                    let path = format!("/{}/{}", service.full_name(), method.name());
+                    let name = path.strip_prefix(PACKAGE).unwrap_or(&path[1..]).to_owned();
+                    let input = schema.add(&method.input());
+                    schema.methods.insert(path, Method { name, is_etcd, input });
+                }
+            }
+        }
+        schema.operation = pool.get_message_by_name("d_engine.v1.Operation").and_then(|message| schema.add(&message));
+        schema
+    }
+
+    /// The shape of a message, which is added unless it is known.
+    fn add(&mut self, message: &MessageDescriptor) -> Option<Shape> {
+        if !has_lists(message) {
+            return None;
+        }
+        if let Some(known) = self.shapes.iter().position(|(name, _)| name == message.full_name()) {
+            return Some(Shape(known));
+        }
+        // Before its fields, which may have this very shape.
+        let index = self.shapes.len();
+        self.shapes.push((message.full_name().to_owned(), Vec::new()));
+        for field in message.fields() {
+            let (is_list, nested) = (is_list(&field), field.kind().as_message().and_then(|nested| self.add(nested)));
+            if is_list || nested.is_some() {
+                self.shapes[index].1.push(Field { number: field.number(), is_list, nested });
+            }
+        }
+        Some(Shape(index))
+    }
+
+    pub(super) fn method(&self, path: &str) -> &Method {
+        self.methods.get(path).unwrap_or(&self.unknown)
+    }
+
+    /// `None`: the field is unknown, or has no lists.
+    pub(super) fn field(&self, Shape(index): Shape, number: u64) -> Option<Field> {
+        self.shapes[index].1.iter().find(|field| u64::from(field.number) == number).copied()
+    }
+}
+
+/// Lists of numbers do not count: decoded, they are at most eight times as large as on the wire.
+fn is_list(field: &FieldDescriptor) -> bool {
+    field.is_map() || field.is_list() && matches!(field.kind(), Kind::Message(_) | Kind::Bytes | Kind::String)
+}
+
+/// A request may contain a message of its own type only through a list. Otherwise its entries would not bound its
+/// nested messages, and this would not end.
+fn has_lists(message: &MessageDescriptor) -> bool {
+    message.fields().any(|field| is_list(&field) || field.kind().as_message().is_some_and(has_lists))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::services::methods::{ETCD_METHODS, METHODS};
+
+    #[test]
+    fn every_service_is_known_and_only_requests_with_lists_are_examined() {
+        for name in METHODS.iter() {
+            assert_eq!(SCHEMA.method(&format!("{PACKAGE}{name}")).name, *name);
+        }
+        let others = [
+            "grpc.health.v1.Health/Check",
+            "grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+            "grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
+        ];
+        for name in ETCD_METHODS.iter().chain(&others) {
+            assert_eq!(SCHEMA.method(&format!("/{name}")).name, *name);
+        }
+        let has_lists = |path| SCHEMA.method(path).input.is_some();
+        assert!(["/d_engine.v1.Peer/Append", "/etcdserverpb.Cluster/MemberAdd"].into_iter().all(has_lists));
+        assert!(!["/d_engine.v1.Kv/Put", "/d_engine.v1.Kv/Get", "/etcdserverpb.KV/Put"].into_iter().any(has_lists));
+    }
+}
