@@ -16,6 +16,9 @@ use crate::limits::WATCH_WITHOUT_LEADER_MAX;
 use crate::state_machine::kv::KvStateMachine;
 use crate::watch::{Lane, Watch, WatchError};
 
+/// The name of a watch in the audit log.
+const METHOD: &str = "Watch/Watch";
+
 /// Pause between two checks of what is applied.
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
 
@@ -41,17 +44,17 @@ impl Engine {
         if create.from_revision == 0 && self.inner.kv.with_store(is_untouched) {
             return Err(self.without_data());
         }
-        let permitted = self.permit_watch(create.range.as_ref());
+        self.permit_watch(create.range.as_ref())?;
         let keys = v1::Selection { range: create.range.clone(), ..v1::Selection::default() };
-        self.write_check("Watch/Watch", Some(&keys), permitted.as_ref().copied());
-        permitted?;
+        self.write_check(METHOD, Some(&keys), Ok(()));
         Ok(hub.watch(create, lane)?)
     }
 
-    /// Refuses a watch that the caller may not have, or may no longer have.
+    /// Refuses a watch that the caller may not have, or may no longer have, and writes that to the audit log.
     pub(crate) fn permit_watch(&self, range: Option<&v1::KeyRange>) -> Result<(), EngineError> {
-        let selection = v1::Selection { range: range.cloned(), ..v1::Selection::default() };
-        self.inner.kv.with_store(|store| self.permit_touches(store, &selection)).map(drop)
+        let keys = v1::Selection { range: range.cloned(), ..v1::Selection::default() };
+        let permitted = self.inner.kv.with_store(|store| self.permit_touches(store, &keys));
+        permitted.map(drop).inspect_err(|error| self.write_check(METHOD, Some(&keys), Err(error)))
     }
 
     /// Returns the next time that somebody may have lost a right.

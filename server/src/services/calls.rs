@@ -8,7 +8,7 @@ use axum::routing::any;
 use bytes::Bytes;
 use d_engine_proto::EncodedCodec;
 use d_engine_proto::v1;
-use futures_util::{Stream, StreamExt, TryFutureExt, TryStreamExt};
+use futures_util::{Stream, StreamExt, TryFutureExt};
 use prost::Message;
 use tokio::sync::watch::Receiver;
 use tonic::body::Body;
@@ -106,7 +106,8 @@ impl Calls {
         let answers = if self.gate.is_in_process() {
             // The client in this process cannot go to the leader.
             let renewed = engine.keep_leases_anywhere(requests.map(|request| request.lease));
-            renewed.map_ok(|(lease, ttl_ms)| v1::LeaseRenewResponse { header: None, lease, ttl_ms }).left_stream()
+            let response = |lease, ttl_ms| v1::LeaseRenewResponse { header: None, lease, ttl_ms };
+            renewed.map(move |(lease, renewed)| renewed.map(|ttl_ms| response(lease, ttl_ms))).left_stream()
         } else {
             engine.keep_leases(requests).right_stream()
         };

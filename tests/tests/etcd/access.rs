@@ -137,7 +137,7 @@ pub(crate) async fn switch_on(client: &Client) -> Client {
 }
 
 /// A user who may do something with the keys between `start` and `end`, logged in.
-async fn user(root: &Client, name: &str, start: &'static str, end: &'static str, allowed: Type) -> Client {
+pub(crate) async fn user(root: &Client, name: &str, start: &'static str, end: &'static str, allowed: Type) -> Client {
     let perm = etcd::Permission { perm_type: allowed.into(), key: start.into(), range_end: end.into() };
     for change in [
         Change::AddUser(name.to_owned()),

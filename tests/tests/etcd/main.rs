@@ -6,6 +6,7 @@ mod audit;
 mod binary;
 mod crowds;
 mod decoding;
+mod denials;
 mod files;
 mod gateway;
 mod import;

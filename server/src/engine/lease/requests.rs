@@ -83,14 +83,16 @@ impl Engine {
         answers.flatten()
     }
 
-    /// Renews leases on any member, and yields each with its TTL in milliseconds; 0: there is no such lease.
+    /// Renews leases on any member, and yields each with an error or its TTL in milliseconds; 0:
+    /// there is no such lease.
     ///
     /// Responses keep the order of the requests, unless a batch takes longer than [`BATCH_TIMEOUT`]. Its leases are then
-    /// renewed one by one, because etcd's clients give up a lease whose response is late.
+    /// renewed one by one, because etcd's clients give up a lease whose response is late. So are those of a batch
+    /// that is denied, which may be due to only one of them.
     pub(crate) fn keep_leases_anywhere<Leases>(
         &self,
         leases: Leases,
-    ) -> impl Stream<Item = Result<(u64, u64), EngineError>> + Send + use<Leases>
+    ) -> impl Stream<Item = (u64, Result<u64, EngineError>)> + Send + use<Leases>
     where
         Leases: Stream<Item = u64> + Send + 'static,
     {
@@ -100,10 +102,13 @@ impl Engine {
             async move {
                 let renewed =
                     tokio::time::timeout(BATCH_TIMEOUT, engine.renew_anywhere(leases.clone(), deadline)).await;
+                let done = |lease, renewed| Either::Left(ready((lease, renewed)));
                 let responses: Vec<_> = match renewed {
-                    Ok(Ok(ttls_ms)) => leases.into_iter().zip(ttls_ms).map(Ok).map(ready).map(Either::Left).collect(),
-                    Ok(Err(error)) => vec![Either::Left(ready(Err(error)))],
-                    Err(_) => {
+                    Ok(Ok(ttls_ms)) => leases.into_iter().zip(ttls_ms).map(|(lease, ms)| done(lease, Ok(ms))).collect(),
+                    Ok(Err(error)) if !error.detail().permission_denied => {
+                        leases.into_iter().map(|lease| done(lease, Err(error.clone()))).collect()
+                    }
+                    Ok(Err(_)) | Err(_) => {
                         let alone = |lease| Either::Right(Box::pin(engine.clone().renew_alone(lease, deadline)));
                         leases.into_iter().map(alone).collect()
                     }
@@ -115,9 +120,9 @@ impl Engine {
         responses.buffer_unordered(KEEP_ALIVES_PER_STREAM_MAX)
     }
 
-    async fn renew_alone(self, lease: u64, deadline: Deadline) -> Result<(u64, u64), EngineError> {
-        let ttls_ms = self.renew_anywhere(vec![lease], deadline).await?;
-        ttls_ms.first().map(|ttl_ms| (lease, *ttl_ms)).ok_or(EngineError::Stopped)
+    async fn renew_alone(self, lease: u64, deadline: Deadline) -> (u64, Result<u64, EngineError>) {
+        let ttls_ms = self.renew_anywhere(vec![lease], deadline).await;
+        (lease, ttls_ms.and_then(|ttls_ms| ttls_ms.first().copied().ok_or(EngineError::Stopped)))
     }
 
     async fn next_batch<Answers>(&self, answers: &mut Pin<Box<Answers>>) -> Option<Batch>

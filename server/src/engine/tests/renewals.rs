@@ -149,6 +149,7 @@ async fn an_etcd_stream_confirms_a_live_lease_while_a_dead_one_waits_on_any_memb
     let _release = stall(&cluster, &hold).await;
     for node in &cluster.0 {
         let responses = node.engine.keep_leases_anywhere(stream::iter([UNKNOWN, lease]));
-        assert_eq!(within(Box::pin(responses).next()).await.unwrap().unwrap(), (lease, LONG_MS));
+        let (first, renewed) = within(Box::pin(responses).next()).await.unwrap();
+        assert_eq!((first, renewed.unwrap()), (lease, LONG_MS));
     }
 }

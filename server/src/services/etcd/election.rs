@@ -131,7 +131,6 @@ async fn permission_lost(engine: &Engine, name: &[u8]) -> EngineError {
         changed.await;
         changed = engine.rights_changed();
         if let Err(denied) = engine.permit_watch(keys.range.as_ref()) {
-            engine.write_check("Watch/Watch", Some(&keys), Err(&denied));
             return denied;
         }
     }

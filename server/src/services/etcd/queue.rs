@@ -62,6 +62,19 @@ impl Place {
         Ok(Self { engine, name, key, revision, lease: LeaseId(lease), asked, kept: false })
     }
 
+    /// As [`take`](Self::take), for a caller without a lease. A request that fails leaves no lease behind.
+    async fn take_with_new_lease(engine: Engine, name: Bytes, value: Bytes) -> Result<Self, EngineError> {
+        let grant = v1::LeaseGrantRequest { ttl_ms: LEASE_TTL_MS, lease: 0, session: None };
+        let lease = engine.grant_lease_anywhere(grant, step_deadline()).await?.lease;
+        let place = Self::take(engine.clone(), name, lease, value).await;
+        if place.is_err() {
+            // Should this fail too, the lease expires.
+            let _ =
+                engine.revoke_lease_anywhere(v1::LeaseRevokeRequest { lease, session: None }, step_deadline()).await;
+        }
+        place
+    }
+
     pub(super) fn keep(mut self) {
         self.kept = true;
     }
@@ -132,15 +145,18 @@ impl Call {
     /// Takes a place in the queue for `name`, or returns the one that the lease already has.
     pub(super) async fn take_place(&self, name: &Bytes, lease: i64, value: Bytes) -> Result<Place, Status> {
         let lease = match lease {
-            0 => {
-                let grant = v1::LeaseGrantRequest { ttl_ms: LEASE_TTL_MS, lease: 0, session: None };
-                self.engine.grant_lease_anywhere(grant, step_deadline()).await.map_err(to_status)?.lease
-            }
-            lease => lease.cast_unsigned(),
+            0 => None,
+            lease => Some(lease.cast_unsigned()),
         };
+        let (engine, name) = (self.engine.clone(), name.clone());
         // In a task, so that it is completed even if the caller goes away; the place is then given up when it is
         // dropped.
-        let taking = tokio::spawn(Place::take(self.engine.clone(), name.clone(), lease, value));
+        let taking = tokio::spawn(async move {
+            match lease {
+                None => Place::take_with_new_lease(engine, name, value).await,
+                Some(lease) => Place::take(engine, name, lease, value).await,
+            }
+        });
         taking.await.map_err(|_| status(STOPPED))?.map_err(to_status)
     }
 

@@ -182,8 +182,6 @@ impl Session {
             if code(&error) == Some(ErrorCode::Unavailable) {
                 return Err(status(TIMED_OUT));
             }
-            let keys = v1::Selection { range: Some(range), ..v1::Selection::default() };
-            self.engine.write_check("Watch/Watch", Some(&keys), Err(&error));
             let refused = refused(self, to_status(error).message().to_owned());
             self.ready.push_back(refused);
             return Ok(());
