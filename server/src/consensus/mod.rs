@@ -61,6 +61,7 @@ pub(crate) use peers::{AddressBook, Inquiry};
 pub use peers::{ForwardError, StateHash};
 pub use requests::{Answer, ForwardHandler, Gathering, ProposeError, ReadIndexError, Ticket};
 pub(crate) use requests::{EntryNeeds, Flow, Load, Proposed};
+pub(crate) use roles::{ReportedMember, ReportedMembers};
 pub(crate) use snapshots::newest_sound;
 pub use start::ConsensusConfig;
 pub(crate) use types::Appliers;

@@ -1,60 +1,101 @@
-//! The roles of the members, as they are reported to clients.
+//! The members and their roles, as every API reports them.
 //!
-//! A promotion takes two log entries: one into joint consensus, and one out of it. Until the second is committed, the
-//! cluster still needs a quorum of the previous voters. An operator who sees three voters may stop one of them, so the
-//! new voter is reported as a learner until then.
+//! A change is reported only once it is committed, because until then the next leader may discard it. A change of the
+//! voters takes two log entries: one into joint consensus, and one out of it. Until the second is committed, the cluster
+//! still needs a quorum of the previous voters. An operator who sees three voters may stop one of them, so the previous
+//! voters are reported until then.
 
+use std::collections::BTreeMap;
+
+use d_engine_proto::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use super::handle::Consensus;
-use super::types::{Membership, StoredMembership};
+use super::types::{Member, StoredMembership};
+
+/// A member, as clients see it.
+#[derive(Clone, Debug)]
+pub(crate) struct ReportedMember {
+    /// What the membership records. `promotable` is not set by a promotion that an operator has requested.
+    pub(crate) member: Member,
+    pub(crate) is_voter: bool,
+    /// Whether it is a learner that becomes a voter without a further request.
+    pub(crate) awaits_vote: bool,
+}
+
+/// The members, as clients see them.
+pub(crate) type ReportedMembers = BTreeMap<NodeId, ReportedMember>;
 
 impl Consensus {
-    /// As [`membership`](Self::membership), but a member is a voter only once its promotion is complete.
-    pub(crate) fn reported_membership(&self) -> Membership {
-        let (latest, committed) = {
-            let metrics = self.inner.raft.metrics();
-            let metrics = metrics.borrow_watched();
-            (metrics.membership_config.clone(), metrics.committed_membership_config.clone())
-        };
-        reported(&latest, &committed)
+    /// The members, by the changes that this node knows to be complete.
+    pub(crate) fn reported_members(&self) -> ReportedMembers {
+        let metrics = self.inner.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        reported(&metrics.membership_config, &metrics.committed_membership_config)
+    }
+
+    /// As [`reported_members`](Self::reported_members), with every change that this node has applied: openraft may
+    /// apply an entry before it updates its metrics.
+    pub(crate) async fn reported_members_as_applied(&self) -> ReportedMembers {
+        let members = self
+            .inner
+            .raft
+            .with_raft_state(|state| reported(state.membership_state.effective(), state.membership_state.committed()));
+        members.await.unwrap_or_else(|_| self.reported_members())
+    }
+
+    /// Whether this node is about to become a voter, even if its addition is not committed yet.
+    pub(crate) fn awaits_vote(&self) -> bool {
+        match self.reported_members().get(&self.node_id()) {
+            Some(own) => own.awaits_vote,
+            None => self.membership().get(self.node_id()).is_some_and(|own| own.promotable),
+        }
     }
 }
 
-fn reported(latest: &StoredMembership, committed: &StoredMembership) -> Membership {
-    let mut membership = Membership::of(latest);
-    // In joint consensus, the first set has the previous voters. A new cluster has committed no voters yet.
-    if let Some(voters) = committed.membership().get_joint_config().first().filter(|voters| !voters.is_empty()) {
-        let newest = latest.membership().get_joint_config().last();
-        for (id, (member, votes)) in &mut membership.members {
-            // A voter that has moved or lost its data is demoted and then promoted again, which needs the other voters.
-            let is_demoted_for_now = member.promotable && newest.is_some_and(|newest| !newest.contains(&id.get()));
-            let is_being_promoted = *votes && !voters.contains(&id.get());
-            member.promotable |= is_being_promoted;
-            *votes &= !is_being_promoted && !is_demoted_for_now;
-        }
-    }
-    membership
+fn reported(latest: &StoredMembership, committed: &StoredMembership) -> ReportedMembers {
+    // A new cluster has committed no members yet.
+    let committed = if committed.nodes().next().is_some() { committed } else { latest };
+    // In joint consensus, the first set has the previous voters, and the last set the next ones.
+    let previous = committed.membership().get_joint_config().first();
+    let next = latest.membership().get_joint_config().last();
+    let report = |(id, member): (&u32, &Member)| {
+        let [voted, will_vote] = [previous, next].map(|voters| voters.is_some_and(|voters| voters.contains(id)));
+        // A voter that has moved or lost its data is demoted and then promoted again, which needs the other voters.
+        let is_demoted_for_now =
+            voted && !will_vote && latest.membership().get_node(id).is_some_and(|member| member.promotable);
+        let is_voter = voted && !is_demoted_for_now;
+        let member = Member { promotable: member.promotable || is_demoted_for_now, ..member.clone() };
+        (NodeId(*id), ReportedMember { is_voter, awaits_vote: !is_voter && (member.promotable || will_vote), member })
+    };
+    committed.nodes().map(report).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
-    use d_engine_proto::NodeId;
-
     use super::*;
-    use crate::consensus::types::{Member, RaftMembership};
+    use crate::consensus::types::RaftMembership;
 
     /// Members 1 to 3, with these sets of voters.
     fn stored(voters: &[&[u32]]) -> StoredMembership {
+        stored_of(3, voters)
+    }
+
+    fn stored_of(members: u32, voters: &[&[u32]]) -> StoredMembership {
         let voters = voters.iter().map(|voters| voters.iter().copied().collect()).collect();
-        let members: BTreeMap<u32, Member> = (1..=3).map(|id| (id, Member::default())).collect();
+        let members: BTreeMap<u32, Member> = (1..=members).map(|id| (id, Member::default())).collect();
         StoredMembership::new(None, RaftMembership::new(voters, members).unwrap())
     }
 
     fn voters(latest: &StoredMembership, committed: &StoredMembership) -> Vec<u32> {
-        reported(latest, committed).voters().map(NodeId::get).collect()
+        reported(latest, committed).iter().filter(|(_, member)| member.is_voter).map(|(id, _)| id.get()).collect()
+    }
+
+    #[test]
+    fn an_addition_or_a_removal_is_reported_only_once_it_is_committed() {
+        let (two, three) = (stored_of(2, &[&[1, 2]]), stored_of(3, &[&[1, 2]]));
+        let steps = [(&three, &two), (&three, &three), (&two, &three), (&two, &two)];
+        assert_eq!(steps.map(|(latest, committed)| reported(latest, committed).len()), [2, 3, 3, 2]);
     }
 
     #[test]
@@ -62,23 +103,28 @@ mod tests {
         let (before, joint, after) = (stored(&[&[1, 2]]), stored(&[&[1, 2], &[1, 2, 3]]), stored(&[&[1, 2, 3]]));
         for (latest, committed) in [(&joint, &before), (&joint, &joint), (&after, &joint)] {
             assert_eq!(voters(latest, committed), [1, 2]);
+            let third = &reported(latest, committed)[&NodeId(3)];
+            assert!(third.awaits_vote && !third.member.promotable, "{third:?}");
         }
         assert_eq!(voters(&after, &after), [1, 2, 3]);
     }
 
     #[test]
-    fn a_demoted_voter_is_reported_as_a_voter_during_joint_consensus() {
-        let (joint, after) = (stored(&[&[1, 2, 3], &[1, 2]]), stored(&[&[1, 2]]));
-        assert_eq!(voters(&joint, &joint), [1, 2, 3]);
-        assert_eq!(voters(&after, &joint), [1, 2]);
+    fn a_voter_is_reported_as_a_learner_only_once_its_demotion_is_committed() {
+        let (before, joint, after) = (stored(&[&[1, 2, 3]]), stored(&[&[1, 2, 3], &[1, 2]]), stored(&[&[1, 2]]));
+        for (latest, committed) in [(&joint, &before), (&joint, &joint), (&after, &joint)] {
+            assert_eq!(voters(latest, committed), [1, 2, 3]);
+        }
+        assert_eq!(voters(&after, &after), [1, 2]);
     }
 
     #[test]
     fn a_voter_that_will_be_promoted_again_is_reported_as_a_learner_at_once() {
         let members = (1..=3).map(|id| (id, Member { promotable: id == 3, ..Member::default() }));
         let joint = RaftMembership::new(vec![[1, 2, 3].into(), [1, 2].into()], members.collect::<BTreeMap<_, _>>());
-        let joint = StoredMembership::new(None, joint.unwrap());
-        assert_eq!(voters(&joint, &stored(&[&[1, 2, 3]])), [1, 2]);
+        let (before, joint) = (stored(&[&[1, 2, 3]]), StoredMembership::new(None, joint.unwrap()));
+        assert_eq!(voters(&joint, &before), [1, 2]);
+        assert!(reported(&joint, &before)[&NodeId(3)].awaits_vote);
     }
 
     #[test]

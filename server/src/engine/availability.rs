@@ -89,7 +89,5 @@ fn first_problem(consensus: &Consensus, replication_problem: Option<String>) -> 
     if !consensus.has_caught_up() {
         return Some("this node is behind: it is catching up with the leader".to_owned());
     }
-    let membership = consensus.reported_membership();
-    let awaits_vote = membership.members.get(&consensus.node_id()).is_some_and(|(own, votes)| own.promotable && !votes);
-    awaits_vote.then(|| "this node is a learner that is about to be promoted to voter".to_owned())
+    consensus.awaits_vote().then(|| "this node is a learner that is about to be promoted to voter".to_owned())
 }

@@ -2,10 +2,17 @@
 
 use d_engine_proto::{NodeId, v1, v1::change_member_request::Change};
 
-use super::{Deadline, Engine, EngineError, availability, undecided};
-use crate::consensus::{ChangeError, MemberChange, TransferError};
+use super::{Deadline, Engine, EngineError, availability, deadline_exceeded, undecided};
+use crate::consensus::{ChangeError, MemberChange, ReportedMembers, TransferError};
 
 impl Engine {
+    /// The members, with every change that was complete when this was called. Needs a quorum.
+    pub(crate) async fn linearizable_members(&self, deadline: Deadline) -> Result<ReportedMembers, EngineError> {
+        self.catch_up(deadline).await?;
+        let members = self.inner.consensus.reported_members_as_applied();
+        tokio::time::timeout_at(deadline, members).await.map_err(|_| deadline_exceeded("the member list"))
+    }
+
     /// Adds, promotes, demotes or removes a member. A change that has begun continues after the deadline.
     ///
     /// # Errors

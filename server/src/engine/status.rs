@@ -7,7 +7,7 @@ use d_engine_proto::{Revision, v1};
 use super::operation::methods_of_keys;
 use super::{Deadline, Engine, EngineError, availability, deadline_exceeded};
 use crate::clock::milliseconds;
-use crate::consensus::Role;
+use crate::consensus::{ReportedMember, Role};
 use crate::metrics::Figures;
 use crate::state_machine::StoreTime;
 use crate::state_machine::kv::Store;
@@ -17,20 +17,19 @@ use crate::storage::disk_bytes;
 pub const VERSION: &str = crate::VERSION;
 
 impl Engine {
-    /// The members and the leader, as this node knows them. A member is a voter once its promotion is committed.
+    /// The members and the leader, as this node knows them. A change of the members shows once it is committed.
     #[must_use]
     pub fn members(&self) -> v1::MembersResponse {
-        let membership = self.inner.consensus.reported_membership();
-        let members = membership
-            .members
+        let members = self.inner.consensus.reported_members();
+        let members = members
             .iter()
-            .map(|(id, (member, votes))| v1::Member {
+            .map(|(id, ReportedMember { member, is_voter, awaits_vote })| v1::Member {
                 id: id.get(),
-                role: if *votes { v1::MemberRole::Voter } else { v1::MemberRole::Learner } as i32,
+                role: if *is_voter { v1::MemberRole::Voter } else { v1::MemberRole::Learner } as i32,
                 peer_address: member.peer_address.clone(),
                 client_address: member.client_address.clone(),
                 application_address: member.application_address.clone(),
-                promotable: member.promotable && !*votes,
+                promotable: *awaits_vote,
             })
             .collect();
         v1::MembersResponse { header: self.header(self.revision()), members, leader: self.leader_hint() }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use d_engine_client::{Client as NativeClient, KeyRange};
+use d_engine_client::{Client as NativeClient, KeyRange, Member, NodeId};
 use d_engine_proto::etcd::request_op::Request as Op;
 use d_engine_proto::v3electionpb::election_client::ElectionClient;
 use d_engine_proto::v3electionpb::{CampaignRequest, LeaderRequest};
@@ -215,4 +215,39 @@ async fn a_new_cluster_serves_etcd_s_clients_by_a_majority() {
     }
     let Client { mut kv, .. } = Client::new(cluster.node(2).address);
     kv.delete_range(etcd::DeleteRangeRequest { key: "k".into(), ..Default::default() }).await.unwrap();
+}
+
+/// A leader, a voter that is down and a learner. The leader appends a change of the learner, and cannot commit it.
+#[tokio::test(flavor = "multi_thread")]
+async fn neither_api_lists_a_membership_change_before_it_is_committed() {
+    for change in [NativeClient::remove_member, NativeClient::promote_member] {
+        let mut cluster = Cluster::start_stable(3).await;
+        let leader = cluster.leader(&[]).await;
+        let (voter, learner) = (leader % 3 + 1, NodeId((leader + 1) % 3 + 1));
+        let address = cluster.node(leader).address;
+        let native = NativeClient::builder().endpoints([address.to_string()]).only_endpoints(true);
+        let native = native.call_timeout(wait::PATIENCE).build().unwrap();
+        let Client { cluster: mut members, mut maintenance, .. } = Client::new(address);
+        let list = etcd::MemberListRequest { linearizable: false };
+        native.demote_member(learner).await.unwrap();
+        let before = (native.members().await.unwrap().members, members.member_list(list).await.unwrap().into_inner());
+
+        cluster.node_mut(voter).kill();
+        let log_end = || async { native.status(&address.to_string()).await.unwrap().last_log_index };
+        let end_before = log_end().await;
+        let changing = tokio::spawn(change(&native, learner).into_future());
+        wait::until("the change in the log", wait::PATIENCE, || async { (log_end().await > end_before).then_some(()) })
+            .await;
+
+        assert_eq!(members.member_list(list).await.unwrap().into_inner().members, before.1.members);
+        let roles = |members: &[Member]| members.iter().map(|member| (member.id, member.role)).collect::<Vec<_>>();
+        assert_eq!(roles(&native.members().await.unwrap().members), roles(&before.0));
+        let rejected = maintenance.move_leader(etcd::MoveLeaderRequest { target_id: learner.get().into() }).await;
+        let rejected = rejected.unwrap_err();
+        assert!(
+            ["etcdserver: bad leader transferee", "etcdserver: not leader"].contains(&rejected.message()),
+            "{rejected}"
+        );
+        changing.abort();
+    }
 }

@@ -2,7 +2,7 @@
 //!
 //! In etcd, a member is added first and started afterwards, and counts towards the quorum at once. Here it is a learner
 //! until it has started and caught up, so a mistyped URL cannot cost the quorum. It is listed with the role that was
-//! asked for.
+//! asked for. Apart from that, the members and their roles are those of d-engine's own API.
 
 use d_engine_proto::etcd::cluster_server::Cluster;
 use d_engine_proto::v1::change_member_request::Change;
@@ -12,7 +12,7 @@ use tonic::{Code, Request, Response, Status};
 use super::error::{MEMBER_NOT_FOUND, Reason, status, to_status};
 use super::{Call, Etcd, header};
 use crate::config::{MemberUrl, Profile};
-use crate::consensus::{Member, Membership, Role};
+use crate::consensus::{ReportedMember, ReportedMembers, Role};
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::tls::Caller;
 
@@ -41,13 +41,13 @@ impl Cluster for Etcd {
     ) -> Result<Response<etcd::MemberAddResponse>, Status> {
         let (Call { engine, deadline }, before) = self.begin_change(&request).await?;
         let peer_address = peer_url(&request.get_ref().peer_ur_ls)?.address;
-        if before.members.values().any(|(member, _)| member.peer_address == peer_address) {
-            return Err(status(URL_EXISTS));
-        }
+        check_unused(&before, &peer_address)?;
         self.check_settled(&before)?;
         let (id, promotable) = (fastrand::u32(DRAWN_IDS), !request.get_ref().is_learner);
-        let placement = v1::MemberPlacement { id, peer_address, is_new: true, promotable };
-        engine.audit(CHANGE, engine.place_member_anywhere(placement, deadline).await).map_err(change_status)?;
+        let placement = v1::MemberPlacement { id, peer_address: peer_address.clone(), is_new: true, promotable };
+        if let Err(error) = engine.audit(CHANGE, engine.place_member_anywhere(placement, deadline).await) {
+            return Err(explain(&engine, error, deadline, |now| check_unused(now, &peer_address)).await);
+        }
         let members = self.members_after_change(&request, deadline).await?;
         let member = members.iter().find(|member| member.id == u64::from(id)).cloned();
         Ok(Response::new(etcd::MemberAddResponse { header: self.present(), member, members }))
@@ -58,15 +58,16 @@ impl Cluster for Etcd {
         request: Request<etcd::MemberRemoveRequest>,
     ) -> Result<Response<etcd::MemberRemoveResponse>, Status> {
         let (Call { engine, deadline }, before) = self.begin_change(&request).await?;
-        let (id, _, is_voter) = find(&before, request.get_ref().id)?;
-        if is_voter {
-            if before.voters().count() == 1 {
+        let (id, found) = find(&before, request.get_ref().id)?;
+        if found.is_voter {
+            if count_voters(&before) == 1 {
                 return Err(status(TOO_FEW_STARTED));
             }
             self.check_settled(&before)?;
         }
-        let removed = engine.change_member_anywhere(Change::Remove(v1::RemoveMember { id }), deadline).await;
-        removed.map_err(change_status)?;
+        if let Err(error) = engine.change_member_anywhere(Change::Remove(v1::RemoveMember { id }), deadline).await {
+            return Err(explain(&engine, error, deadline, |now| find(now, id.into()).map(drop)).await);
+        }
         // This node may be the one that was removed, and then learns of no further entry.
         let mut members = self.members(&request, &before);
         members.retain(|member| member.id != u64::from(id));
@@ -87,11 +88,9 @@ impl Cluster for Etcd {
                 "etcdserver: all peers use one scheme: to change it, restart all members with the new one",
             ));
         }
-        let (id, member, _) = find(&membership, request.get_ref().id)?;
+        let (id, ReportedMember { member, .. }) = find(&membership, request.get_ref().id)?;
         if member.peer_address != peer_address {
-            if membership.members.values().any(|(other, _)| other.peer_address == peer_address) {
-                return Err(status(URL_EXISTS));
-            }
+            check_unused(&membership, &peer_address)?;
             if member.has_started() && Profile::parse(&member.application_address).is_none() {
                 return Err(Status::failed_precondition(
                     "etcdserver: a member without cluster.name reports its own address: restart it with the new address \
@@ -104,7 +103,7 @@ impl Cluster for Etcd {
             if engine.consensus().node_id() != NodeId(id) {
                 let _ = engine.catch_up(deadline).await;
             }
-            membership.members.entry(NodeId(id)).and_modify(|(member, _)| member.peer_address = peer_address);
+            membership.entry(NodeId(id)).and_modify(|moved| moved.member.peer_address = peer_address);
         }
         let members = self.members(&request, &membership);
         Ok(Response::new(etcd::MemberUpdateResponse { header: self.present(), members }))
@@ -116,13 +115,15 @@ impl Cluster for Etcd {
     ) -> Result<Response<etcd::MemberListResponse>, Status> {
         let engine = self.gate.engine_for(&request);
         engine.audit("Cluster/Members", engine.permit_anybody()).map_err(to_status)?;
-        if request.get_ref().linearizable {
+        let membership = if request.get_ref().linearizable {
             let Call { engine, deadline } = self.begin(&request).await?;
-            engine.catch_up(deadline).await.map_err(to_status)?;
-        }
+            engine.linearizable_members(deadline).await.map_err(to_status)?
+        } else {
+            engine.consensus().reported_members()
+        };
         // etcd's answers about members have no revision.
         let header = self.present().map(|header| etcd::ResponseHeader { revision: 0, ..header });
-        let members = self.members(&request, &engine.consensus().membership());
+        let members = self.members(&request, &membership);
         Ok(Response::new(etcd::MemberListResponse { header, members }))
     }
 
@@ -131,7 +132,7 @@ impl Cluster for Etcd {
         request: Request<etcd::MemberPromoteRequest>,
     ) -> Result<Response<etcd::MemberPromoteResponse>, Status> {
         let (Call { engine, deadline }, before) = self.begin_change(&request).await?;
-        let (id, member, is_voter) = find(&before, request.get_ref().id)?;
+        let (id, ReportedMember { member, is_voter, .. }) = find(&before, request.get_ref().id)?;
         if is_voter {
             return Err(status(NOT_LEARNER));
         }
@@ -159,7 +160,8 @@ impl Etcd {
         if engine.consensus().role() != Role::Leader {
             return Err(status(NOT_LEADER));
         }
-        let Ok((to, _, true)) = find(&engine.consensus().membership(), request.get_ref().target_id) else {
+        let target = find(&engine.consensus().reported_members(), request.get_ref().target_id);
+        let Ok((to, ReportedMember { is_voter: true, .. })) = target else {
             return Err(status(BAD_TRANSFEREE));
         };
         let transferred = engine.transfer_leadership(v1::TransferLeadershipRequest { to }, deadline).await;
@@ -174,20 +176,19 @@ impl Etcd {
     }
 
     /// Begins a change of the membership, and returns the current members.
-    async fn begin_change<T>(&self, request: &Request<T>) -> Result<(Call, Membership), Status> {
+    async fn begin_change<T>(&self, request: &Request<T>) -> Result<(Call, ReportedMembers), Status> {
         let call = self.begin(request).await?;
         let engine: &Engine = &call.engine;
         // First, so that a denial is recorded, and reveals nothing, also if there is no such member.
         engine.audit_denial(CHANGE, engine.permit_admin()).map_err(to_status)?;
-        engine.catch_up(call.deadline).await.map_err(to_status)?;
-        let membership = engine.consensus().membership();
+        let membership = engine.linearizable_members(call.deadline).await.map_err(to_status)?;
         Ok((call, membership))
     }
 
     /// See `etcd.member_change_delay_ms`.
-    fn check_settled(&self, membership: &Membership) -> Result<(), Status> {
+    fn check_settled(&self, membership: &ReportedMembers) -> Result<(), Status> {
         let is_early = self.started.elapsed() < self.settings.limits.member_change_delay;
-        if is_early && membership.voters().count() > 1 { Err(status(UNHEALTHY)) } else { Ok(()) }
+        if is_early && count_voters(membership) > 1 { Err(status(UNHEALTHY)) } else { Ok(()) }
     }
 
     /// The members, once this node has applied a change that the leader has committed.
@@ -197,15 +198,15 @@ impl Etcd {
         deadline: Deadline,
     ) -> Result<Vec<etcd::Member>, Status> {
         let engine = self.gate.trusted();
-        engine.catch_up(deadline).await.map_err(|_| status(super::error::TIMED_OUT))?;
-        Ok(self.members(request, &engine.consensus().membership()))
+        let membership = engine.linearizable_members(deadline).await.map_err(|_| status(super::error::TIMED_OUT))?;
+        Ok(self.members(request, &membership))
     }
 
-    fn members<T>(&self, request: &Request<T>, membership: &Membership) -> Vec<etcd::Member> {
+    fn members<T>(&self, request: &Request<T>, membership: &ReportedMembers) -> Vec<etcd::Member> {
         // The client should connect to the others in the way in which it has connected to this node.
         let speaks_tls = request.extensions().get::<Caller>().is_some_and(|caller| caller.speaks_tls);
         let url = |is_tls, address: &str| vec![MemberUrl { is_tls, address: address.to_owned() }.to_string()];
-        let to_etcd = |(id, (member, is_voter)): (&NodeId, &(Member, bool))| {
+        let to_etcd = |(id, ReportedMember { member, is_voter, .. }): (&NodeId, &ReportedMember)| {
             let profile = Profile::parse(&member.application_address);
             let is_managed_as_in_etcd = profile.is_some() || !member.has_started();
             let (name, client_ur_ls) = match profile {
@@ -225,15 +226,40 @@ impl Etcd {
                 is_learner: !(*is_voter || member.promotable && is_managed_as_in_etcd),
             }
         };
-        membership.members.iter().map(to_etcd).collect()
+        membership.iter().map(to_etcd).collect()
     }
 }
 
-/// The member with an id from a request, and whether it votes.
-fn find(membership: &Membership, id: u64) -> Result<(u32, Member, bool), Status> {
+/// The member with an id from a request.
+fn find(membership: &ReportedMembers, id: u64) -> Result<(u32, ReportedMember), Status> {
     let id = u32::try_from(id).map_err(|_| status(MEMBER_NOT_FOUND))?;
-    let (member, is_voter) = membership.members.get(&NodeId(id)).ok_or_else(|| status(MEMBER_NOT_FOUND))?;
-    Ok((id, member.clone(), *is_voter))
+    Ok((id, membership.get(&NodeId(id)).ok_or_else(|| status(MEMBER_NOT_FOUND))?.clone()))
+}
+
+fn count_voters(membership: &ReportedMembers) -> usize {
+    membership.values().filter(|member| member.is_voter).count()
+}
+
+fn check_unused(membership: &ReportedMembers, peer_address: &str) -> Result<(), Status> {
+    let is_used = membership.values().any(|other| other.member.peer_address == peer_address);
+    if is_used { Err(status(URL_EXISTS)) } else { Ok(()) }
+}
+
+/// The status of a change that failed. The client's earlier attempt may have completed while this one waited for it.
+/// `check` then gives the error by which clients such as kubeadm recognize that.
+async fn explain(
+    engine: &Engine,
+    error: EngineError,
+    deadline: Deadline,
+    check: impl FnOnce(&ReportedMembers) -> Result<(), Status>,
+) -> Status {
+    if is_forbidden_by_members(&error)
+        && let Ok(membership) = engine.linearizable_members(deadline).await
+        && let Err(status) = check(&membership)
+    {
+        return status;
+    }
+    change_status(error)
 }
 
 /// A member has one peer URL: the one that sorts first.
