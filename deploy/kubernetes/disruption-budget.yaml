@@ -7,4 +7,4 @@ metadata:
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: { app.kubernetes.io/name: d-engine }
+    matchLabels: { app.kubernetes.io/name: d-engine, app.kubernetes.io/component: member }

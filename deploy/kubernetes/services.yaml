@@ -1,3 +1,5 @@
+# The pods of the Helm chart have the same name label, so the selectors need the component too.
+#
 # A DNS name for each node. The names must resolve before a node is ready, because the cluster forms only after all
 # initial members have connected.
 apiVersion: v1
@@ -7,7 +9,7 @@ metadata:
   labels: { app.kubernetes.io/name: d-engine }
 spec:
   clusterIP: None
-  selector: { app.kubernetes.io/name: d-engine }
+  selector: { app.kubernetes.io/name: d-engine, app.kubernetes.io/component: member }
   publishNotReadyAddresses: true
   ports:
     - name: grpc
@@ -22,7 +24,7 @@ metadata:
   name: d-engine-client
   labels: { app.kubernetes.io/name: d-engine }
 spec:
-  selector: { app.kubernetes.io/name: d-engine }
+  selector: { app.kubernetes.io/name: d-engine, app.kubernetes.io/component: member }
   ports:
     - name: grpc
       port: 9081

@@ -8,11 +8,12 @@ spec:
   replicas: 3
   # Start all pods in parallel: the first node is not ready until the others are running.
   podManagementPolicy: Parallel
+  # Kubernetes rejects any change to this selector. It may also match other pods, which have other names and owners.
   selector:
     matchLabels: { app.kubernetes.io/name: d-engine }
   template:
     metadata:
-      labels: { app.kubernetes.io/name: d-engine }
+      labels: { app.kubernetes.io/name: d-engine, app.kubernetes.io/component: member }
       annotations:
         prometheus.io/scrape: "true"
         prometheus.io/port: "9181"
@@ -30,7 +31,7 @@ spec:
           topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
-            matchLabels: { app.kubernetes.io/name: d-engine }
+            matchLabels: { app.kubernetes.io/name: d-engine, app.kubernetes.io/component: member }
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -38,7 +39,7 @@ spec:
               podAffinityTerm:
                 topologyKey: kubernetes.io/hostname
                 labelSelector:
-                  matchLabels: { app.kubernetes.io/name: d-engine }
+                  matchLabels: { app.kubernetes.io/name: d-engine, app.kubernetes.io/component: member }
       containers:
         - name: d-engine
           image: d-engine:0.4.0

@@ -59,6 +59,22 @@ fn the_kustomize_manifests_do_not_drift_from_the_chart() {
     assert_eq!(entries(container, "securityContext"), [pod["containers"][0]["securityContext"].clone()]);
 }
 
+/// Both run in one namespace while the data moves from one to the other.
+#[test]
+fn the_kustomize_manifests_select_their_own_pods_and_none_of_the_chart() {
+    const COMPONENT: &str = "app.kubernetes.io/component";
+    let set = yaml("deploy/kubernetes/statefulset.yaml");
+    let released = serde_json::json!({ "matchLabels": { "app.kubernetes.io/name": "d-engine" } });
+    assert_eq!(set["spec"]["selector"], released, "Kubernetes rejects a change of this selector");
+    let labels = &set["spec"]["template"]["metadata"]["labels"];
+    let of_chart = entries(&read("deploy/helm/templates/_helpers.tpl"), COMPONENT);
+    assert!(!of_chart.is_empty() && labels[COMPONENT].is_string() && !of_chart.contains(&labels[COMPONENT]));
+    for (file, key) in [("services.yaml", "selector"), ("disruption-budget.yaml", "matchLabels")] {
+        let selectors = entries(&read(&format!("deploy/kubernetes/{file}")), key);
+        assert!(!selectors.is_empty() && selectors.iter().all(|selector| selector == labels), "{file}: {selectors:?}");
+    }
+}
+
 #[test]
 fn the_chart_and_its_page_name_this_version() {
     let (chart, version) = (yaml("deploy/helm/Chart.yaml"), env!("CARGO_PKG_VERSION"));
