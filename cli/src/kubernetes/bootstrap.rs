@@ -22,7 +22,7 @@ use d_engine_server::config::{ConfigError, LogEngine, RaftNodeConfig};
 use d_engine_server::node::Node;
 
 use super::record::{self, Record};
-use super::{PodState, StatefulSet, authentication};
+use super::{Decision, PodState, StatefulSet, authentication};
 use crate::failure::Failure;
 
 /// The directory of a cluster that is being created.
@@ -44,24 +44,16 @@ pub(super) struct FirstPod<'a> {
     pub(super) root_password: Option<String>,
 }
 
-/// What the first pod does next.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Decision {
-    /// It starts its node: on the new cluster's data, or empty, to join the other pods.
-    Start,
-    /// It tries again, for this reason.
-    Wait(String),
-}
-
 impl FirstPod<'_> {
-    /// Bootstraps the cluster if that is safe. `others` are all other pods.
+    /// Bootstraps the cluster if that is safe. `others` are all other pods. The node then starts on the new cluster's
+    /// data, or empty, to join the other pods.
     pub(super) async fn try_bootstrap(
         &self,
         others: &[(u32, PodState)],
         record: &impl Record,
     ) -> Result<Decision, Failure> {
         // Needs no record, so a lost volume is replaced while the Kubernetes API is down.
-        if others.iter().any(|(_, state)| matches!(state, PodState::Ready | PodState::NotReady)) {
+        if others.iter().any(|(_, state)| matches!(state, PodState::Ready(_) | PodState::NotReady(_))) {
             return Ok(Decision::Start);
         }
         let cluster_id = match record.read().await? {
@@ -166,47 +158,13 @@ pub(super) fn rename_durably(from: &Path, to: &Path) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
-    use std::cell::{Cell, RefCell};
-
     use d_engine_client::ErrorKind;
     use d_engine_server::storage::has_log;
     use tempfile::TempDir;
 
+    use super::super::record::fake::{FakeRecord, Fault};
     use super::super::stateful_set;
     use super::*;
-
-    #[derive(Clone, Copy, Default, PartialEq)]
-    enum Fault {
-        #[default]
-        None,
-        Unreachable,
-        LosesRequest,
-        LosesResponse,
-    }
-
-    #[derive(Default)]
-    struct FakeRecord {
-        cluster_id: RefCell<Option<String>>,
-        fault: Cell<Fault>,
-    }
-
-    impl FakeRecord {
-        fn fail_at(&self, fault: Fault) -> Result<(), Failure> {
-            if self.fault.get() == fault { Err(Failure::Stopped("no response".to_owned())) } else { Ok(()) }
-        }
-    }
-
-    impl Record for FakeRecord {
-        async fn read(&self) -> Result<Option<String>, Failure> {
-            self.fail_at(Fault::Unreachable).map(|()| self.cluster_id.borrow().clone())
-        }
-
-        async fn create(&self, cluster_id: &str) -> Result<(), Failure> {
-            self.fail_at(Fault::LosesRequest)?;
-            assert_eq!(self.cluster_id.replace(Some(cluster_id.to_owned())), None);
-            self.fail_at(Fault::LosesResponse)
-        }
-    }
 
     struct Volume {
         set: StatefulSet,
@@ -254,7 +212,7 @@ mod tests {
 
     #[tokio::test]
     async fn lost_volumes_never_become_a_second_cluster() {
-        let record = FakeRecord { cluster_id: RefCell::new(Some("00000000000000ab".to_owned())), ..Default::default() };
+        let record = FakeRecord::of(Some(0xab));
         for others in [&[][..], &[(2, PodState::Empty), (3, PodState::Empty)]] {
             let volume = Volume::new();
             let decision = volume.pod().try_bootstrap(others, &record).await.unwrap();
@@ -273,7 +231,7 @@ mod tests {
 
         record.fault.set(Fault::Unreachable);
         volume.pod().try_bootstrap(&[], &record).await.unwrap_err();
-        for state in [PodState::NotReady, PodState::Ready] {
+        for state in [PodState::NotReady(None), PodState::Ready(7)] {
             let others = [(2, PodState::Empty), (3, state)];
             assert_eq!(volume.pod().try_bootstrap(&others, &record).await.unwrap(), Decision::Start);
         }

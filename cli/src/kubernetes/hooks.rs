@@ -10,7 +10,7 @@ use d_engine_common::text::parse_duration;
 
 use super::authentication::{self, RootPasswordArgs};
 use super::plan::{Observation, Phase, Plan, Role, Step};
-use super::record::{self, ConfigMapRecord};
+use super::record::{self, ConfigMapRecord, Record};
 use super::{PAUSE, Progress, REPLICAS_MAX, StatefulSet};
 use crate::args::{ClientArgs, trimmed};
 use crate::failure::Failure;
@@ -67,7 +67,7 @@ pub(super) async fn reconcile(reconcile: ReconcileArgs, args: &ClientArgs) -> Re
     let mut is_recorded = false;
     retry(reconcile.hook.deadline, async || {
         let (leader, members) = find_leader(args).await?;
-        // The record is missing after a reinstall over kept volumes, and outdated after a restore.
+        // The pods may have started while the Kubernetes API was down, or before an earlier release's record was deleted.
         if !is_recorded {
             record.replace(&record::format_id(members.header.cluster_id)).await?;
             is_recorded = true;

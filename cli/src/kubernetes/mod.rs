@@ -9,6 +9,7 @@
 
 mod authentication;
 mod bootstrap;
+mod cluster_check;
 mod hooks;
 mod plan;
 mod pod;
@@ -89,11 +90,12 @@ impl StatefulSet {
             let address = self.address(id);
             // A client for each, because a client rejects every cluster but the first that it has seen.
             let state = match args.client_of(&address)?.status(&address).await {
-                Ok(status) if status.ready => PodState::Ready,
+                Ok(status) if status.ready => PodState::Ready(status.header.cluster_id),
                 Ok(status) if status.header.cluster_id == 0 => PodState::Empty,
+                Ok(status) => PodState::NotReady(Some(status.header.cluster_id)),
                 Err(error) if NoStatus::of(&error) == NoStatus::Unreachable => PodState::Down(error.message().into()),
                 // Only a node with data has users, and can reject credentials.
-                Ok(_) | Err(_) => PodState::NotReady,
+                Err(_) => PodState::NotReady(None),
             };
             Ok::<_, Failure>((id, state))
         });
@@ -108,9 +110,29 @@ enum PodState {
     Down(String),
     /// It belongs to no cluster yet.
     Empty,
-    /// It belongs to a cluster, but is not known to be ready.
-    NotReady,
-    Ready,
+    /// It belongs to a cluster, with this ID if it tells, but is not known to be ready.
+    NotReady(Option<u64>),
+    /// It serves the cluster with this ID.
+    Ready(u64),
+}
+
+impl PodState {
+    fn cluster_id(&self) -> Option<u64> {
+        match self {
+            Self::Down(_) | Self::Empty => None,
+            Self::NotReady(cluster_id) => *cluster_id,
+            Self::Ready(cluster_id) => Some(*cluster_id),
+        }
+    }
+}
+
+/// What a pod does next.
+#[derive(Debug, PartialEq, Eq)]
+enum Decision {
+    /// It starts its node.
+    Start,
+    /// It tries again, for this reason.
+    Wait(String),
 }
 
 /// Reports on standard error what a command does or waits for, without repeating itself.

@@ -67,7 +67,7 @@ impl<'a> Plan<'a> {
     pub(super) fn next(&mut self, seen: &Observation) -> Step {
         let (set, staying) = (self.set, 1..=self.set.replicas);
         let role = |id: &u32| seen.members.get(id).copied();
-        let is_ready = |id: &u32| seen.pods.get(id) == Some(&PodState::Ready);
+        let is_ready = |id: &u32| matches!(seen.pods.get(id), Some(PodState::Ready(_)));
         let responds = |id: &u32| seen.pods.get(id).is_some_and(|state| !matches!(state, PodState::Down(_)));
 
         // Left by a scale-down that was not completed.
@@ -124,7 +124,8 @@ mod tests {
             let roles = [('v', Role::Voter), ('c', Role::CatchingUp), ('d', Role::Demoted)];
             let role = roles.into_iter().find(|(known, _)| letter.eq_ignore_ascii_case(known));
             seen.members.extend(role.map(|(_, role)| (id, role)));
-            seen.pods.insert(id, if letter.is_uppercase() { PodState::Ready } else { PodState::Down(String::new()) });
+            seen.pods
+                .insert(id, if letter.is_uppercase() { PodState::Ready(7) } else { PodState::Down(String::new()) });
         }
         seen
     }

@@ -1,7 +1,8 @@
 //! `d-engine kubernetes server`: the node of one pod.
 //!
 //! The command line does not depend on the number of replicas, which comes from a ConfigMap. So scaling restarts no pod.
-//! A node without data always joins: only [`bootstrap`](super::bootstrap) creates a cluster.
+//! A node without data always joins: only [`bootstrap`](super::bootstrap) creates a cluster. A node with data starts
+//! only if [`cluster_check`](super::cluster_check) finds that data to be of the release's cluster.
 
 use std::path::{Path, PathBuf};
 
@@ -12,14 +13,15 @@ use clap::{Args, value_parser};
 use d_engine_cli_common::units::format_size;
 use d_engine_common::text;
 use d_engine_server::config::{ConfigError, MemberStatus, RaftNodeConfig};
-use d_engine_server::storage::has_log;
+use d_engine_server::storage::{has_log, read_log_state};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use super::authentication::RootPasswordArgs;
-use super::bootstrap::{Decision, FirstPod, remove_directory, rename_durably};
+use super::bootstrap::{FirstPod, remove_directory, rename_durably};
+use super::cluster_check::PodWithData;
 use super::record::ConfigMapRecord;
-use super::{PAUSE, PORT, Progress, StatefulSet};
+use super::{Decision, PAUSE, PORT, PodState, Progress, StatefulSet};
 use crate::args::{ClientArgs, path, trimmed, word};
 use crate::failure::Failure;
 use crate::output;
@@ -117,7 +119,10 @@ pub(super) fn run(pod: &PodArgs, args: &ClientArgs) -> Result<(), Failure> {
     })?;
     let config = pod.configuration(id, RaftNodeConfig::new().map_err(invalid)?)?;
     let is_wanted = id <= set.replicas;
-    if !has_log(&config.cluster.db_root_dir) {
+    keep_others_out();
+    if has_log(&config.cluster.db_root_dir) {
+        before_start(async |reason| await_own_cluster(set, id, &config.cluster.db_root_dir, args, reason).await)?;
+    } else {
         // The next `helm upgrade` would delete the pod without demoting its member.
         if !is_wanted {
             return Err(Failure::Server(format!(
@@ -127,11 +132,7 @@ pub(super) fn run(pod: &PodArgs, args: &ClientArgs) -> Result<(), Failure> {
             )));
         }
         if id == 1 {
-            keep_others_out();
-            // Not `block_on`, which would take the process's only logger from the server.
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            let runtime = runtime.map_err(Failure::io("cannot start the runtime"))?;
-            runtime.block_on(async { EndSignals::listen()?.unless_ended(await_cluster(pod, &config, args)).await })?;
+            before_start(async |reason| await_cluster(pod, &config, args, reason).await)?;
         }
     }
     let startup = Startup { log_format: pod.log_format, log_level: "info", only_checks: false, is_etcd: false };
@@ -157,8 +158,34 @@ fn set_aside(volume: &Path) -> Result<PathBuf, Failure> {
     Ok(removed)
 }
 
+/// Why the node has not started yet.
+type Reason = watch::Sender<String>;
+
+/// Runs `waiting`, and responds to the kubelet's probes meanwhile.
+fn before_start(waiting: impl AsyncFnOnce(Reason) -> Result<(), Failure>) -> Result<(), Failure> {
+    // Not `block_on`, which would take the process's only logger from the server.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(Failure::io("cannot start the runtime"))?;
+    let (reason, shown) = watch::channel("this pod is looking for its cluster".to_owned());
+    let probed = async {
+        tokio::select! {
+            done = waiting(reason) => done,
+            failed = serve_probes(shown) => failed.map_err(Failure::io(format!("cannot listen on {MONITORING_ADDRESS}"))),
+        }
+    };
+    let done = runtime.block_on(async { EndSignals::listen()?.unless_ended(probed).await });
+    // A DNS lookup that hangs must not delay the node.
+    runtime.shutdown_background();
+    done
+}
+
 /// Returns once this pod has bootstrapped the cluster, or another pod has data.
-async fn await_cluster(pod: &PodArgs, config: &RaftNodeConfig, args: &ClientArgs) -> Result<(), Failure> {
+async fn await_cluster(
+    pod: &PodArgs,
+    config: &RaftNodeConfig,
+    args: &ClientArgs,
+    reason: Reason,
+) -> Result<(), Failure> {
     let first = FirstPod {
         set: &pod.set,
         address: pod.set.address(1),
@@ -168,25 +195,45 @@ async fn await_cluster(pod: &PodArgs, config: &RaftNodeConfig, args: &ClientArgs
         root_password: pod.root_password.read()?,
     };
     let record = ConfigMapRecord::of(&pod.set)?;
-    let (reason, shown) = watch::channel("this pod has no data yet".to_owned());
-    let waiting = async {
-        let mut progress = Progress::default();
-        loop {
-            let others = pod.set.probe(2..=pod.set.replicas, args).await?;
-            match first.try_bootstrap(&others, &record).await {
-                Ok(Decision::Start) => return Ok(()),
-                Ok(Decision::Wait(why)) | Err(Failure::Stopped(why)) => {
-                    reason.send_replace(why.clone());
-                    progress.report(why);
-                }
-                Err(failure) => return Err(failure),
+    repeat(&reason, async || first.try_bootstrap(&pod.set.probe(2..=pod.set.replicas, args).await?, &record).await)
+        .await
+}
+
+/// Returns once the data of node `id` is known to be of the release's cluster, or if it is of none.
+async fn await_own_cluster(
+    set: &StatefulSet,
+    id: u32,
+    data_directory: &Path,
+    args: &ClientArgs,
+    reason: Reason,
+) -> Result<(), Failure> {
+    let data_directory = data_directory.to_owned();
+    let log = tokio::task::spawn_blocking(move || read_log_state(&data_directory)).await.ok().flatten();
+    let Some(pod) = log.and_then(|log| PodWithData::of(set, id, &log)) else { return Ok(()) };
+    let record = ConfigMapRecord::of(set).inspect_err(|failure| output::message(&failure.to_string())).ok();
+    let others = (1..=set.replicas).filter(|other| *other != id);
+    repeat(&reason, async || {
+        // The node needs none of the CLI's settings, such as the root password, so a wrong one must not stop it.
+        let unknown = |failure: Failure| others.clone().map(|id| (id, PodState::Down(failure.to_string()))).collect();
+        let states: Vec<_> = set.probe(others.clone(), args).await.unwrap_or_else(unknown);
+        pod.check(&states, record.as_ref()).await
+    })
+    .await
+}
+
+/// Repeats `decide` until the node may start.
+async fn repeat(reason: &Reason, decide: impl AsyncFn() -> Result<Decision, Failure>) -> Result<(), Failure> {
+    let mut progress = Progress::default();
+    loop {
+        match decide().await {
+            Ok(Decision::Start) => return Ok(()),
+            Ok(Decision::Wait(why)) | Err(Failure::Stopped(why)) => {
+                reason.send_replace(why.clone());
+                progress.report(why);
             }
-            tokio::time::sleep(2 * PAUSE).await;
+            Err(failure) => return Err(failure),
         }
-    };
-    tokio::select! {
-        done = waiting => done,
-        failed = serve_probes(shown) => failed.map_err(Failure::io(format!("cannot listen on {MONITORING_ADDRESS}"))),
+        tokio::time::sleep(2 * PAUSE).await;
     }
 }
 

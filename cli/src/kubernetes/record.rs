@@ -1,4 +1,5 @@
-//! Remembers in Kubernetes that a cluster was bootstrapped, because its volumes cannot remember their own loss.
+//! Remembers in Kubernetes which cluster a release runs, because its volumes cannot remember their own loss, and may be
+//! left from an earlier release.
 //!
 //! The record is the ConfigMap `NAME-cluster`. It is not part of the Helm release, so no upgrade, rollback or sync resets
 //! it. Its owner is the release's ConfigMap `NAME`, so Kubernetes deletes it when the release is uninstalled.
@@ -20,6 +21,9 @@ pub(super) trait Record {
 
     /// Stores the ID. Fails if another ID is stored. After an error, the ID may be stored all the same.
     async fn create(&self, cluster_id: &str) -> Result<(), Failure>;
+
+    /// Stores the ID in place of any other, such as that of the cluster before a restore.
+    async fn replace(&self, cluster_id: &str) -> Result<(), Failure>;
 }
 
 /// The record of a StatefulSet, read and written with the service account of this pod.
@@ -39,13 +43,10 @@ impl ConfigMapRecord {
         let mut config = kube::Config::incluster().map_err(|error| failed(&error))?;
         // By default, a response that hangs is awaited forever.
         config.read_timeout = Some(std::time::Duration::from_secs(10));
+        // A pod with data waits for this long if the API is unreachable.
+        config.connect_timeout = Some(std::time::Duration::from_secs(5));
         let client = kube::Client::try_from(config).map_err(|error| failed(&error))?;
         Ok(Self { api: Api::namespaced(client, &set.namespace), owner: set.name.clone() })
-    }
-
-    /// Stores the ID in place of any other, such as that of the cluster before a restore.
-    pub(super) async fn replace(&self, cluster_id: &str) -> Result<(), Failure> {
-        self.apply(cluster_id, manager(cluster_id).force()).await
     }
 
     /// Server-side apply, unlike a POST, names the object in its URL. So the role allows only this one ConfigMap.
@@ -79,6 +80,10 @@ impl Record for ConfigMapRecord {
     async fn create(&self, cluster_id: &str) -> Result<(), Failure> {
         self.apply(cluster_id, manager(cluster_id)).await
     }
+
+    async fn replace(&self, cluster_id: &str) -> Result<(), Failure> {
+        self.apply(cluster_id, manager(cluster_id).force()).await
+    }
 }
 
 /// The name of the record of a StatefulSet.
@@ -103,4 +108,53 @@ fn failure(operation: &str, name: &str, error: kube::Error) -> Failure {
         other => other.to_string(),
     };
     Failure::Stopped(format!("cannot {operation} the ConfigMap {name}: {reason}"))
+}
+
+#[cfg(test)]
+pub(super) mod fake {
+    use std::cell::{Cell, RefCell};
+
+    use super::{Failure, Record, format_id};
+
+    #[derive(Clone, Copy, Default, PartialEq)]
+    pub(crate) enum Fault {
+        #[default]
+        None,
+        Unreachable,
+        LosesRequest,
+        LosesResponse,
+    }
+
+    #[derive(Default)]
+    pub(crate) struct FakeRecord {
+        cluster_id: RefCell<Option<String>>,
+        pub(crate) fault: Cell<Fault>,
+    }
+
+    impl FakeRecord {
+        pub(crate) fn of(cluster_id: Option<u64>) -> Self {
+            Self { cluster_id: RefCell::new(cluster_id.map(format_id)), ..Self::default() }
+        }
+
+        fn fail_at(&self, fault: Fault) -> Result<(), Failure> {
+            if self.fault.get() == fault { Err(Failure::Stopped("no response".to_owned())) } else { Ok(()) }
+        }
+    }
+
+    impl Record for FakeRecord {
+        async fn read(&self) -> Result<Option<String>, Failure> {
+            self.fail_at(Fault::Unreachable).map(|()| self.cluster_id.borrow().clone())
+        }
+
+        async fn create(&self, cluster_id: &str) -> Result<(), Failure> {
+            assert_eq!(*self.cluster_id.borrow(), None);
+            self.replace(cluster_id).await
+        }
+
+        async fn replace(&self, cluster_id: &str) -> Result<(), Failure> {
+            self.fail_at(Fault::LosesRequest)?;
+            self.cluster_id.replace(Some(cluster_id.to_owned()));
+            self.fail_at(Fault::LosesResponse)
+        }
+    }
 }

@@ -17,9 +17,7 @@ use crate::config::{MemberStatus, RaftNodeConfig};
 use crate::consensus::{AddressBook, Inquiry, StartError};
 use crate::limits::QUARANTINE_WAIT;
 use crate::metrics::Metrics;
-use crate::storage::layout::LOG_DIRECTORY;
-use crate::storage::log_engine::open_log;
-use crate::storage::{Identity, StorageError, has_log, quarantine};
+use crate::storage::{Identity, StorageError, quarantine, read_log_state};
 use crate::tls::PortsTls;
 
 /// Pause between two rounds of asking the members.
@@ -33,7 +31,7 @@ pub fn recovers_by_restart(config: &RaftNodeConfig) -> bool {
     may_quarantine(config) && quarantine::marked(&config.cluster.db_root_dir).is_some()
 }
 
-/// A node that knows no other member may have the only copy. One that knows only joining members would form a new
+/// A node that knows no other member may have the only copy. One that knows only joining members could form a new
 /// cluster once it is empty.
 pub(super) fn may_quarantine(config: &RaftNodeConfig) -> bool {
     let mut others = config.cluster.initial_cluster.iter().filter(|member| member.id != config.cluster.node_id);
@@ -126,7 +124,7 @@ async fn wait_until_spare(config: &RaftNodeConfig) -> Result<Result<(), String>,
     let (tls, identity) = blocking(TASK, move || {
         let has_tls = loaded.tls.is_on() || loaded.peer.cert_file.is_some();
         let tls = has_tls.then(|| PortsTls::load(&loaded, &Arc::<Metrics>::default()));
-        (tls.transpose(), read_identity(&loaded.cluster.db_root_dir))
+        (tls.transpose(), read_log_state(&loaded.cluster.db_root_dir).and_then(|log| log.identity))
     })
     .await?;
     let inquiry = Inquiry::new(AddressBook::load(&cluster.db_root_dir).await, tls?.and_then(|tls| tls.peers));
@@ -139,12 +137,6 @@ async fn wait_until_spare(config: &RaftNodeConfig) -> Result<Result<(), String>,
         }
         tokio::time::sleep(PAUSE).await;
     }
-}
-
-/// `None` if the log is too corrupt to tell.
-fn read_identity(root: &Path) -> Option<Identity> {
-    let log = has_log(root).then(|| open_log(None, &root.join(LOG_DIRECTORY)))?;
-    log.ok()?.state().ok()?.identity
 }
 
 /// Checks that the members that gave these responses have all committed writes without node `id`, and would replace it.

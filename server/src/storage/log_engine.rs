@@ -6,7 +6,8 @@ use std::sync::Arc;
 use d_engine_common::text;
 use serde::{Deserialize, Serialize};
 
-use super::{RocksDBStorageEngine, SegmentStorageEngine, StorageEngine, StorageError};
+use super::layout::{LOG_DIRECTORY, has_log};
+use super::{RocksDBStorageEngine, SegmentStorageEngine, StorageEngine, StorageError, StorageState, quarantine};
 
 /// Which files a Raft log is kept in. A log never changes its engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -25,6 +26,15 @@ impl LogEngine {
             Self::Segments => Ok(Arc::new(SegmentStorageEngine::open(directory)?)),
         }
     }
+}
+
+/// The identity, the vote and the positions in the log of a data directory whose node is not running. `None` if there is
+/// no log, or none that can be opened; the start of the node reports why. Blocks.
+#[must_use]
+pub fn read_log_state(data_directory: &Path) -> Option<StorageState> {
+    // Opening the rest of a log that is being moved aside could create files in it.
+    let is_there = has_log(data_directory) && !quarantine::is_unfinished(data_directory);
+    is_there.then(|| open_log(None, &data_directory.join(LOG_DIRECTORY)))?.ok()?.state().ok()
 }
 
 /// Opens the log in `directory` with the engine that created it, and warns if that is not the configured one. A new log

@@ -33,6 +33,7 @@ use d_engine_proto::{LogIndex, NodeId, Term};
 pub use directory::disk_bytes;
 pub(crate) use directory::{DiskSpace, create_durably, disk_space, io_error};
 pub use layout::{allow_new_cluster, has_log};
+pub use log_engine::read_log_state;
 pub use memory::MemoryStorageEngine;
 pub use rocksdb_engine::RocksDBStorageEngine;
 pub use segment_engine::SegmentStorageEngine;

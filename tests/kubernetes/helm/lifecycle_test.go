@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -114,15 +115,7 @@ func lifecycle(r *release) {
 	backup := saveBackup(r)
 
 	t.Log("reinstalling over the volumes, of which the first is lost")
-	r.manage("uninstall", "--wait")
-	await(t, "the pods and the record to be deleted", func() error {
-		for _, path := range []string{core(r.space, "configmaps", r.name+"-cluster"), core(r.space, "pods", r.podName(0))} {
-			if err := r.request("GET", path, nil, nil); !errors.Is(err, errNotFound) {
-				return fmt.Errorf("%s: %w", path, err)
-			}
-		}
-		return nil
-	})
+	uninstall(r)
 	r.deleteClaim(0)
 	must(r.helm("install", "--wait"))(t)
 	r.awaitMembers(3)
@@ -149,6 +142,60 @@ func lifecycle(r *release) {
 	must(r.helm("upgrade", "--reuse-values"))(t)
 	r.awaitMembers(3)
 	r.checkKeys(written)
+}
+
+func uninstall(r *release) {
+	r.manage("uninstall", "--wait")
+	await(r.t, "the pods and the record to be deleted", func() error {
+		paths := []string{core(r.space, "configmaps", r.name+"-cluster")}
+		for ordinal := range 3 {
+			paths = append(paths, core(r.space, "pods", r.podName(ordinal)))
+		}
+		for _, path := range paths {
+			if err := r.request("GET", path, nil, nil); !errors.Is(err, errNotFound) {
+				return fmt.Errorf("%s: %w", path, err)
+			}
+		}
+		return nil
+	})
+}
+
+// The last two volumes are a quorum of the cluster of an earlier release.
+func testTwoClusters(t *testing.T, k *kubernetes) {
+	r := newRelease(t, k, "two-clusters", "db", object{"replicas": 3, "config": longLease})
+	must(r.helm("install", "--wait"))(t)
+	must(r.client("kv", "put", "load/old", "value"))(t)
+	uninstall(r)
+	r.deleteClaim(0)
+	r.values["replicas"] = 1
+	must(r.helm("install", "--wait"))(t)
+	r.awaitMembers(1)
+	must(r.client("kv", "put", "load/new", "value"))(t)
+
+	r.values["replicas"] = 3
+	must(r.helm("upgrade", "--no-hooks"))(t)
+	for ordinal := 1; ordinal < 3; ordinal++ {
+		r.awaitSuccessor(ordinal, nil)
+		await(t, "a pod to reject its volume", func() error {
+			status, reason := r.pod(ordinal).get("/ready")
+			if status == http.StatusOK {
+				t.Fatal("the earlier cluster is ready beside the new one")
+			}
+			if !strings.Contains(reason, "this pod does not start") {
+				return errors.New(reason)
+			}
+			return nil
+		})
+	}
+	r.checkKeys([]string{"load/new"})
+
+	t.Log("returning to the earlier cluster, as the documentation says")
+	first := r.pod(0)
+	must(r.kubectl("", "delete", "pvc/data-"+r.podName(0), "pod/"+r.podName(0), "--namespace", r.space))(t)
+	r.awaitSuccessor(0, first)
+	must(r.kubectl("", "delete", "configmap", r.name+"-cluster", "--namespace", r.space))(t)
+	r.awaitMembers(3)
+	r.checkKeys([]string{"load/old"})
 }
 
 // Runs the CronJob's Job, and opens the file that it has saved.

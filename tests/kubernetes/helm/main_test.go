@@ -66,6 +66,7 @@ func TestChart(t *testing.T) {
 		{"alerts are those of deploy/monitoring", testAlerts},
 		{"Kustomize manifests match the chart", testKustomize},
 		{"applying the template bootstraps once", testTemplate},
+		{"volumes of two clusters never serve together", testTwoClusters},
 		{"plain", testPlain},
 		{"TLS and authentication", testSecure},
 	} {
