@@ -34,7 +34,7 @@ const CREATION_TIMEOUT: Duration = Duration::from_secs(2);
 const CREATION_DOUBLINGS_MAX: u32 = 4;
 /// Opening a watch leaves time to ask this many nodes, if need be, within its timeout.
 const OPENING_ATTEMPTS: u32 = 4;
-/// A watch that was served for this long counts as working: failures before it are forgotten.
+/// A watch that was served for this long counts as working: failures before it no longer lengthen the backoff.
 const SETTLED_AFTER: Duration = Duration::from_secs(1);
 /// How long to wait for a node before looking again. News of the cluster end the wait early.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(60 * 60);
@@ -267,9 +267,10 @@ struct Resumable {
     /// Whether any node has created it yet.
     opened: bool,
     creation_timeout: Duration,
-    /// Nodes that failed since the watch last worked.
+    /// Nodes that failed since the cursor last advanced, or since every node had its turn. Being served for a while is
+    /// not enough: the nodes on the wrong side of a partition each do that, and could pass the watch back and forth.
     tried: Vec<Address>,
-    /// Failures since then.
+    /// Failures since the watch last worked.
     failures: u32,
     /// Whether the client has logged in anew since then.
     logged_in: bool,
@@ -336,7 +337,8 @@ impl Resumable {
     fn interrupted(&mut self, cursor: Revision, ending: Delivery) -> Result<(), Error> {
         if self.cursor < Some(cursor) {
             self.cursor = Some(cursor);
-            self.reset_failures();
+            self.failures = 0;
+            self.tried.clear();
         }
         self.ended(ending)
     }
@@ -372,6 +374,9 @@ impl Resumable {
                 }
             }
         };
+        if self.tried.contains(&address) {
+            self.tried.clear();
+        }
         self.create.from_revision = self.cursor.map_or(0, |cursor| cursor.get().saturating_add(1));
         let (create, namespace) = (self.create.clone(), &self.client.scope().namespace);
         let subscription =
@@ -413,23 +418,16 @@ impl Resumable {
             return Err(failure.into_error(OPERATION, Idempotency::NoSideEffects, active.address.as_str()));
         };
         if served && active.begun.elapsed() >= SETTLED_AFTER {
-            self.reset_failures();
+            self.failures = 0;
         }
         let shared = self.client.shared();
         let pause = at_least.max(shared.backoff(self.failures));
         tracing::debug!(address = %active.address, cause = failure.message(), ?pause, "a watch will resume");
         self.resume_at = Instant::now() + pause;
         self.failures = self.failures.saturating_add(1);
-        if !self.tried.contains(&active.address) {
-            self.tried.push(active.address.clone());
-        }
+        self.tried.push(active.address.clone());
         self.last_failure = Some((active.address, failure));
         Ok(())
-    }
-
-    fn reset_failures(&mut self) {
-        self.failures = 0;
-        self.tried.clear();
     }
 
     fn detach(&mut self) -> Option<Active> {

@@ -238,6 +238,32 @@ async fn a_watch_outlasts_the_death_of_every_node() {
     validator.read_to(&mut watch, end).await;
 }
 
+/// Each node on the wrong side of a partition serves a watch for some seconds before it gives up.
+#[tokio::test]
+async fn a_watch_that_makes_no_progress_tries_every_node_before_it_returns_to_one() {
+    let store = eventful();
+    let mut running = nodes(6, &store);
+    let mut watch = client(&running).watch_range(below_k()).await.unwrap();
+    let mut visited = Vec::new();
+    while visited.len() < running.len() {
+        let served = async {
+            loop {
+                // After a second, the client counts the watch as working.
+                tokio::time::timeout(Duration::from_millis(1200), watch.next()).await.unwrap_err();
+                if let Some(index) = running.iter().position(|node| node.seen(|script| script.open_streams) > 0) {
+                    return index;
+                }
+            }
+        };
+        let index = soon("a node serves the watch", served).await;
+        assert!(!visited.contains(&index), "{index} again after {visited:?}");
+        visited.push(index);
+        let address = running.remove(index).address.clone();
+        running.insert(index, start_at(u32::try_from(index).unwrap() + 1, &store, &address));
+        introduce(&running);
+    }
+}
+
 #[tokio::test]
 async fn a_new_watch_on_a_node_that_is_behind_does_not_repeat_what_its_client_has_seen() {
     let store = eventful();
