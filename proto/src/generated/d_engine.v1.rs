@@ -5402,6 +5402,10 @@ pub struct AppendRequest {
     pub entries: ::prost::alloc::vec::Vec<LogEntry>,
     #[prost(message, optional, tag = "5")]
     pub committed: ::core::option::Option<LogId>,
+    /// No quorum has responded to the sender for an election timeout, so another member may lead by now. The receiver
+    /// follows the request, but does not count it as contact with a leader. Releases up to 0.4.0 never set it.
+    #[prost(bool, tag = "6")]
+    pub has_lost_quorum: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendResponse {

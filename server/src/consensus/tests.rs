@@ -6,6 +6,7 @@ mod forwarding;
 mod groups;
 mod members;
 mod power_cuts;
+mod predecessors;
 mod promises;
 mod snapshots;
 mod unfinished_changes;
@@ -172,7 +173,7 @@ struct Node {
     address: String,
     list: Arc<List>,
     serving: oneshot::Sender<()>,
-    _snapshots: Arc<tempfile::TempDir>,
+    snapshots: Arc<tempfile::TempDir>,
 }
 
 impl Node {
@@ -221,7 +222,7 @@ impl Node {
             },
         );
         tokio::spawn(serve);
-        Self { consensus, address, list, serving, _snapshots: snapshots }
+        Self { consensus, address, list, serving, snapshots }
     }
 
     async fn stop(self) {

@@ -82,8 +82,7 @@ pub(super) async fn remember(failure: &NodeError, root: PathBuf) {
 /// Whether the error says that files in `root` are corrupt, or that their state has diverged.
 ///
 /// A log that is missing, or that contradicts the state or the leader's log, does not count: a volume may not be mounted,
-/// or this node may have the only copy of writes that the other members have lost. The last of these errors names no
-/// file.
+/// or this node may have the only copy of writes that the other members have lost.
 fn is_corruption(error: &NodeError, root: &Path) -> bool {
     let storage = match error {
         NodeError::Consensus(StartError::Diverged { .. } | StartError::MarkedDiverged { .. }) => return true,

@@ -13,6 +13,8 @@ pub(crate) const BACKUP_DIRECTORY: &str = "snapshot-being-saved";
 pub(crate) const SNAPSHOT_DIRECTORY: &str = "snapshots";
 /// The IP addresses at which the members were last reached. Optional: it is used only while DNS fails.
 pub(crate) const PEER_ADDRESSES_FILE: &str = "PEER_ADDRESSES";
+/// The file that keeps a member whose disk was rolled back from electing a leader without the entries that it lost.
+pub(crate) const ROLLED_BACK_FILE: &str = "ROLLED_BACK";
 /// The file that marks a data directory whose state is wrong, and says what was found.
 pub(crate) const DIVERGED_FILE: &str = "DIVERGED";
 /// The file by which a node with `cluster.self_replacement` tells its next start that it found corrupt data.

@@ -19,6 +19,7 @@ mod record;
 mod rocksdb_engine;
 mod rocksdb_options;
 mod rocksdb_records;
+pub(crate) mod rollback_file;
 mod segment_engine;
 pub(crate) mod space;
 pub mod suite;
@@ -245,6 +246,23 @@ pub enum StorageError {
         path: PathBuf,
         /// What does not fit.
         message: String,
+    },
+    /// The leader's log contradicts an entry that is committed here. The data here is sound, and must be kept.
+    #[error(
+        "this node committed entry {} in term {}, but the leader has entry {} of term {}: other members lost \
+         committed writes, by a rolled-back disk or by a power failure with MemFirst; keep this data directory, which \
+         may have the only copy of those writes: open it as a separate cluster with `d-engine snapshot restore \
+         --from-data-dir`, recover the writes, and only then replace this member",
+        committed.index,
+        committed.term,
+        leaders.index,
+        leaders.term
+    )]
+    LostByOthers {
+        /// The last entry that is committed here.
+        committed: LogPosition,
+        /// The entry of the leader's log that contradicts it.
+        leaders: LogPosition,
     },
     /// The directory is open in another process, or in another engine of this one.
     #[error(

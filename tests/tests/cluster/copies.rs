@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use d_engine_client::{Client, MemberRole};
+use d_engine_client::{Client, MemberRole, NodeId};
 use d_engine_proto::v1::Consistency;
 use d_engine_tests::cluster::process::{Process, bound_to_this_thread, d_engine};
 use d_engine_tests::cluster::{Cluster, Shape};
@@ -65,6 +65,11 @@ impl Copy {
         Process::start(command, &self.log)
     }
 
+    /// Deletes the data, which leaves a new node with the same ID.
+    fn empty(&self) {
+        std::fs::remove_dir_all(self.config.with_extension("")).unwrap();
+    }
+
     /// Starts it, and returns what it says when it ends by itself.
     async fn is_refused(&self) -> String {
         let mut process = self.start();
@@ -92,6 +97,22 @@ fn client(cluster: &Cluster) -> Client {
 /// The peer addresses of the members, sorted by id.
 async fn places(client: &Client) -> Vec<String> {
     client.members().await.unwrap().members.into_iter().map(|member| member.peer_address).collect()
+}
+
+async fn until_voter_at(client: &Client, place: &str) {
+    wait::until("the copy to be a voter", wait::PATIENCE, || async {
+        let members = client.members().await.ok()?.members;
+        members.iter().any(|member| member.peer_address == place && member.role == MemberRole::Voter).then_some(())
+    })
+    .await;
+}
+
+async fn make_leader(client: &Client, id: u32) {
+    let transfer = || async {
+        let leader = client.transfer_leadership().to(NodeId(id)).await.ok()?.leader?;
+        (leader.id == NodeId(id)).then_some(())
+    };
+    wait::until("the transfer", wait::PATIENCE, transfer).await;
 }
 
 /// Waits until the node has logged both addresses.
@@ -174,12 +195,7 @@ async fn of_a_copy_that_starts_first_and_the_original_only_one_goes_on() {
     client.put("key", "meanwhile").await.unwrap();
     let mut copy = copy.start();
     let place = place_of_copy(&cluster, id);
-    wait::until("the copy to be a voter", wait::PATIENCE, || async {
-        let members = client.members().await.ok()?.members;
-        let is_there = |member: &d_engine_client::Member| member.peer_address == place;
-        members.iter().any(|member| is_there(member) && member.role == MemberRole::Voter).then_some(())
-    })
-    .await;
+    until_voter_at(&client, &place).await;
     cluster.node_mut(id).start();
     // The copy, if it was still looking for another process when the original came.
     let said = wait::until("one of the two to stop", wait::PATIENCE, || {
@@ -191,6 +207,71 @@ async fn of_a_copy_that_starts_first_and_the_original_only_one_goes_on() {
     assert!(said.contains("a member must not run twice"), "{said}");
     assert!(said.contains(&place) && said.contains(&cluster.node(id).address.to_string()), "{said}");
     client.put("key", "after").await.unwrap();
+}
+
+/// Pauses the leader until another process leads under its ID, and returns what is said by the one that then stops. The
+/// other process has a copy of the leader's data, or is a new member.
+async fn resume_replaced_leader(is_copy: bool) -> String {
+    let mut cluster = Cluster::start(3).await;
+    cluster.node_mut(1).stop().await;
+    let successor = Copy::of(&cluster, 1, Place::Own);
+    cluster.start_all().await;
+    let others = Client::builder().endpoints(&cluster.addresses()[1..]).call_timeout(wait::PATIENCE).build().unwrap();
+    make_leader(&others, 1).await;
+    others.put("key", "before").await.unwrap();
+    cluster.node_mut(1).process().pause();
+    cluster.leader(&[1]).await;
+
+    let place = place_of_copy(&cluster, 1);
+    if !is_copy {
+        successor.empty();
+        // The client may still take the paused process for the leader.
+        wait::until("it to be removed", wait::PATIENCE, || async {
+            let _ = others.remove_member(NodeId(1)).await;
+            (others.members().await.ok()?.members.len() == 2).then_some(())
+        })
+        .await;
+    }
+    let mut successor = successor.start();
+    if !is_copy {
+        wait::until("it to be added", wait::PATIENCE, || async { others.add_member(&place).await.ok() }).await;
+    }
+    until_voter_at(&others, &place).await;
+    make_leader(&others, 1).await;
+    others.put("key", "after").await.unwrap();
+
+    cluster.node_mut(1).process().resume();
+    let resumed = cluster.node(1).direct(wait::PATIENCE);
+    let said = wait::until("one of the two to stop", wait::PATIENCE, || {
+        // A copy that is still looking for its original stops when it finds it.
+        let said = |process: &mut Process| process.ended().map(|_| process.output());
+        let said = said(cluster.node_mut(1).process()).or_else(|| said(&mut successor).filter(|_| is_copy));
+        let (resumed, others) = (&resumed, &others);
+        async move {
+            if let Ok(read) = resumed.get("key", Consistency::Linearizable, 0).await {
+                assert_eq!(read.kv.unwrap().value, "after");
+            }
+            if resumed.put("acknowledged", "").await.is_ok() {
+                assert!(others.get("acknowledged").await.unwrap().kv.is_some());
+            }
+            said
+        }
+    })
+    .await;
+    assert_eq!(others.get("key").await.unwrap().kv.unwrap().value, "after");
+    said
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_paused_leader_that_was_replaced_serves_nothing_stale_and_stops() {
+    let said = resume_replaced_leader(false).await;
+    assert!(said.contains("was removed from the cluster"), "{said}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_paused_leader_and_the_copy_that_took_over_never_both_lead() {
+    let said = resume_replaced_leader(true).await;
+    assert!(said.contains("a member must not run twice"), "{said}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

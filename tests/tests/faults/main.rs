@@ -8,6 +8,7 @@ mod gray_network;
 mod hostile;
 mod leaks;
 mod lease_hole;
+mod minority;
 mod network;
 mod poison;
 mod stepped_clock;

@@ -96,8 +96,9 @@ pub(crate) struct Leadership {
     /// Whether the store clock runs; for tasks that wait for it.
     reigning: watch::Sender<bool>,
     reign: Mutex<Reign>,
-    /// When the leader was last heard, as nanoseconds of [`Moment`].
+    /// When a leader that has a quorum was last heard, as nanoseconds of [`Moment`].
     heard: AtomicU64,
+    lost_quorum: AtomicBool,
     /// Whether this node has caught up since it started.
     caught_up: AtomicBool,
     /// The entry that this node has to apply for that: the last one that was committed at this moment.
@@ -136,6 +137,7 @@ impl Leadership {
             reigning: watch::Sender::new(false),
             reign: Mutex::default(),
             heard: AtomicU64::new(0),
+            lost_quorum: AtomicBool::new(false),
             caught_up: AtomicBool::new(false),
             goal: Mutex::default(),
         }
@@ -207,7 +209,14 @@ impl Leadership {
         Duration::from_nanos(nanoseconds(Moment::now()).saturating_sub(self.heard.load(Ordering::Relaxed)))
     }
 
-    /// To be called when an append of the current leader was accepted.
+    /// Whether this node leads, but no quorum has responded for an election timeout. Such a leader still probes the
+    /// members. If its followers counted that as contact, they would keep serving watches on the wrong side of a
+    /// partition.
+    pub(crate) fn has_lost_quorum(&self) -> bool {
+        self.lost_quorum.load(Ordering::Relaxed)
+    }
+
+    /// To be called when an append was accepted from a leader that has not lost its quorum.
     pub(crate) fn leader_was_heard(&self) {
         self.heard.fetch_max(nanoseconds(Moment::now()), Ordering::Relaxed);
     }
@@ -328,6 +337,8 @@ pub(crate) struct Monitor {
     pub(crate) applied: watch::Receiver<Applied>,
     pub(crate) timings: Timings,
     pub(crate) metrics: Arc<Metrics>,
+    /// The term in which this node was last seen to lead, and since when.
+    pub(crate) elected: Option<(u64, Moment)>,
 }
 
 /// What the monitor needs of openraft's metrics, copied out quickly: holding them blocks the core.
@@ -416,6 +427,8 @@ impl Monitor {
         };
         let applied = *self.applied.borrow_and_update();
         let reign_is_applied = applied.position.is_some_and(|position| position.term.get() == observed.term);
+        let has_lost_quorum = self.has_lost_quorum(now, &observed);
+        self.leadership.lost_quorum.store(has_lost_quorum, Ordering::Relaxed);
         self.leadership.role.store(observed.role as u8, Ordering::Relaxed);
         self.leadership.term.store(observed.term, Ordering::Relaxed);
         let (info, lease_end) = if observed.role == Role::Leader {
@@ -440,6 +453,16 @@ impl Monitor {
         }
         self.publish(info, lease_end);
         Some(observed.lease)
+    }
+
+    /// The election counts as a response of a quorum, so that followers need not wait for a new leader's lease.
+    fn has_lost_quorum(&mut self, now: Moment, observed: &Observed) -> bool {
+        if observed.role != Role::Leader || observed.sole_voter {
+            return false;
+        }
+        let known = self.elected.filter(|(term, _)| *term == observed.term);
+        let (_, elected) = *self.elected.insert(known.unwrap_or((observed.term, now)));
+        now.since(observed.quorum_acknowledged.unwrap_or(elected)) > self.timings.election_max
     }
 
     fn publish(&self, info: Option<LeaderInfo>, lease_end: u64) {

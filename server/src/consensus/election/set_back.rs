@@ -1,4 +1,4 @@
-//! A voter whose disk was set back to an older state votes again only once it has caught up.
+//! A voter whose disk was rolled back helps to elect only a leader that has what the voter has lost.
 //!
 //! Its log lacks entries that it has acknowledged, so its vote could elect a leader without them:
 //! ```text
@@ -9,14 +9,23 @@
 //!                                                                    leads without X
 //! ```
 //! Only a leader remembers what a member has acknowledged. Each of its heartbeats names such an entry, so a member that
-//! does not have the entry learns of its loss from the first one. If that leader is gone, nobody knows.
+//! does not have the entry learns of its loss from the first one, and records it on disk. If that leader is gone, or is
+//! itself the member that was rolled back, no member knows: `log::conflict` may then detect the loss.
 //!
 //! With `MemFirst`, a power cut may take the end of every log, and an acknowledgement promises no more than that.
 
+use std::path::Path;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::config::consensus::Persistence;
-use crate::consensus::types::LogId;
+use crate::consensus::failure::StartError;
+use crate::consensus::types::{LogId, from_position, to_position};
+use crate::storage::rollback_file::RollbackFile;
+use crate::storage::{LogPosition, StorageError};
+use crate::work::spawn_blocking;
 
 /// Whether this node's log lacks entries that the node has acknowledged.
 #[derive(Debug)]
@@ -24,39 +33,65 @@ pub(crate) struct SetBack {
     persistence: Persistence,
     /// The last of these entries, as far as the leader has said.
     lost: watch::Sender<Option<LogId>>,
+    file: Mutex<RollbackFile>,
 }
 
 impl SetBack {
-    pub(crate) fn new(persistence: Persistence) -> Self {
-        Self { persistence, lost: watch::Sender::new(None) }
+    /// Resumes from what an earlier run has recorded, unless the log, which ends at `log_end`, has it by now.
+    pub(crate) async fn load(
+        persistence: Persistence,
+        data_directory: &Path,
+        incarnation: u64,
+        log_end: Option<LogPosition>,
+    ) -> Result<Arc<Self>, StartError> {
+        let directory = data_directory.to_owned();
+        let opened = spawn_blocking(move || {
+            let mut file = RollbackFile::open(&directory, incarnation)?;
+            file.save(file.lost().filter(|lost| Some(*lost) > log_end)).map(|()| file)
+        });
+        let file = opened.await.map_err(|error| StartError::Raft(error.to_string()))?.map_err(Arc::new)?;
+        let lost = file.lost().map(from_position).inspect(warn_of_loss);
+        Ok(Arc::new(Self { persistence, lost: watch::Sender::new(lost), file: Mutex::new(file) }))
     }
 
-    /// To be called when the log lacks an entry that a leader's heartbeat has named.
-    pub(crate) fn lacks(&self, acknowledged: LogId) {
+    /// To be called when the log lacks an entry that a leader's heartbeat has named. Returns once that is on disk. After
+    /// an error, it holds until the node stops, and the next call tries again.
+    pub(crate) async fn lacks(self: &Arc<Self>, acknowledged: LogId) -> Result<(), String> {
         if self.persistence != Persistence::DiskFirst {
-            return;
+            return Ok(());
         }
         let is_news = self.lost.send_if_modified(|lost| {
             let is_news = lost.is_none();
             *lost = (*lost).max(Some(acknowledged));
             is_news
         });
-        if is_news {
-            tracing::warn!(
-                lost = acknowledged.index(),
-                "this node's disk was rolled back to an older state: its log lacks acknowledged entries up to this \
-                 index; the node fetches them from the leader and does not vote until it has them"
-            );
-        }
+        let this = Arc::clone(self);
+        let saved = spawn_blocking(move || {
+            let saved = this.save();
+            // Only now: an operator who reads this may restart the node.
+            if is_news {
+                warn_of_loss(&acknowledged);
+            }
+            saved
+        });
+        saved.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
     }
 
     /// To be called when the log has this entry of the leader on disk.
-    pub(crate) fn has(&self, acknowledged: Option<LogId>) {
+    pub(crate) fn has(self: &Arc<Self>, acknowledged: Option<LogId>) {
         let is_over = self.lost.borrow().is_some_and(|lost| acknowledged >= Some(lost));
         if is_over {
             self.lost.send_replace(None);
             tracing::info!("this node has caught up and can vote again");
+            // If the file stays, the next start finds that the log has caught up.
+            let this = Arc::clone(self);
+            drop(spawn_blocking(move || this.save()));
         }
+    }
+
+    /// Whether a candidate whose log ends here has every entry that this node has lost.
+    pub(crate) fn may_vote_for(&self, last_log: Option<LogId>) -> bool {
+        last_log >= *self.lost.borrow()
     }
 
     pub(crate) fn is_over(&self) -> bool {
@@ -67,6 +102,21 @@ impl SetBack {
     pub(crate) fn follow(&self) -> watch::Receiver<Option<LogId>> {
         self.lost.subscribe()
     }
+
+    /// Reads `lost` under the file's lock, so that the last call leaves the latest value. Blocks.
+    fn save(&self) -> Result<(), StorageError> {
+        let mut file = self.file.lock();
+        let lost = self.lost.borrow().as_ref().map(to_position);
+        file.save(lost)
+    }
+}
+
+fn warn_of_loss(lost: &LogId) {
+    tracing::warn!(
+        lost = lost.index(),
+        "this node's disk was rolled back to an older state: its log lacks acknowledged entries up to this index; \
+         until it has fetched them from a leader, the node votes only for a member that has them"
+    );
 }
 
 #[cfg(test)]
@@ -79,13 +129,18 @@ mod tests {
         LogId::new_term_index(1, index)
     }
 
-    #[test]
-    fn a_node_votes_again_once_it_has_everything_that_it_has_acknowledged() {
-        let set_back = SetBack::new(Persistence::DiskFirst);
+    async fn start(directory: &Path, persistence: Persistence, log_end: u64) -> Arc<SetBack> {
+        SetBack::load(persistence, directory, 1, Some(to_position(&entry(log_end)))).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_node_votes_again_once_it_has_everything_that_it_has_acknowledged() {
+        let directory = tempfile::tempdir().unwrap();
+        let set_back = start(directory.path(), Persistence::DiskFirst, 1).await;
         set_back.has(None);
         assert!(set_back.is_over());
-        set_back.lacks(entry(5));
-        set_back.lacks(entry(7));
+        set_back.lacks(entry(5)).await.unwrap();
+        set_back.lacks(entry(7)).await.unwrap();
         for caught_up_to in [None, Some(entry(5)), Some(entry(6))] {
             set_back.has(caught_up_to);
             assert!(!set_back.is_over(), "{caught_up_to:?}");
@@ -94,10 +149,20 @@ mod tests {
         assert!(set_back.is_over());
     }
 
-    #[test]
-    fn after_a_power_cut_with_mem_first_a_node_may_vote_at_once() {
-        let set_back = SetBack::new(Persistence::MemFirst { entries: 1, interval: Duration::ZERO });
-        set_back.lacks(entry(5));
+    #[tokio::test]
+    async fn a_restart_remembers_the_loss_until_the_log_reaches_it() {
+        let directory = tempfile::tempdir().unwrap();
+        start(directory.path(), Persistence::DiskFirst, 1).await.lacks(entry(7)).await.unwrap();
+        assert!(!start(directory.path(), Persistence::DiskFirst, 6).await.is_over());
+        assert!(start(directory.path(), Persistence::DiskFirst, 7).await.is_over());
+        assert_eq!(directory.path().read_dir().unwrap().count(), 0);
+    }
+
+    #[tokio::test]
+    async fn after_a_power_cut_with_mem_first_a_node_may_vote_at_once() {
+        let directory = tempfile::tempdir().unwrap();
+        let set_back = start(directory.path(), Persistence::MemFirst { entries: 1, interval: Duration::ZERO }, 1).await;
+        set_back.lacks(entry(5)).await.unwrap();
         assert!(set_back.is_over());
     }
 }

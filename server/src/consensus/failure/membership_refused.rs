@@ -36,10 +36,10 @@ pub enum MembershipRefused {
         /// Where the other one answers.
         there: String,
     },
-    /// This node was removed from the cluster.
+    /// This node was removed from the cluster, or replaced by another one with its ID.
     #[error(
-        "node {node_id} was removed from the cluster {cluster_id:016x}: to bring it back, empty its data directory, \
-         start it and add it again"
+        "node {node_id} was removed from the cluster {cluster_id:016x}: if another node has replaced it under that \
+         ID, leave this one stopped; otherwise, to bring it back, empty its data directory, start it and add it again"
     )]
     Removed {
         /// This node.

@@ -39,8 +39,8 @@ pub enum StartError {
     /// Log and state machine contradict each other.
     #[error(
         "the state machine has applied entry {index} of term {applied}, but that entry has term {found} in the log: \
-         the state and the log are from different nodes, or committed writes were lost; remove the member from the \
-         cluster, empty the whole data directory and add it again"
+         the state and the log are from different nodes, or committed writes were lost; move the whole data directory \
+         away and keep it, as it may have the only copy of those writes; then remove the member and add it again"
     )]
     StateOfAnotherLog {
         /// The entry.

@@ -2,7 +2,7 @@
 //!
 //! Committed entries never change, so openraft assumes that whatever a leader sends up to the last committed entry is
 //! already there. But a leader can lack some of it, if it was elected by nodes that lost it, to a power cut under
-//! `MemFirst` or with a disk:
+//! `MemFirst` or with a disk that was rolled back:
 //!
 //! ```text
 //! committed here      (3,12) (3,13) (3,14)
@@ -26,16 +26,8 @@ pub(crate) fn conflicts(committed: LogPosition, entry: LogPosition) -> bool {
 
 /// The error if one of these entries of the leader's log conflicts with `committed`, the last one committed here.
 pub(crate) fn find(committed: LogPosition, mut leaders: impl Iterator<Item = LogPosition>) -> Option<StorageError> {
-    let other = leaders.find(|entry| conflicts(committed, *entry))?;
-    Some(StorageError::Corrupt {
-        what: format!("log entry {}", committed.index),
-        path: "the data directory".into(),
-        message: format!(
-            "this node committed it in term {}, but the leader has entry {} of term {}: other members lost committed \
-             writes",
-            committed.term, other.index, other.term
-        ),
-    })
+    let leaders = leaders.find(|entry| conflicts(committed, *entry))?;
+    Some(StorageError::LostByOthers { committed, leaders })
 }
 
 #[cfg(test)]

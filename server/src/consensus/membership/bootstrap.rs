@@ -8,9 +8,9 @@
 //! has lost. But they may also be started only once the cluster runs, so the founder does not wait for them for long.
 //!
 //! A restarted node says hello too, to learn whether the cluster still knows this data directory, and whether another
-//! process has a copy of it (`identity`). So does a node that waits to be added, and a member that hears no leader: it
-//! may have been removed, or addresses may have changed (`membership::manager`). `handshake` decides what the
-//! responses mean.
+//! process has a copy of it (`identity`). So does a node that waits to be added, and a member that hears no leader or
+//! leads without a quorum: it may have been removed or replaced, or addresses may have changed (`membership::manager`).
+//! `handshake` decides what the responses mean.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -177,13 +177,14 @@ impl Bootstrap {
                     }
                     stage = Stage::Confirmed;
                     hellos.clear();
-                    if !self.wait_for_silent_leader(&raft, &leadership).await {
+                    if !self.wait_until_out_of_touch(&raft, &leadership).await {
                         return Ok(());
                     }
                     period = HELLO_PERIOD;
                 }
                 step @ (Step::Announce | Step::Retry) => {
-                    if step == Step::Announce {
+                    // A member that is down must not keep this node from asking the others again.
+                    if step == Step::Announce || (period == HELLO_PERIOD_MAX && self.is_out_of_touch(&leadership)) {
                         hellos.clear();
                     }
                     period = (2 * period).min(HELLO_PERIOD_MAX);
@@ -331,15 +332,22 @@ impl Bootstrap {
         self.addresses().is_none_or(|own| own.peer == address)
     }
 
-    /// Waits until the leader is silent. Returns false once the node has stopped.
-    async fn wait_for_silent_leader(&self, raft: &Raft, leadership: &Leadership) -> bool {
-        let patience = self.timings.liveness_timeout();
+    /// Whether this node hears no leader, or leads without a quorum.
+    fn is_out_of_touch(&self, leadership: &Leadership) -> bool {
+        match leadership.role() {
+            Role::Leader => leadership.has_lost_quorum(),
+            _ => leadership.leader_silent_for() > self.timings.liveness_timeout(),
+        }
+    }
+
+    /// Waits until this node is out of touch. Returns false once the node has stopped.
+    async fn wait_until_out_of_touch(&self, raft: &Raft, leadership: &Leadership) -> bool {
         loop {
-            tokio::time::sleep(patience).await;
+            tokio::time::sleep(self.timings.liveness_timeout()).await;
             if raft.metrics().borrow_watched().running_state.is_err() {
                 return false;
             }
-            if leadership.role() != Role::Leader && leadership.leader_silent_for() > patience {
+            if self.is_out_of_touch(leadership) {
                 return true;
             }
         }

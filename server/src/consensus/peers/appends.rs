@@ -101,6 +101,7 @@ pub(super) struct Appends<S, R> {
     first: Option<AppendEntriesRequest<Types>>,
     /// openraft's requests, and where to send them. `None` once either has ended.
     input: Option<(S, PollSender<v1::AppendRequest>)>,
+    leader: u32,
     peer: u32,
     recent_requesters: Arc<RecentRequesters>,
     /// Sent with the first request.
@@ -145,6 +146,7 @@ where
     ) -> Self {
         let PeerStream { peer, requests, responses, stall, peer_count, snapshot_below } = peer_stream;
         Self {
+            leader: first.vote.leader_id().voted_for,
             first: Some(first),
             peer,
             recent_requesters,
@@ -242,7 +244,7 @@ where
         self.patience.as_mut().reset(self.silent_since + self.stall);
         self.restart_idle_timer();
         self.unanswered.pop_front();
-        let answer = response.map_err(unreachable).and_then(append_result_from_wire);
+        let answer = response.map_err(unreachable).and_then(|answer| append_result_from_wire(answer, self.leader));
         if matches!(&answer, Ok(Ok(matched)) if self.needs_snapshot(matched.as_ref())) {
             tracing::warn!(
                 peer = self.peer,

@@ -77,7 +77,7 @@ impl Voter {
             tokio::select! {
                 biased;
                 response = responses.next() => {
-                    let result = append_result_from_wire(response?.ok()?).ok()?;
+                    let result = append_result_from_wire(response?.ok()?, self.peers.local.node_id).ok()?;
                     let round = unanswered.pop_front()?;
                     if !matches!(result, Err(AppendError::HigherVote(_))) {
                         // The round may have its quorum already.

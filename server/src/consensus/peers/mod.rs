@@ -10,6 +10,7 @@ mod identity;
 mod inquiry;
 mod links;
 mod network;
+pub(crate) mod predecessor;
 mod priority_transfer;
 mod replication_monitor;
 mod silent_leader;

@@ -40,7 +40,7 @@ use super::wire::{
     append_result_from_wire, append_to_wire, log_id_to_wire, unreachable, vote_request_to_wire,
     vote_response_from_wire, vote_to_wire,
 };
-use crate::consensus::election::{LeaderInfo, Priorities, Promises};
+use crate::consensus::election::{LeaderInfo, Leadership, Priorities, Promises};
 use crate::consensus::log::RaftSnapshot;
 use crate::consensus::snapshots::Snapshot;
 use crate::consensus::types::{LogId, Member, RaftVote, Types, to_position};
@@ -80,6 +80,7 @@ pub(crate) struct Confirmation {
 pub(crate) struct Peers {
     pub(super) local: Arc<LocalIdentity>,
     pub(super) links: Arc<Links>,
+    leadership: Arc<Leadership>,
     known_addresses: Arc<Mutex<HashMap<u32, KnownAddress>>>,
     /// Why each member could not be reached the last time that a call to it failed.
     failures: Arc<Mutex<HashMap<u32, String>>>,
@@ -106,12 +107,14 @@ impl Peers {
         local: Arc<LocalIdentity>,
         appended: watch::Receiver<Option<LogPosition>>,
         links: Links,
+        leadership: Arc<Leadership>,
         metrics: Arc<Metrics>,
     ) -> Self {
         Self {
             local,
             stall: links.stall,
             links: Arc::new(links),
+            leadership,
             known_addresses: Arc::default(),
             last_hellos: Arc::default(),
             failures: Arc::default(),
@@ -211,6 +214,15 @@ impl Peers {
         }
     }
 
+    /// Makes each request of this leader say, at the moment it is sent, whether the leader has lost its quorum.
+    fn outgoing<S>(&self, requests: S) -> impl Stream<Item = v1::AppendRequest> + use<S>
+    where
+        S: Stream<Item = v1::AppendRequest>,
+    {
+        let leadership = Arc::clone(&self.leadership);
+        requests.map(move |request| v1::AppendRequest { has_lost_quorum: leadership.has_lost_quorum(), ..request })
+    }
+
     /// Says hello to the node at `address`, which is expected to be `to`; 0: any node.
     pub(crate) async fn hello(
         &self,
@@ -275,7 +287,7 @@ impl Peers {
             append_to_wire(Some(route), empty)
         };
         let mut client = self.client(&self.address_of(to, member), ConnectionClass::Control)?;
-        Ok(client.heartbeat(ReceiverStream::new(beats).map(heartbeat)).await?.into_inner())
+        Ok(client.heartbeat(self.outgoing(ReceiverStream::new(beats).map(heartbeat))).await?.into_inner())
     }
 
     /// Opens the stream on which calls are forwarded to a leader.
@@ -421,7 +433,7 @@ impl Connection {
         });
         let answer = answered.await.map_err(|status| self.unreachable(status))?;
         self.peers.promises.note(self.target, &answer);
-        match append_result_from_wire(answer)? {
+        match append_result_from_wire(answer, self.peers.local.node_id)? {
             // openraft knows already, or learns it by its next append.
             Err(AppendError::Conflict { .. }) if names_more => Ok(Ok(None)),
             result => Ok(result),
@@ -432,7 +444,7 @@ impl Connection {
         let mut client =
             self.peers.client(&self.peers.address_of(self.target, &self.member), ConnectionClass::Control)?;
         let (requests, outgoing) = mpsc::channel(1);
-        let answers = client.heartbeat(ReceiverStream::new(outgoing)).await?.into_inner();
+        let answers = client.heartbeat(self.peers.outgoing(ReceiverStream::new(outgoing))).await?.into_inner();
         Ok(HeartbeatStream { requests, answers })
     }
 
@@ -471,16 +483,16 @@ impl Connection {
     /// Asks whether the member has an entry on its disk, by appending nothing after it.
     async fn ask_for_entry(&mut self, vote: RaftVote, entry: LogId) -> Result<AppendResult<Types>, RPCError<Types>> {
         let empty = AppendEntriesRequest { vote, prev_log_id: Some(entry), entries: Vec::new(), leader_commit: None };
-        let request = append_to_wire(Some(self.route()), empty);
+        let requests = self.peers.outgoing(stream::iter([append_to_wire(Some(self.route()), empty)]));
         let mut client = self.client(self.class)?;
         let answered = within(self.peers.stall, async move {
-            let answer = client.append(stream::iter([request])).await?.into_inner().message().await?;
+            let answer = client.append(requests).await?.into_inner().message().await?;
             answer.ok_or_else(|| Status::unavailable("the peer closed the append stream"))
         });
         let answer = answered.await.map_err(|status| self.unreachable(status))?;
         self.peers.promises.note(self.target, &answer);
         self.peers.acknowledged.note(self.follower(vote), &answer);
-        append_result_from_wire(answer)
+        append_result_from_wire(answer, self.peers.local.node_id)
     }
 }
 
@@ -516,10 +528,11 @@ impl NetStreamAppend<Types> for Connection {
                 return Ok(stream::iter([Ok(answer)]).boxed());
             }
             let (requests, outgoing) = mpsc::channel(APPENDS_IN_FLIGHT_MAX);
+            let outgoing = self.peers.outgoing(ReceiverStream::new(outgoing));
             let mut client = self.client(self.class)?;
             // Opened by whoever asks for the first answer, so that the first request travels along: a new leader opens
             // one stream after the other until it has found where its log and the peer's part.
-            let opened = async move { client.append(ReceiverStream::new(outgoing)).await.map(Response::into_inner) };
+            let opened = async move { client.append(outgoing).await.map(Response::into_inner) };
             let Peers {
                 announced_commit,
                 recent_requesters,
@@ -564,7 +577,8 @@ impl NetVote<Types> for Connection {
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let mut client = self.client(ConnectionClass::Control)?;
         let call = client.vote(vote_request_to_wire(self.route(), &rpc));
-        vote_response_from_wire(within(option.soft_ttl(), call).await.map_err(unreachable)?.into_inner())
+        let response = within(option.soft_ttl(), call).await.map_err(unreachable)?.into_inner();
+        vote_response_from_wire(response, self.peers.local.node_id)
     }
 
     async fn pre_vote(
@@ -574,7 +588,8 @@ impl NetVote<Types> for Connection {
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let mut client = self.client(ConnectionClass::Control)?;
         let call = client.pre_vote(vote_request_to_wire(self.route(), &rpc));
-        vote_response_from_wire(within(option.soft_ttl(), call).await.map_err(unreachable)?.into_inner())
+        let response = within(option.soft_ttl(), call).await.map_err(unreachable)?.into_inner();
+        vote_response_from_wire(response, self.peers.local.node_id)
     }
 }
 

@@ -11,6 +11,7 @@ use tonic::Status;
 
 use super::links::{ConnectionClass, shared_transfer, within};
 use super::network::Peers;
+use super::predecessor::without_name;
 use super::wire::{vote_from_wire, vote_to_wire};
 use crate::consensus::snapshots::{Outgoing, Snapshot};
 use crate::consensus::types::RaftVote;
@@ -38,6 +39,9 @@ pub(super) async fn send_snapshot(
         manifest: manifest.into(),
     };
     let (requests, outgoing) = mpsc::channel(1 + SNAPSHOT_CHUNKS_IN_FLIGHT_MAX);
+    let done = |found| {
+        vote_from_wire(Some(found)).map(|found| if found == vote { vote } else { without_name(found, route.from) })
+    };
     let ended = || Status::unavailable("the peer ended the snapshot transfer");
     requests.send(v1::SnapshotRequest { part: Some(Part::Begin(begin)) }).await.map_err(|_| ended())?;
     // Closed with the transfer: an idle connection would be pinged for ever.
@@ -46,7 +50,7 @@ pub(super) async fn send_snapshot(
     // No timeout: the receiver may have to read what it already has.
     let resume = match answers.message().await?.and_then(|answer| answer.result) {
         Some(Answer::Resume(resume)) => resume,
-        Some(Answer::Done(vote)) => return vote_from_wire(Some(vote)),
+        Some(Answer::Done(vote)) => return done(vote),
         _ => {
             return Err(Status::internal("the peer did not send the position at which to start the snapshot transfer"));
         }
@@ -82,7 +86,7 @@ pub(super) async fn send_snapshot(
                 snapshot.note_sent();
                 peers.replication.note_snapshot_progress(route.to);
             }
-            Some(Answer::Done(vote)) => return vote_from_wire(Some(vote)),
+            Some(Answer::Done(vote)) => return done(vote),
             _ => return Err(ended()),
         }
     }

@@ -5,6 +5,7 @@ use openraft::errors::{RPCError, Unreachable};
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteRequest, VoteResponse};
 use tonic::Status;
 
+use super::predecessor::without_name;
 use crate::consensus::types::{LogId, RaftVote, Types, entry, from_vote, to_position, to_vote};
 use crate::storage::{LogPosition, LogRecord, Vote};
 
@@ -46,6 +47,7 @@ pub(crate) fn append_to_wire(route: Option<v1::Route>, request: AppendEntriesReq
         previous: request.prev_log_id.as_ref().map(log_id_to_wire),
         entries,
         committed: request.leader_commit.as_ref().map(log_id_to_wire),
+        has_lost_quorum: false,
     }
 }
 
@@ -78,12 +80,17 @@ pub(crate) fn append_result_to_wire(result: &AppendResult<Types>) -> v1::AppendR
     v1::AppendResponse { result: Some(result), ..v1::AppendResponse::default() }
 }
 
-pub(super) fn append_result_from_wire(response: v1::AppendResponse) -> Result<AppendResult<Types>, RPCError<Types>> {
+pub(super) fn append_result_from_wire(
+    response: v1::AppendResponse,
+    leader: u32,
+) -> Result<AppendResult<Types>, RPCError<Types>> {
     use v1::append_response::Result as Wire;
     Ok(match response.result {
         Some(Wire::Matched(matched)) => Ok(matched.last.map(log_id_from_wire)),
         Some(Wire::Conflict(id)) => Err(AppendError::Conflict { log_id: log_id_from_wire(id), hint: None }),
-        Some(Wire::HigherVote(vote)) => Err(AppendError::HigherVote(vote_from_wire(Some(vote)).map_err(unreachable)?)),
+        Some(Wire::HigherVote(vote)) => {
+            Err(AppendError::HigherVote(without_name(vote_from_wire(Some(vote)).map_err(unreachable)?, leader)))
+        }
         None => return Err(unreachable(Status::invalid_argument("an append response has no result"))),
     })
 }
@@ -111,15 +118,38 @@ pub(crate) fn vote_request_from_wire(
     Ok(vote)
 }
 
-pub(crate) fn vote_response_to_wire(response: &VoteResponse<Types>) -> v1::VoteResponse {
+pub(crate) fn vote_response_to_wire(response: &VoteResponse<Types>, candidate: u32) -> v1::VoteResponse {
+    let vote = if response.vote_granted { response.vote } else { without_name(response.vote, candidate) };
     v1::VoteResponse {
-        vote: Some(vote_to_wire(&response.vote)),
+        vote: Some(vote_to_wire(&vote)),
         granted: response.vote_granted,
         last_log: response.last_log_id.as_ref().map(log_id_to_wire),
     }
 }
 
-pub(super) fn vote_response_from_wire(response: v1::VoteResponse) -> Result<VoteResponse<Types>, RPCError<Types>> {
+pub(super) fn vote_response_from_wire(
+    response: v1::VoteResponse,
+    candidate: u32,
+) -> Result<VoteResponse<Types>, RPCError<Types>> {
     let vote = vote_from_wire(response.vote).map_err(unreachable)?;
+    let vote = if response.granted { vote } else { without_name(vote, candidate) };
     Ok(VoteResponse::new(vote, response.last_log.map(log_id_from_wire), response.granted))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Members up to 0.4.0 send such responses.
+    #[test]
+    fn a_node_takes_only_the_term_from_a_rejection_that_names_it() {
+        for (named, taken) in [(1, RaftVote::new(3, 0)), (2, RaftVote::new_committed(3, 2))] {
+            let vote = v1::Vote { term: 3, node_id: named, committed: true };
+            let result = Some(v1::append_response::Result::HigherVote(vote));
+            let append = append_result_from_wire(v1::AppendResponse { result, promise_ms: 0 }, 1);
+            assert_eq!(append.unwrap(), Err(AppendError::HigherVote(taken)));
+            let denial = v1::VoteResponse { vote: Some(vote), granted: false, last_log: None };
+            assert_eq!(vote_response_from_wire(denial, 1).unwrap().vote, taken);
+        }
+    }
 }

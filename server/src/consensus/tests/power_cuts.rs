@@ -138,7 +138,9 @@ async fn a_node_that_remembers_more_than_the_leader_stops_instead_of_following_i
     let mut failure = node.consensus.failure();
     let failure = within(failure.wait_for(Option::is_some)).await.unwrap().clone().unwrap();
     assert!(matches!(failure, StartError::Storage(_)), "{failure}");
-    assert!(failure.to_string().contains("other members lost committed writes"), "{failure}");
+    let message = failure.to_string();
+    assert!(message.contains("other members lost committed writes"), "{message}");
+    assert!(message.contains("keep this data directory") && !message.contains("remove the member"), "{message}");
     assert_eq!(node.list.commands(), remembered, "nothing of another history was applied");
 }
 

@@ -23,7 +23,7 @@ const LONG: Timings = Timings {
 };
 
 /// A client for a node, and the route of messages to it.
-async fn reach(cluster: &Cluster, node: &Node) -> (PeerClient<Channel>, v1::Route) {
+pub(super) async fn reach(cluster: &Cluster, node: &Node) -> (PeerClient<Channel>, v1::Route) {
     let to = node.consensus.node_id().get();
     let identity = cluster.engines[to as usize - 1].state().unwrap().identity.unwrap();
     let (cluster_id, to_incarnation) = (identity.cluster_id.unwrap(), identity.incarnation);
@@ -279,8 +279,8 @@ async fn only_a_transfer_from_the_current_leader_overrides_its_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_voter_that_lacks_what_it_has_acknowledged_elects_nobody() {
-    let (cluster, mut voter, request) = voter_and_candidate().await;
+async fn a_rolled_back_voter_elects_only_a_candidate_with_what_it_lost_even_after_a_restart() {
+    let (mut cluster, mut voter, request) = voter_and_candidate().await;
     let leader = cluster.leader().await.consensus.leader().unwrap();
     let heartbeat = v1::AppendRequest {
         route: request.route.map(|route| v1::Route { from: leader.leader_id, ..route }),
@@ -299,5 +299,17 @@ async fn a_voter_that_lacks_what_it_has_acknowledged_elects_nobody() {
         }
     })
     .await;
-    assert!(!within(voter.vote(request)).await.unwrap().into_inner().granted);
+    let candidacy = |index| v1::VoteRequest { last_log: Some(v1::LogId { term: leader.term, index }), ..request };
+    assert!(!within(voter.vote(candidacy(499))).await.unwrap().into_inner().granted);
+
+    let (members, id) = (cluster.members(), request.route.unwrap().to);
+    let node = cluster.nodes.remove(id as usize - 1);
+    let log = cluster.engines[id as usize - 1].clone();
+    let disk = Disk { log, list: node.list.clone(), snapshots: node.snapshots.clone() };
+    node.stop().await;
+    let restarted = Node::start_on(disk, Persistence::DiskFirst, STABLE, id, &members, listen().await).await;
+    until("it has read its vote", || restarted.consensus.progress().term == Term(leader.term)).await;
+    let (mut voter, _) = reach(&cluster, &restarted).await;
+    assert!(!within(voter.vote(candidacy(499))).await.unwrap().into_inner().granted);
+    assert!(within(voter.vote(candidacy(500))).await.unwrap().into_inner().granted);
 }

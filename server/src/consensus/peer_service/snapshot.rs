@@ -1,0 +1,153 @@
+//! Receives the snapshot that a leader sends, and installs it.
+
+use std::sync::Arc;
+
+use d_engine_proto::v1;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::{AppendEntriesRequest, AppendError};
+use tokio::sync::mpsc;
+use tonic::{Code, Status, Streaming};
+
+use super::{PeerService, stopped};
+use crate::consensus::log::to_raft_snapshot;
+use crate::consensus::peers::predecessor::check_disclosure;
+use crate::consensus::peers::wire::vote_from_wire;
+use crate::consensus::snapshots::{Manifest, ReceiveError};
+use crate::consensus::types::RaftVote;
+use crate::limits::SNAPSHOT_CHUNKS_IN_FLIGHT_MAX;
+
+impl PeerService {
+    /// Receives a snapshot and installs it. Ends early if the leader goes away; what has arrived by then is kept.
+    pub(super) async fn receive(
+        &self,
+        mut requests: Streaming<v1::SnapshotRequest>,
+        answers: &mpsc::Sender<Result<v1::SnapshotResponse, Status>>,
+    ) -> Result<RaftVote, Status> {
+        use v1::snapshot_request::Part;
+        use v1::snapshot_response::Result as Answer;
+
+        let gone = |_| Status::cancelled("the leader has disconnected");
+        let answer = |result| Ok(v1::SnapshotResponse { result: Some(result) });
+        let Some(Part::Begin(begin)) = requests.message().await?.and_then(|request| request.part) else {
+            return Err(Status::invalid_argument("a snapshot transfer must begin with a manifest"));
+        };
+        self.admit(begin.route.as_ref(), begin.vote.map(|vote| vote.term)).await?;
+        let vote = vote_from_wire(begin.vote)?;
+        self.check_vote(&vote)?;
+        let disclosed = |own: RaftVote| check_disclosure(&vote, &own).map(|()| own);
+        let promised = self.node.raft.metrics().borrow_watched().vote;
+        if begin.manifest_crc32c != crc32c::crc32c(&begin.manifest) {
+            return Err(Status::data_loss("the snapshot manifest was corrupted in transit"));
+        }
+        let manifest = Manifest::decode(&begin.manifest).map_err(Status::invalid_argument)?;
+        self.check_agreement(&vote, std::iter::once(manifest.position()))?;
+        if promised > vote {
+            return disclosed(promised);
+        }
+        if self.node.applied.borrow().position >= Some(manifest.position()) {
+            return disclosed(self.promise(vote).await?);
+        }
+        let snapshots = self.snapshots.clone();
+        let (transfer, resume) = blocking(move || snapshots.begin(manifest)).await?;
+        let index = self.node.applied.borrow().position.map_or(0, |position| position.index.get());
+        tracing::info!(applied = index, file = resume.file, offset = resume.offset, "receiving a snapshot");
+        answers.send(answer(Answer::Resume(resume))).await.map_err(gone)?;
+        self.store_chunks(transfer, requests, answers).await?;
+        let snapshots = self.snapshots.clone();
+        let snapshot = blocking(move || snapshots.received(transfer)).await?;
+        let raft_snapshot = to_raft_snapshot(snapshot.clone()).map_err(|error| Status::data_loss(error.to_string()))?;
+        let response = self.node.raft.install_full_snapshot(vote, raft_snapshot).await.map_err(stopped)?;
+        let snapshots = self.snapshots.clone();
+        // openraft may have had no use for it.
+        blocking(move || {
+            if snapshots.current().is_none_or(|current| !Arc::ptr_eq(&current, &snapshot)) {
+                snapshots.give_up(snapshot);
+            }
+            Ok(snapshots.sweep()?)
+        })
+        .await?;
+        disclosed(response.vote)
+    }
+
+    /// Writes the chunks of a transfer until the snapshot is whole. They go on arriving while the disk is busy.
+    async fn store_chunks(
+        &self,
+        transfer: u64,
+        mut requests: Streaming<v1::SnapshotRequest>,
+        answers: &mpsc::Sender<Result<v1::SnapshotResponse, Status>>,
+    ) -> Result<(), Status> {
+        use v1::snapshot_request::Part;
+        use v1::snapshot_response::{Result as Answer, Written};
+
+        let (arrived, mut waiting) = mpsc::channel(SNAPSHOT_CHUNKS_IN_FLIGHT_MAX);
+        let reading = async move {
+            while let Ok(Some(v1::SnapshotRequest { part: Some(Part::Chunk(chunk)) })) = requests.message().await
+                && arrived.send(chunk).await.is_ok()
+            {}
+            // What has arrived is still written.
+            drop(arrived);
+            std::future::pending().await
+        };
+        let writing = async {
+            while !self.snapshots.is_received(transfer) {
+                let mut chunks = Vec::new();
+                // Half of them, so that the leader sends more while the other half is written.
+                let count = waiting.recv_many(&mut chunks, SNAPSHOT_CHUNKS_IN_FLIGHT_MAX / 2).await;
+                if count == 0 {
+                    return Err(Status::aborted("the snapshot transfer ended early"));
+                }
+                let (snapshots, bytes) = (self.snapshots.clone(), chunks.iter().map(|chunk| chunk.data.len()).sum());
+                blocking(move || chunks.iter().try_for_each(|chunk| snapshots.take(transfer, chunk))).await?;
+                self.metrics.snapshot_received(bytes);
+                for _ in 0..count {
+                    // The leader may be gone.
+                    let _ = answers.send(Ok(v1::SnapshotResponse { result: Some(Answer::Written(Written {})) })).await;
+                }
+            }
+            Ok(())
+        };
+        tokio::select! {
+            biased;
+            written = writing => written,
+            never = reading => never,
+        }
+    }
+
+    /// Logs why the disk here does not take a snapshot. Once per reason: the leader tries again several times a second.
+    pub(super) fn log_failure(&self, received: &Result<RaftVote, Status>) {
+        let failure = match received {
+            Ok(_) => None,
+            Err(error) if error.code() == Code::ResourceExhausted => Some(error.message().to_owned()),
+            Err(error) => {
+                tracing::debug!(%error, "a snapshot was not received completely");
+                return;
+            }
+        };
+        let mut logged = self.snapshot_failure.lock();
+        if let Some(reason) = failure.as_ref().filter(|_| *logged != failure) {
+            tracing::warn!(reason, "this node is behind, and its disk cannot store the snapshot that it needs");
+        }
+        *logged = failure;
+    }
+
+    /// Has openraft grant no other vote for a while: a leader takes every answer as that promise. Returns the vote on
+    /// record here.
+    async fn promise(&self, vote: RaftVote) -> Result<RaftVote, Status> {
+        let nothing = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+        match self.node.raft.append_entries(nothing).await.map_err(stopped)? {
+            Err(AppendError::HigherVote(higher)) => Ok(higher),
+            _ => Ok(vote),
+        }
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, ReceiveError> + Send + 'static,
+) -> Result<T, Status> {
+    let done = crate::work::spawn_blocking(work).await.map_err(|error| Status::internal(error.to_string()))?;
+    done.map_err(|error| match &error {
+        ReceiveError::Refused(_) => Status::data_loss(error.to_string()),
+        ReceiveError::Superseded => Status::aborted(error.to_string()),
+        ReceiveError::NoSpace { .. } | ReceiveError::Storage(_) => Status::resource_exhausted(error.to_string()),
+    })
+}

@@ -1,0 +1,110 @@
+//! What a member tells a process that has outlived its membership. The tests play that process.
+
+use d_engine_proto::v1::peer_client::PeerClient;
+use futures_util::stream;
+use prost::Message;
+use tonic::Status;
+use tonic::transport::Channel;
+
+use super::promises::reach;
+use super::*;
+
+/// A follower, and how its leader addresses it.
+struct Follower {
+    _cluster: Cluster,
+    client: PeerClient<Channel>,
+    route: v1::Route,
+    leader: v1::Vote,
+    applied: LogPosition,
+}
+
+impl Follower {
+    async fn start() -> Self {
+        let cluster = Cluster::start_stable(3).await;
+        let leader = cluster.leader().await;
+        let info = leader.consensus.leader().unwrap();
+        let follower = &cluster.nodes[info.leader_id as usize % 3];
+        within(follower.consensus.leader_changes().wait_for(Option::is_some)).await.unwrap();
+        let (_, to_leader) = reach(&cluster, leader).await;
+        let (client, route) = reach(&cluster, follower).await;
+        let route = v1::Route { from: to_leader.to, from_incarnation: to_leader.to_incarnation, ..route };
+        let leader = v1::Vote { term: info.term, node_id: info.leader_id, committed: true };
+        let applied = follower.list.applied().position.unwrap();
+        Self { _cluster: cluster, client, route, leader, applied }
+    }
+
+    /// Sends an append, a heartbeat and a snapshot that the follower does not need.
+    async fn lead(&mut self, route: v1::Route, vote: v1::Vote) -> [Result<(), Status>; 3] {
+        let (route, vote) = (Some(route), Some(vote));
+        let append = || stream::iter([v1::AppendRequest { route, vote, ..Default::default() }]);
+        let (term, index) = (self.applied.term.get(), self.applied.index.get());
+        let manifest = Bytes::from(v1::SnapshotManifest { term, index, ..Default::default() }.encode_to_vec());
+        let begin = v1::SnapshotBegin { route, vote, manifest_crc32c: crc32c::crc32c(&manifest), manifest };
+        let snapshot = stream::iter([v1::SnapshotRequest { part: Some(v1::snapshot_request::Part::Begin(begin)) }]);
+        within(async {
+            [
+                self.client.append(append()).await.unwrap().into_inner().message().await.map(drop),
+                self.client.heartbeat(append()).await.unwrap().into_inner().message().await.map(drop),
+                self.client.snapshot(snapshot).await.unwrap().into_inner().message().await.map(drop),
+            ]
+        })
+        .await
+    }
+}
+
+fn assert_rejected<const N: usize>(results: [Result<(), Status>; N], reason: &str) {
+    for result in results {
+        assert!(result.as_ref().is_err_and(|error| error.message().contains(reason)), "{result:?}");
+    }
+}
+
+/// It has the same incarnation as the leader, which is its copy.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_former_leader_is_never_told_that_its_id_leads_in_a_later_term() {
+    let mut follower = Follower::start().await;
+    let (route, former) = (follower.route, v1::Vote { term: follower.leader.term - 1, ..follower.leader });
+    assert_rejected(follower.lead(route, former).await, "in the later term");
+
+    let vote = Some(v1::Vote { committed: false, ..former });
+    let request = v1::VoteRequest { route: Some(route), vote, ..Default::default() };
+    for denial in [follower.client.pre_vote(request).await, follower.client.vote(request).await] {
+        let told = denial.unwrap().into_inner().vote;
+        assert_eq!(told, Some(v1::Vote { term: follower.leader.term, node_id: 0, committed: false }));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_accepts_no_vote_for_itself_from_another_process() {
+    let mut follower = Follower::start().await;
+    let (route, vote) = (follower.route, v1::Vote { term: 99, node_id: follower.route.to, committed: true });
+    assert_rejected(follower.lead(route, vote).await, "the same node ID");
+    let request = v1::VoteRequest { route: Some(route), vote: Some(vote), ..Default::default() };
+    assert_rejected([follower.client.vote(request).await.map(drop)], "the same node ID");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn another_data_directory_with_a_member_s_id_is_heard_only_as_a_later_leader() {
+    let mut follower = Follower::start().await;
+    let other = v1::Route { from_incarnation: follower.route.from_incarnation ^ 1, ..follower.route };
+    let (client, route) = (&mut follower.client, Some(other));
+    let results = [
+        client.pre_vote(v1::VoteRequest { route, ..Default::default() }).await.map(drop),
+        client.read_index(v1::ReadIndexRequest { route, vote: None }).await.map(drop),
+        client.diverged(v1::DivergedRequest { route, ..Default::default() }).await.map(drop),
+        client.forward(stream::iter([v1::ForwardRequest { route, ..Default::default() }])).await.map(drop),
+    ];
+    assert_rejected(results, "another data directory");
+
+    let successor = v1::Vote { term: follower.leader.term + 1, ..follower.leader };
+    for result in follower.lead(other, successor).await {
+        result.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_its_leader_can_tell_a_member_that_it_has_diverged() {
+    let Follower { _cluster, mut client, route, .. } = Follower::start().await;
+    let from = |from| v1::DivergedRequest { route: Some(v1::Route { from, ..route }), ..Default::default() };
+    assert_rejected([client.diverged(from(9)).await.map(drop)], "only this node's leader");
+    client.diverged(from(route.from)).await.unwrap();
+}
