@@ -96,6 +96,19 @@ pub enum MigrationError {
         /// The start of the record.
         offset: u64,
     },
+    /// A part of the WAL is missing.
+    #[error(
+        "{} is incomplete ({what}), so writes may be missing from etcd's database: copy etcd's data directory again, \
+         use another member's, or restore a file from `etcdctl snapshot save`; to use the database alone, pass \
+         --ignore-wal",
+        text::path(path)
+    )]
+    IncompleteWal {
+        /// The directory or the file.
+        path: PathBuf,
+        /// What was found.
+        what: String,
+    },
 }
 
 impl MigrationError {

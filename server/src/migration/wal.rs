@@ -5,15 +5,31 @@
 //! <sequence>-<first index>.wal = frame* zero*
 //! frame = length:u64 record padding      little-endian; if the top bit is set, the top byte has the padding's length
 //! ```
+//!
+//! A WAL that has lost its end would look like one without such writes. etcd fills the last file with zeros before it
+//! writes there, which tells a torn write from damage:
+//!
+//! | found | means |
+//! | --- | --- |
+//! | the last record lacks a sector, and only zeros follow | a torn write, which etcd had not acknowledged |
+//! | any other invalid record, or data after the zeros | corrupt |
+//! | the last file ends without zeros | incomplete |
+//! | a file does not continue the checksum of the one before | incomplete |
+//! | the entries begin after the database's last one, or end before it | incomplete |
+//!
+//! In doubt the WAL is rejected, although etcd might accept it: after a power cut that wrote sectors out of order, or
+//! once etcd has repaired the file by cutting it. Zeros in place of the last records go unnoticed if the database has
+//! applied none of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{BufReader, Read};
+use std::io::{self, BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 use bytes::{Buf, Bytes};
 use d_engine_proto::etcd::{self, request_op::Request as Operation};
 use prost::Message;
+use prost::encoding::decode_varint;
 
 use super::MigrationError;
 use crate::backup::io_error;
@@ -113,14 +129,20 @@ enum Write {
 /// `applied` and has these `leases`.
 pub(super) fn unapplied_writes(directory: &Path, applied: u64, leases: &BTreeSet<i64>) -> Result<u64, MigrationError> {
     let files = files_from(directory, applied)?;
-    let mut writes = BTreeMap::new();
-    for (number, path) in files.iter().enumerate() {
-        read(path, number + 1 == files.len(), |record| {
+    let first = files.first().map_or(0, |(index, _)| *index);
+    let (mut writes, mut last, mut checksum) = (BTreeMap::new(), first.saturating_sub(1), None);
+    if last > applied {
+        let what = format!("it begins at log entry {first}, but the database ends at entry {applied}");
+        return Err(incomplete(directory, what));
+    }
+    for (number, (_, path)) in files.iter().enumerate() {
+        let read = read(path, checksum, number + 1 == files.len(), |record| {
             match record.kind {
                 ENTRY_RECORD => {
                     let entry = Entry::decode(record.data)?;
                     // A new leader's entry replaces those from its index on.
                     drop(writes.split_off(&entry.index));
+                    last = entry.index;
                     if entry.index > applied && entry.kind == NORMAL_ENTRY {
                         writes.extend(write_in(entry.data).map(|write| (entry.index, write)));
                     }
@@ -128,12 +150,18 @@ pub(super) fn unapplied_writes(directory: &Path, applied: u64, leases: &BTreeSet
                 // The leader has sent a database that is not installed yet.
                 SNAPSHOT_RECORD => {
                     let index = Snapshot::decode(record.data)?.index;
+                    last = last.max(index);
                     writes.extend((index > applied).then_some((index, Write::Other)));
                 }
                 _ => {}
             }
             Ok(())
-        })?;
+        });
+        checksum = Some(read?);
+    }
+    if last < applied {
+        let what = format!("it ends at log entry {last}, but the database has applied entry {applied}");
+        return Err(incomplete(directory, what));
     }
     let (mut others, mut expected) = (0, BTreeMap::new());
     for write in writes.into_values() {
@@ -166,8 +194,8 @@ fn may_write(txn: &etcd::TxnRequest) -> bool {
     })
 }
 
-/// The files that can hold entries after `applied`, oldest first.
-fn files_from(directory: &Path, applied: u64) -> Result<Vec<PathBuf>, MigrationError> {
+/// The files that can hold entries after `applied`, oldest first, each with the index at which it begins.
+fn files_from(directory: &Path, applied: u64) -> Result<Vec<(u64, PathBuf)>, MigrationError> {
     let missing = || MigrationError::NoWal { path: directory.to_owned() };
     if !directory.exists() {
         return Err(missing());
@@ -187,55 +215,186 @@ fn files_from(directory: &Path, applied: u64) -> Result<Vec<PathBuf>, MigrationE
         return Err(missing());
     }
     let first = files.keys().rposition(|(_, index)| *index <= applied).unwrap_or(0);
-    Ok(files.into_values().skip(first).collect())
+    Ok(files.into_iter().skip(first).map(|((_, index), path)| (index, path)).collect())
 }
 
-/// Visits the records of one file. The last file may end in a torn write, which etcd had not acknowledged.
+/// Visits the records of one file, and returns the checksum at its end. `previous` is that of the file before, if it was
+/// read.
 fn read(
     path: &Path,
+    previous: Option<u32>,
     is_last: bool,
     mut visit: impl FnMut(Record) -> Result<(), prost::DecodeError>,
-) -> Result<(), MigrationError> {
+) -> Result<u32, MigrationError> {
     let mut input = BufReader::new(File::open(path).map_err(io_error("open", path))?);
-    let mut take = |bytes: u64| {
-        let mut taken = Vec::new();
-        input.by_ref().take(bytes).read_to_end(&mut taken).map_err(io_error("read", path))?;
-        Ok::<_, MigrationError>(Bytes::from(taken))
-    };
     let (mut offset, mut checksum) = (0, 0);
+    let corrupt = |offset: usize| MigrationError::CorruptWal { path: path.to_owned(), offset: offset as u64 };
     loop {
-        let corrupt = || MigrationError::CorruptWal { path: path.to_owned(), offset: offset as u64 };
+        let mut take = |bytes: u64| {
+            let mut taken = Vec::new();
+            input.by_ref().take(bytes).read_to_end(&mut taken).map_err(io_error("read", path))?;
+            Ok::<_, MigrationError>(Bytes::from(taken))
+        };
+        let truncated = || incomplete(path, format!("it is truncated after its first {offset} valid bytes"));
         let length = match take(8)?.try_get_u64_le() {
             // Every file begins with a checksum record.
-            Ok(0) | Err(_) if offset == 0 => return Err(corrupt()),
-            Ok(0) | Err(_) => return Ok(()),
+            Ok(0) if offset == 0 => return Err(corrupt(offset)),
+            Ok(0) => break,
             Ok(length) => length,
+            // etcd removes the zeros when it begins the next file, whose first record tells whether this one is whole.
+            Err(_) if !is_last && offset > 0 => break,
+            Err(_) => return Err(truncated()),
         };
         let (bytes, padding) = (length & (u64::MAX >> 8), if length >> 63 == 1 { (length >> 56) & 7 } else { 0 });
         if bytes > RECORD_BYTES_MAX || !(bytes + padding).is_multiple_of(8) {
-            return Err(corrupt());
+            return Err(corrupt(offset));
         }
         let data = take(bytes)?;
         let frame_bytes = 8 + data.len() + take(padding)?.len();
-        let is_intact = |record: &Record| {
-            record.kind == CHECKSUM_RECORD || record.checksum == crc32c::crc32c_append(checksum, &record.data)
-        };
-        match Record::decode(data.clone()).ok().filter(is_intact) {
-            Some(record) => {
-                checksum = record.checksum;
-                visit(record).map_err(|_| corrupt())?;
-            }
-            None if is_last && ((data.len() as u64) < bytes || has_unwritten_sector(&data, offset + 8)) => {
-                return Ok(());
-            }
-            None => return Err(corrupt()),
+        if (frame_bytes as u64) < 8 + bytes + padding {
+            return Err(truncated());
         }
+        let Some(record) = intact(data.clone(), checksum) else {
+            let has_wrong_length = own_bytes(&data).and_then(|own| intact(own, checksum)).is_some();
+            if is_last && !has_wrong_length && has_unwritten_sector(&data, offset + 8) {
+                break;
+            }
+            return Err(corrupt(offset));
+        };
+        if offset == 0 && previous.is_some_and(|previous| previous != record.checksum) {
+            return Err(incomplete(path, "the file before it is missing or truncated".to_owned()));
+        }
+        checksum = record.checksum;
+        visit(record).map_err(|_| corrupt(offset))?;
         offset += frame_bytes;
     }
+    match is_all_zeros(input).map_err(io_error("read", path))? {
+        true => Ok(checksum),
+        false => Err(corrupt(offset)),
+    }
+}
+
+/// The record in `data`, if it continues `checksum`.
+fn intact(data: Bytes, checksum: u32) -> Option<Record> {
+    let record = Record::decode(data).ok()?;
+    let is_intact = record.kind == CHECKSUM_RECORD || record.checksum == crc32c::crc32c_append(checksum, &record.data);
+    is_intact.then_some(record)
+}
+
+/// The start of `data` that its own fields declare to be a record. No checksum covers the length of a frame, and one that
+/// is too great reaches over the later records into the zeros, like a torn write.
+fn own_bytes(data: &Bytes) -> Option<Bytes> {
+    let mut rest = &data[..];
+    // The kind and the checksum with their tags, and the tag of the last field.
+    for _ in 0..5 {
+        decode_varint(&mut rest).ok()?;
+    }
+    let length = usize::try_from(decode_varint(&mut rest).ok()?).ok()?;
+    (length <= rest.len()).then(|| data.slice(..data.len() - rest.len() + length))
+}
+
+fn is_all_zeros(mut input: impl BufRead) -> io::Result<bool> {
+    const ZEROS: [u8; SECTOR_BYTES] = [0; SECTOR_BYTES];
+    loop {
+        let buffer = input.fill_buf()?;
+        let bytes = buffer.len();
+        if bytes == 0 || buffer.chunks(SECTOR_BYTES).any(|chunk| chunk != &ZEROS[..chunk.len()]) {
+            return Ok(bytes == 0);
+        }
+        input.consume(bytes);
+    }
+}
+
+fn incomplete(path: &Path, what: String) -> MigrationError {
+    MigrationError::IncompleteWal { path: path.to_owned(), what }
 }
 
 /// Whether the part of `data` in some sector is all zeros, as the preallocated file was.
 fn has_unwritten_sector(data: &[u8], offset: usize) -> bool {
     let (first, rest) = data.split_at((SECTOR_BYTES - offset % SECTOR_BYTES).min(data.len()));
     std::iter::once(first).chain(rest.chunks(SECTOR_BYTES)).any(|sector| sector.iter().all(|byte| *byte == 0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A file with a put for each index, and the offset at which each of its frames ends. Advances `checksum`.
+    fn file(indexes: std::ops::RangeInclusive<u64>, checksum: &mut u32) -> (Vec<u8>, Vec<usize>) {
+        let put = Bytes::from(Request { put: Some(vec![7; 1200].into()), ..Request::default() }.encode_to_vec());
+        let entries = indexes.map(|index| Entry { kind: NORMAL_ENTRY, index, data: put.clone() }.encode_to_vec());
+        let (mut bytes, mut ends) = (Vec::new(), Vec::new());
+        for (kind, data) in [(CHECKSUM_RECORD, Vec::new())].into_iter().chain(entries.map(|data| (ENTRY_RECORD, data)))
+        {
+            *checksum = crc32c::crc32c_append(*checksum, &data);
+            let record = Record { kind, checksum: *checksum, data: data.into() }.encode_to_vec();
+            let padding = record.len().next_multiple_of(8) - record.len();
+            bytes.extend((record.len() as u64 | ((0x80 | padding as u64) << 56)).to_le_bytes());
+            bytes.extend(record.into_iter().chain(vec![0; padding]));
+            ends.push(bytes.len());
+        }
+        (bytes, ends)
+    }
+
+    fn preallocated(bytes: &[u8]) -> Vec<u8> {
+        [bytes, &vec![0; 128 << 10]].concat()
+    }
+
+    /// The unapplied writes in these files, each with its first index.
+    fn count(files: &[(u64, &[u8])], applied: u64) -> Result<u64, String> {
+        let directory = tempfile::tempdir().unwrap();
+        for (sequence, (index, bytes)) in files.iter().enumerate() {
+            fs::write(directory.path().join(format!("{sequence:016x}-{index:016x}.wal")), bytes).unwrap();
+        }
+        unapplied_writes(directory.path(), applied, &BTreeSet::new()).map_err(|error| error.to_string())
+    }
+
+    #[track_caller]
+    fn assert_rejected(counted: Result<u64, String>, words: &str) {
+        let message = counted.unwrap_err();
+        assert!(message.contains(words), "{message}");
+    }
+
+    #[test]
+    fn torn_last_write_is_not_counted() {
+        let (whole, ends) = file(1..=5, &mut 0);
+        assert_eq!(count(&[(0, &preallocated(&whole))], 3), Ok(2));
+        let torn = preallocated(&whole[..(ends[4] + 8).next_multiple_of(SECTOR_BYTES)]);
+        assert_eq!(count(&[(0, &torn)], 3), Ok(1));
+        assert_rejected(count(&[(0, &torn)], 5), "ends at log entry 4, but the database has applied entry 5");
+    }
+
+    #[test]
+    fn truncated_file_is_rejected_wherever_it_ends() {
+        let (whole, ends) = file(1..=5, &mut 0);
+        for length in ends.iter().flat_map(|end| [end - 11, end - 1, *end]).chain([0]) {
+            assert_rejected(count(&[(0, &whole[..length])], 3), "is incomplete");
+        }
+    }
+
+    #[test]
+    fn damage_before_the_last_record_is_not_a_torn_write() {
+        let (whole, ends) = file(1..=5, &mut 0);
+        let (whole, fourth) = (preallocated(&whole), ends[3]);
+        let sector = (fourth + 8).next_multiple_of(SECTOR_BYTES);
+        for (range, byte) in [(sector..sector + SECTOR_BYTES, 0), (fourth..fourth + 8, 0), (fourth + 2..fourth + 3, 1)]
+        {
+            let mut damaged = whole.clone();
+            damaged[range].fill(byte);
+            assert_rejected(count(&[(0, &damaged)], 3), &format!("is corrupt at byte {fourth}"));
+        }
+    }
+
+    #[test]
+    fn missing_file_is_rejected_unless_the_database_has_its_entries() {
+        let mut checksum = 0;
+        let [(a, ends), (b, _), (c, _)] = [1..=3, 4..=6, 7..=9].map(|indexes| file(indexes, &mut checksum));
+        let c = preallocated(&c);
+        assert_eq!(count(&[(0, &a), (4, &b), (7, &c)], 2), Ok(7));
+        assert_eq!(count(&[(7, &c)], 6), Ok(3));
+        assert_rejected(count(&[(7, &c)], 5), "begins at log entry 7");
+        assert_rejected(count(&[(0, &a), (7, &c)], 2), "the file before it");
+        assert_rejected(count(&[(0, &a[..ends[2]]), (4, &b), (7, &c)], 2), "the file before it");
+        assert_rejected(count(&[(0, &a), (4, &b)], 6), "is truncated");
+    }
 }
