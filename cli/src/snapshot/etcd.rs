@@ -209,7 +209,7 @@ pub(super) fn restore(
     format: OutputFormat,
 ) -> Result<(), Failure> {
     let token = args.initial_cluster_token.as_deref().map(text::trim).unwrap_or_default();
-    // Without it, a member that is left from an earlier restore of the same file would be accepted with its writes.
+    // Without it, a member that is left from an earlier restore of the same file would have the same cluster ID.
     if token.is_empty() && members.addresses.len() > 1 {
         let problem = "restoring several members needs --initial-cluster-token: pass the same random token on all \
                        members, and a new one for each restore";

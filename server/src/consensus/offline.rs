@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use d_engine_proto::{LogIndex, NodeId, Term};
+use d_engine_proto::{LogIndex, NodeId};
 
+use super::election::{RESTORED_POSITION, term_of_restore};
 use super::snapshots::holds;
 use super::types::{Member, RaftMembership, entry};
 use crate::state_machine::{CommittedEntry, StateMachine};
@@ -40,7 +41,9 @@ pub(crate) fn begin_cluster(
     voters: BTreeMap<NodeId, Member>,
     position: Option<LogPosition>,
 ) -> Beginning {
-    let position = position.unwrap_or(LogPosition { term: Term(1), index: LogIndex(1) });
+    let position = position.unwrap_or(RESTORED_POSITION);
+    // Several voters have no random cluster ID, so their term must set them apart: see `election::restored`.
+    let term = if voters.len() > 1 { position.term.max(term_of_restore()) } else { position.term };
     let incarnation = voters.get(&node_id).map_or(0, |member| member.incarnation);
     let identity = Identity { node_id, incarnation, cluster_id: Some(cluster_id) };
     let voters: BTreeMap<u32, Member> = voters.into_iter().map(|(id, member)| (id.get(), member)).collect();
@@ -52,7 +55,7 @@ pub(crate) fn begin_cluster(
         operations: vec![
             StorageOperation::SaveIdentity(identity),
             // A vote for itself, so that no other node has a promise.
-            StorageOperation::SaveVote(Vote { term: position.term, node_id, committed: false }),
+            StorageOperation::SaveVote(Vote { term, node_id, committed: false }),
             StorageOperation::PurgeTo(position),
             StorageOperation::SaveCommitted(position),
         ],

@@ -2,7 +2,8 @@
 //!
 //! As with etcd, every member is restored on its own machine. They must arrive at the same state, cluster ID and
 //! incarnations without talking to each other, so these are derived from the data and the options. Members that were
-//! restored from different data therefore belong to different clusters, and reject each other.
+//! restored from different data therefore belong to different clusters, and reject each other. For members that
+//! were restored from the same data at different times, see `consensus::election::restored`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

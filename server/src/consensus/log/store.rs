@@ -147,6 +147,13 @@ impl Log {
         self.shared.appended.subscribe()
     }
 
+    /// The last entry that was purged, and the last one of all.
+    pub(crate) fn bounds(&self) -> LogState<Types> {
+        let window = self.shared.window.read();
+        let purged = window.purged.map(from_position);
+        LogState { last_purged_log_id: purged, last_log_id: window.last.map(from_position).or(purged) }
+    }
+
     /// The first disk error; after it nothing is acknowledged any more.
     pub(crate) fn fault(&self) -> watch::Receiver<Option<Arc<StorageError>>> {
         self.shared.fault.subscribe()
@@ -279,9 +286,7 @@ impl RaftLogStorage<Types> for Log {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, io::Error> {
-        let window = self.shared.window.read();
-        let purged = window.purged.map(from_position);
-        Ok(LogState { last_purged_log_id: purged, last_log_id: window.last.map(from_position).or(purged) })
+        Ok(self.bounds())
     }
 
     async fn get_log_reader(&mut self) -> Self {
