@@ -2,6 +2,7 @@
 
 mod etcd;
 mod members;
+mod survivor;
 
 use std::fmt::Display;
 use std::fs::{self, File};
@@ -15,10 +16,13 @@ use d_engine_cli_common::units::{self, format_age, format_size};
 use d_engine_client::{Client, Snapshot};
 use d_engine_common::text::{self, parse_duration};
 use d_engine_proto::v1::ArchiveManifest;
-use d_engine_server::backup::{Archive, BackupError, NewNode, Restored, forget_users, recover, restore_archive};
+use d_engine_server::backup::{
+    Archive, BackupError, NewNode, Restored, force_recover, forget_users, recover, restore_archive,
+};
 use d_engine_server::clock::unix_time;
 use d_engine_server::config::LogEngine;
 use d_engine_server::migration::etcd_member_directory;
+use d_engine_server::storage::has_log;
 use indicatif::{ProgressBar, ProgressStyle};
 use jiff::Timestamp;
 use serde_json::json;
@@ -59,9 +63,9 @@ pub(crate) enum SnapshotCommand {
         #[arg(value_parser = trimmed(value_parser!(u32).range(1..)))]
         keep_at_least: u32,
     },
-    /// Show the metadata of a backup and verify its checksums
+    /// Show the metadata of a backup and verify its checksums, or show where a stopped member's log ends
     Inspect {
-        /// Backup file, or etcd's snapshot file or data directory; `-` reads standard input
+        /// Backup file, etcd's snapshot file, or the data directory of a stopped member or etcd; `-` reads standard input
         #[arg(value_parser = path())]
         file: PathBuf,
         #[command(flatten)]
@@ -85,7 +89,8 @@ All writes made after the backup are lost.
 
 Use --from-data-dir for disaster recovery, when the quorum is permanently lost. Writes that the surviving member had \
 not received are lost, even if they were acknowledged. Writes that it had received are kept, even if they were never \
-committed. First make sure that no other member of the old cluster is running or can restart: otherwise two clusters \
+committed. Of several survivors, use the one whose last log entry has the highest term, and then the highest index: \
+`d-engine snapshot inspect` shows both. First make sure that no other member of the old cluster is running or can restart: otherwise two clusters \
 would serve the same clients (split brain).
 
 The command also reads the snapshot files of etcd 3.4 to 3.7, and a stopped etcd member's directory as \
@@ -101,6 +106,9 @@ pub(crate) struct RestoreArgs {
     /// Recover from the data directory of a stopped surviving member, or etcd member; the directory is not modified
     #[arg(long, value_name = "PATH", value_parser = path())]
     from_data_dir: Option<PathBuf>,
+    /// With --from-data-dir: use the directory even if it is marked as diverged
+    #[arg(long, conflicts_with = "file")]
+    force: bool,
     /// Data directory to create; it must be empty or not exist
     #[arg(long, value_name = "PATH", value_parser = path())]
     data_dir: PathBuf,
@@ -136,6 +144,9 @@ pub(crate) fn run(command: SnapshotCommand, args: &ClientArgs) -> Result<(), Fai
         SnapshotCommand::Save { target, keep, keep_at_least } => {
             let keep = keep.map(|time| Keep { time, number: keep_at_least as usize });
             block_on(save(&target, keep, args)).map_err(Failure::after_write)
+        }
+        SnapshotCommand::Inspect { file, .. } if has_log(&file) && etcd_member_directory(&file).is_none() => {
+            survivor::inspect(&file, args.output)
         }
         SnapshotCommand::Inspect { file, etcd } => match Input::open(&file)? {
             Input::Backup(archive) => inspect(&file, *archive, args.output),
@@ -434,10 +445,14 @@ fn make_node(args: RestoreArgs, format: OutputFormat) -> Result<(), Failure> {
             }
         },
         (None, Some(survivor)) => match Source::in_directory(survivor)? {
+            Some(_) if args.force => {
+                let problem = "--force is only for d-engine's data directories: for etcd's, see --ignore-wal";
+                return Err(Failure::Usage(problem.to_owned()));
+            }
             Some(source) => return from_etcd(source),
             None => {
                 args.etcd.check_unused(&members)?;
-                recover(survivor, &node)
+                if args.force { force_recover(survivor, &node) } else { recover(survivor, &node) }
             }
         },
         (None, None) => return Err(Failure::Usage("pass a backup file or --from-data-dir".to_owned())),
@@ -445,6 +460,13 @@ fn make_node(args: RestoreArgs, format: OutputFormat) -> Result<(), Failure> {
     let Restored { cluster_id, epoch, revision_before, revision, keys, leases } = restored.map_err(backup_failure)?;
     if args.without_users {
         forget_users(&node.data_directory).map_err(backup_failure)?;
+    }
+    if u128::from(revision.get()) > unix_time().as_micros() {
+        output::message(
+            "d-engine: warning: the restored revision is ahead of this machine's clock, so a cluster that was restored \
+             earlier may have issued greater revisions: if the clock is wrong, set it and restore again; otherwise \
+             restart all clients, including etcd's",
+        );
     }
     match format {
         OutputFormat::Json => output::json(&json!({

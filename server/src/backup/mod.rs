@@ -10,6 +10,7 @@
 mod archive;
 mod restore;
 mod save;
+mod survivor;
 #[cfg(test)]
 mod tests;
 
@@ -20,10 +21,11 @@ use d_engine_common::text;
 
 pub(crate) use archive::padding;
 pub use archive::{Archive, FORMAT_VERSION};
-pub use restore::{NewNode, Restored, forget_users, recover, restore, restore_archive};
+pub use restore::{NewNode, Restored, force_recover, forget_users, recover, restore, restore_archive};
 pub(crate) use restore::{create_node, refuse_unfinished};
 pub(crate) use save::remove_left;
 pub use save::{Backup, Origin};
+pub use survivor::Survivor;
 
 use crate::consensus::ReplayError;
 use crate::refusal;
@@ -99,6 +101,17 @@ pub enum BackupError {
     /// The data itself cannot be used.
     #[error(transparent)]
     Storage(#[from] StorageError),
+    /// A consistency check has marked the survivor. The text of its mark is not shown: it is meant for a cluster that
+    /// still runs, and may say to empty the directory, which may be the last copy.
+    #[error(
+        "{} is marked as diverged, because its state differed from that of other members: use another member or a \
+         backup, or pass --force if this is the best copy",
+        text::path(path)
+    )]
+    Diverged {
+        /// The survivor's data directory.
+        path: PathBuf,
+    },
     /// The survivor's log cannot be replayed.
     #[error("the log in {} cannot be replayed: {source}; restore a snapshot instead", text::path(path))]
     Replay {

@@ -2,12 +2,11 @@
 //!
 //! ```text
 //! data/restoring/state     the backup, or a copy of the survivor's state or snapshot with its log replayed
-//! data/restoring/log       an identity of its own, and a log that is empty after the restored entry
+//! data/restoring/log       a copy of the survivor's log until it is replayed; then an identity of its own, and a log
+//!                          that is empty after the restored entry
 //! data/log, data/state     renamed to; a node refuses to start while `restoring` is there
 //! ```
-//! [`KvStateMachine::begin_epoch`] describes what changes in the state. The epoch is the time of the restore in
-//! seconds. If it were just the next number, a backup that is restored twice would give out the same fencing tokens
-//! twice.
+//! [`KvStateMachine::begin_epoch`] describes what changes in the state.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -16,12 +15,14 @@ use d_engine_proto::{Epoch, NodeId, Revision};
 
 use super::{Archive, BackupError, io_error};
 use crate::clock::unix_time;
-use crate::consensus::{Member, begin_alone, newest_sound, replay, replay_onto_snapshot};
+use crate::consensus::{Member, ReplayError, begin_alone, newest_sound, replay, replay_onto_snapshot};
 use crate::state_machine::kv::{KvStateMachine, VERSIONS};
-use crate::storage::layout::{DIVERGED_FILE, LOG_DIRECTORY, SNAPSHOT_DIRECTORY, STATE_DIRECTORY, divergence};
+use crate::storage::layout::{
+    LOG_DIRECTORY, SNAPSHOT_DIRECTORY, STATE_DIRECTORY, WorkingCopy, divergence, etcd_marker,
+};
 use crate::storage::log_engine::{LogEngine, open_log};
 use crate::storage::versions::{self, StoreState, VersionStore};
-use crate::storage::{Durability, StorageError, StorageOperation, create_durably};
+use crate::storage::{Durability, StorageOperation, create_durably};
 
 /// Holds the directories until they are complete.
 const UNFINISHED: &str = "restoring";
@@ -82,34 +83,49 @@ pub fn restore_archive(archive: Archive, node: &NewNode) -> Result<Restored, Bac
 /// log. Writes that it had not received are lost. Writes that it had received but no majority had are kept, as if they
 /// had been acknowledged.
 ///
-/// The survivor must not run, and its directory stays as it is. One whose state was found to be wrong is refused.
+/// The survivor must not run. Its directory is only read. One whose state was found to be wrong is refused.
 ///
 /// # Errors
 /// [`BackupError`]; the directory of the new node is empty then, as it was.
 pub fn recover(survivor: &Path, node: &NewNode) -> Result<Restored, BackupError> {
-    let (log, from) = (survivor.join(LOG_DIRECTORY), survivor.join(STATE_DIRECTORY));
-    // Opening the log would create one.
-    fs::metadata(&log).map_err(io_error("open", &log))?;
     if divergence(survivor).is_some() {
-        // Not the text of the file: that is meant for a cluster that still runs, and tells to empty the directory. This
-        // may be the last copy.
-        let way_out = format!("if no better copy exists, delete the file {DIVERGED_FILE} in that directory");
-        let what = format!("its state has diverged from the cluster's ({way_out})");
-        return Err(BackupError::Damaged { path: survivor.to_owned(), what });
+        return Err(BackupError::Diverged { path: survivor.to_owned() });
     }
+    force_recover(survivor, node)
+}
+
+/// As [`recover`], even if the survivor is marked as diverged: it may be the last copy, or the only correct one.
+///
+/// # Errors
+/// As [`recover`].
+pub fn force_recover(survivor: &Path, node: &NewNode) -> Result<Restored, BackupError> {
+    let log = survivor.join(LOG_DIRECTORY);
+    fs::metadata(&log).map_err(io_error("open", &log))?;
     build(node, |state| {
-        let engine = open_log(None, &log)?;
-        let held = copy(&from, state)?;
-        let newer = newest_sound(&survivor.join(SNAPSHOT_DIRECTORY), held.position)?;
-        if let Some(newer) = &newer {
-            // It gets the plain name when the state is opened.
-            versions::install(state, &newer.join(VERSIONS))?;
-        }
-        let kv = KvStateMachine::open(state)?;
-        let replayed = if newer.is_some() { replay_onto_snapshot(&*engine, &kv) } else { replay(&*engine, &kv) };
-        replayed.map_err(|source| BackupError::Replay { path: log.clone(), source })?;
+        let unfinished = node.data_directory.join(UNFINISHED);
+        let copy = WorkingCopy::of_log(survivor, &unfinished)?.with_state()?;
+        let copied_log = unfinished.join(LOG_DIRECTORY);
+        let kv = catch_up(state, &copied_log, &survivor.join(SNAPSHOT_DIRECTORY)).map_err(|error| match error {
+            ReplayError::Storage(error) => BackupError::Storage(copy.name_original(error)),
+            source @ ReplayError::Entry { .. } => BackupError::Replay { path: log, source },
+        })?;
+        fs::remove_dir_all(&copied_log).map_err(io_error("remove", &copied_log))?;
         Ok(kv)
     })
+}
+
+/// Opens a survivor's state, or a newer one of its `snapshots`, and replays its log.
+fn catch_up(state: &Path, log: &Path, snapshots: &Path) -> Result<KvStateMachine, ReplayError> {
+    let engine = open_log(None, log)?;
+    let held = VersionStore::open_newest(state)?.recovered().position;
+    let newer = newest_sound(snapshots, held)?;
+    if let Some(newer) = &newer {
+        // It gets the plain name when the state is opened.
+        versions::install(state, &newer.join(VERSIONS))?;
+    }
+    let kv = KvStateMachine::open(state)?;
+    let replayed = if newer.is_some() { replay_onto_snapshot(&*engine, &kv) } else { replay(&*engine, &kv) };
+    replayed.map(|()| kv)
 }
 
 /// Removes the users and roles from a data directory that was just restored: the way back in without the password of
@@ -149,8 +165,8 @@ pub(crate) fn create_node<T, E: From<BackupError>>(
     create_durably(root).map_err(io_error("create", root))?;
     for entry in fs::read_dir(root).map_err(io_error("list", root))? {
         let found = entry.map_err(io_error("list", root))?.file_name().to_string_lossy().into_owned();
-        // A file system's own directory at the top of a volume.
-        if found != "lost+found" {
+        // The first is a file system's own directory at the top of a volume.
+        if found != "lost+found" && !etcd_marker::is_marker(&root.join(&found)) {
             return Err(BackupError::NotEmpty { path: root.to_owned(), found }.into());
         }
     }
@@ -180,7 +196,7 @@ fn begin(node: &NewNode, kv: KvStateMachine) -> Result<(Vec<StorageOperation>, R
         promotable: false,
     };
     let beginning = begin_alone(node.node_id, member, position);
-    let state = kv.begin_epoch_from(Epoch(unix_time().as_secs()), beginning.position, beginning.membership)?;
+    let state = kv.begin_epoch_at(unix_time(), beginning.position, beginning.membership)?;
     let after = kv.current();
     let restored = Restored {
         cluster_id: beginning.cluster_id,
@@ -204,16 +220,11 @@ fn finish(
     for directory in [LOG_DIRECTORY, STATE_DIRECTORY] {
         fs::rename(unfinished.join(directory), root.join(directory)).map_err(io_error("move into", root))?;
     }
+    etcd_marker::write(root)?;
     sync(root)?;
     // From here on the node may start.
     fs::remove_dir(unfinished).map_err(io_error("remove", unfinished))?;
     sync(root)
-}
-
-/// Copies the state of a survivor as a checkpoint, so that missing files are noticed, and returns the state in the
-/// copy.
-fn copy(from: &Path, into: &Path) -> Result<StoreState, StorageError> {
-    VersionStore::open_newest(from)?.checkpoint(into)
 }
 
 fn sync(directory: &Path) -> Result<(), BackupError> {

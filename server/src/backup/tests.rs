@@ -1,5 +1,6 @@
 //! Archives, sound and damaged, in real directories, without a running node.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -11,10 +12,10 @@ use prost::Message;
 
 use super::*;
 use crate::config::LogEngine;
-use crate::state_machine::kv::{KvStateMachine, REVISION_GAP};
+use crate::state_machine::kv::KvStateMachine;
 use crate::state_machine::{CommittedEntry, EntryContent, StateMachine, StoreTime};
 use crate::storage::layout::{LOG_DIRECTORY, STATE_DIRECTORY};
-use crate::storage::{LogPosition, RocksDBStorageEngine, StorageEngine};
+use crate::storage::{Durability, LogPosition, RocksDBStorageEngine, StorageEngine, StorageOperation, Vote, versions};
 
 const KEYS: u64 = 40;
 
@@ -100,7 +101,7 @@ fn a_restored_node_begins_a_new_epoch_behind_any_revision_that_was_issued() {
 
     let kv = KvStateMachine::open(&node.data_directory.join(STATE_DIRECTORY)).unwrap();
     let store = kv.current();
-    assert_eq!(store.revision(), Revision(KEYS + REVISION_GAP));
+    assert!(store.revision() >= Revision(now * 1_000_000));
     assert_eq!(store.compacted(), store.revision(), "older history is compacted");
     assert_eq!((store.key_count(), store.session_count()), (KEYS, 0), "sessions are dropped");
     let lease = store.lease(d_engine_proto::LeaseId(77)).unwrap();
@@ -125,12 +126,12 @@ fn each_restore_is_another_cluster_and_what_is_restored_again_is_another_epoch()
     let second = recover(&fixture.node().data_directory, &again).unwrap();
     assert_ne!(first.cluster_id, second.cluster_id);
     assert!(second.epoch > first.epoch);
-    assert_eq!(second.revision, Revision(first.revision.get() + REVISION_GAP));
+    assert!(second.revision > first.revision);
     assert_eq!(second.keys, KEYS);
 }
 
 #[test]
-fn a_survivor_whose_state_is_wrong_is_refused_until_its_mark_is_deleted() {
+fn a_survivor_whose_state_is_wrong_is_refused_unless_forced() {
     let fixture = Fixture::new();
     let survivor = fixture.node().data_directory;
     restore(&fixture.archive, &fixture.node()).unwrap();
@@ -138,10 +139,84 @@ fn a_survivor_whose_state_is_wrong_is_refused_until_its_mark_is_deleted() {
     fs::write(&mark, "empty its data directory\n").unwrap();
     let node = NewNode { data_directory: fixture.directory.path().join("again"), ..fixture.node() };
     let refused = recover(&survivor, &node).unwrap_err().to_string();
-    assert!(refused.contains("delete the file DIVERGED"), "{refused}");
+    assert!(refused.contains("pass --force"), "{refused}");
     assert!(!refused.contains("empty its"), "it may be the last copy: {refused}");
-    fs::remove_file(&mark).unwrap();
-    recover(&survivor, &node).unwrap();
+    assert_eq!(force_recover(&survivor, &node).unwrap().keys, KEYS);
+    assert!(mark.exists() && !node.data_directory.join("DIVERGED").exists());
+}
+
+/// Everything below `directory`, with the content of the files.
+fn content(directory: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
+    let mut found = BTreeMap::new();
+    for path in fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()) {
+        if path.is_dir() {
+            found.extend(content(&path));
+        }
+        found.insert(path.clone(), fs::read(path).ok());
+    }
+    found
+}
+
+#[test]
+fn recovery_changes_nothing_in_the_survivor() {
+    for log_engine in [LogEngine::RocksDb, LogEngine::Segments] {
+        let fixture = Fixture::new();
+        let survivor = fixture.node().data_directory;
+        restore(&fixture.archive, &NewNode { log_engine, ..fixture.node() }).unwrap();
+        // A start would rename the installed state, and remove the one that it has replaced.
+        versions::install(&survivor.join(STATE_DIRECTORY), &survivor.join(STATE_DIRECTORY)).unwrap();
+        fs::remove_file(survivor.join("state/CURRENT")).unwrap();
+        fs::create_dir(survivor.join("log/lost+found")).unwrap();
+        let before = content(&survivor);
+        let node = NewNode { data_directory: fixture.directory.path().join("again"), ..fixture.node() };
+        assert_eq!(recover(&survivor, &node).unwrap().keys, KEYS);
+        assert!(content(&survivor) == before, "{log_engine:?}");
+    }
+}
+
+/// The node's current term says nothing about its log.
+#[test]
+fn survivor_shows_the_term_of_its_last_entry() {
+    let fixture = Fixture::new();
+    let survivor = fixture.node().data_directory;
+    let restored = restore(&fixture.archive, &fixture.node()).unwrap();
+    let vote = StorageOperation::SaveVote(Vote { term: Term(7), node_id: NodeId(5), committed: false });
+    RocksDBStorageEngine::open(survivor.join(LOG_DIRECTORY)).unwrap().write(&[vote], Durability::Fsync).unwrap();
+    let (before, scratch) = (content(&survivor), tempfile::tempdir().unwrap());
+    let found = Survivor::read(&survivor, scratch.path()).unwrap();
+    assert_eq!(found.last_entry, Some(LogPosition { term: Term(3), index: LogIndex(9) }));
+    assert_eq!(found.cluster_id, Some(restored.cluster_id));
+    assert!(content(&survivor) == before);
+}
+
+#[test]
+fn recovery_names_the_survivor_if_it_runs_or_is_corrupt() {
+    let fixture = Fixture::new();
+    let survivor = fixture.node().data_directory;
+    restore(&fixture.archive, &fixture.node()).unwrap();
+    let node = NewNode { data_directory: fixture.directory.path().join("again"), ..fixture.node() };
+    let running = RocksDBStorageEngine::open(survivor.join(LOG_DIRECTORY)).unwrap();
+    assert!(matches!(recover(&survivor, &node), Err(BackupError::Storage(StorageError::Locked { .. }))));
+    drop(running);
+    fs::remove_file(survivor.join("state/CURRENT")).unwrap();
+    let refused = recover(&survivor, &node).unwrap_err().to_string();
+    assert!(refused.contains("data/state") && !refused.contains("restoring"), "{refused}");
+    assert_eq!(fs::read_dir(&node.data_directory).unwrap().count(), 0);
+}
+
+#[test]
+fn restored_directory_has_the_marker_against_etcd_which_alone_counts_as_empty() {
+    let fixture = Fixture::new();
+    let node = fixture.node();
+    for _ in 0..2 {
+        restore(&fixture.archive, &node).unwrap();
+        assert!(node.data_directory.join("member/snap/db").is_file());
+        for directory in [LOG_DIRECTORY, STATE_DIRECTORY] {
+            fs::remove_dir_all(node.data_directory.join(directory)).unwrap();
+        }
+    }
+    fs::write(node.data_directory.join("member/snap/db"), "etcd's").unwrap();
+    assert!(matches!(restore(&fixture.archive, &node), Err(BackupError::NotEmpty { .. })));
 }
 
 /// The archive would have sound checksums of damaged bytes, and could not be restored.

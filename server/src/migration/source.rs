@@ -26,7 +26,7 @@ use super::auth::Auth;
 use super::bolt::Bolt;
 use super::{MigrationError, Pass, Progress, wal};
 use crate::backup::io_error;
-use crate::storage::layout::STATE_DIRECTORY;
+use crate::storage::layout::{STATE_DIRECTORY, etcd_marker};
 
 /// The newest etcd whose format is known, as major and minor version.
 const VERSION_MAX: (u32, u32) = (3, 7);
@@ -38,8 +38,7 @@ const CHECKSUM_BYTES: u64 = SHA256_OUTPUT_LEN as u64;
 /// its data there too, that is the newer one, and the result is `None`.
 #[must_use]
 pub fn etcd_member_directory(path: &Path) -> Option<PathBuf> {
-    let member = [path.join("member"), path.to_owned()].into_iter().find(|member| member.join("snap/db").is_file());
-    member.filter(|_| !path.join(STATE_DIRECTORY).exists())
+    etcd_marker::etcd_data(path).filter(|_| !path.join(STATE_DIRECTORY).exists())
 }
 
 /// An etcd database whose keys, leases, users and roles have all been read and found well-formed.
@@ -184,7 +183,7 @@ impl EtcdData {
     /// and, for etcd 3.4, writes at the end of the WAL that changed nothing. Blocks.
     ///
     /// # Errors
-    /// If the WAL is missing, corrupt or unreadable.
+    /// If the WAL is missing, incomplete, corrupt or unreadable.
     pub fn unapplied_writes(&self, directory: &Path) -> Result<u64, MigrationError> {
         wal::unapplied_writes(directory, self.summary.index, &self.leases.keys().copied().collect())
     }

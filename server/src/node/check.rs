@@ -12,7 +12,7 @@ use crate::backup::refuse_unfinished;
 use crate::config::RaftNodeConfig;
 use crate::engine::{Issuer, refuse_if_marked};
 use crate::refusal;
-use crate::storage::layout::{LOG_DIRECTORY, STATE_DIRECTORY};
+use crate::storage::layout::{etcd_marker, has_node_data};
 
 /// Checks the files and directories that a [validated](RaftNodeConfig::validate) configuration names, and returns
 /// warnings in addition to [those of the configuration](RaftNodeConfig::warnings). Blocks.
@@ -106,17 +106,16 @@ pub(super) fn unwritable_audit_file(path: &Path, error: &io::Error) -> NodeError
 pub(super) fn data_directory(root: &Path) -> Result<Option<String>, NodeError> {
     refuse_if_marked(root)?;
     refuse_unfinished(root)?;
-    // The second is for a path that names etcd's `member` directory itself.
-    let has_etcd_data = [root.join("member"), root.to_owned()]
-        .iter()
-        .any(|member| member.join("snap/db").exists() || member.join("snap").is_dir() && member.join("wal").is_dir());
-    if !has_etcd_data {
+    if etcd_marker::etcd_data(root).is_none() {
         return Ok(None);
     }
     // Earlier releases started here, and their nodes must go on.
-    if [LOG_DIRECTORY, STATE_DIRECTORY].iter().any(|own| root.join(own).exists()) {
-        let root = text::path(root);
-        return Ok(Some(format!("the data directory {root} also contains etcd's data, which d-engine does not serve")));
+    if has_node_data(root) {
+        return Ok(Some(format!(
+            "the data directory {} also contains etcd's data, which d-engine does not serve, and on which etcd could \
+             start: move etcd's files away, and restart the node",
+            text::path(root)
+        )));
     }
     Err(NodeError::Access {
         key: "cluster.db_root_dir",

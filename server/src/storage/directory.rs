@@ -18,8 +18,8 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::StorageError;
 use super::layout::QUARANTINE_DIRECTORY;
+use super::{StorageError, crash_points};
 use crate::refusal;
 
 const CHECK_THE_DISK: &str = "check the disk's health and free space, then restart the node";
@@ -215,6 +215,29 @@ pub(super) fn seal_made(path: &Path, format: DirectoryFormat) -> Result<(), Stor
         directory.sync_all()
     };
     seal().map_err(|error| io_error("finalize directory", path, &error))
+}
+
+/// Copies the files in `from`, which nobody writes to, into the new directory `into`. Durable on return. Tables are hard
+/// links, if the file system can. Subdirectories, such as `lost+found`, are no part of the content.
+pub(super) fn copy_files(from: &Path, into: &Path) -> Result<(), StorageError> {
+    let unlisted = |error| io_error("list", from, &error);
+    let failed = |error| io_error("copy into", into, &error);
+    fs::create_dir(into).map_err(failed)?;
+    for file in fs::read_dir(from).map_err(unlisted)? {
+        let file = file.map_err(unlisted)?;
+        let (source, target) = (file.path(), into.join(file.file_name()));
+        // Tables are written once; everything else RocksDB may write to.
+        let is_table = source.extension().is_some_and(|extension| extension == "sst");
+        let is_linked = is_table && fs::hard_link(&source, &target).is_ok();
+        if !is_linked && !source.is_dir() {
+            // Not `fs::copy`, which would keep a read-only file read-only.
+            let mut original = File::open(&source).map_err(|error| io_error("open", &source, &error))?;
+            let mut copy = File::create(&target).map_err(failed)?;
+            io::copy(&mut original, &mut copy).and_then(|_| copy.sync_all()).map_err(failed)?;
+        }
+        crash_points::reach("install/file")?;
+    }
+    File::open(into).and_then(|directory| directory.sync_all()).map_err(failed)
 }
 
 /// Bytes on disk of everything below `path`. Files that vanish meanwhile or cannot be read are not counted.

@@ -1,6 +1,11 @@
 //! The layout of a node's data directory, `cluster.db_root_dir`.
 
+pub(crate) mod etcd_marker;
+mod working_copy;
+
 use std::path::Path;
+
+pub(crate) use working_copy::WorkingCopy;
 
 /// The Raft log, the vote and the node's identity.
 pub(crate) const LOG_DIRECTORY: &str = "log";
@@ -32,6 +37,11 @@ pub(crate) const FORMER_MEMBER_FILE: &str = "FORMER_MEMBER";
 #[must_use]
 pub fn has_log(data_directory: &Path) -> bool {
     data_directory.join(LOG_DIRECTORY).exists()
+}
+
+/// Whether a node keeps its log or its state in this directory. An embedding application may keep both elsewhere.
+pub(crate) fn has_node_data(data_directory: &Path) -> bool {
+    has_log(data_directory) || data_directory.join(STATE_DIRECTORY).exists()
 }
 
 /// Lets the nodes form a new cluster, this once, if this is the data directory of the one with the lowest id.

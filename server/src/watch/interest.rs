@@ -50,13 +50,9 @@ impl Interest {
     /// since, whatever happened to other keys or was compacted. A key that does not exist proves nothing: it may have
     /// been deleted, or put and deleted.
     pub(super) fn is_unchanged_from(&self, first: Revision, store: &Store) -> bool {
-        // A restore loses the end of the history: the key may have gone back to an older value.
-        let revision = store.revision().get();
-        // That of etcd's data may raise the revision by too little to tell the old revisions from the new ones.
-        let was_bumped = store.state().epoch.get() > 0 && revision < kv::REVISION_GAP;
-        let is_same_history = !was_bumped && revision.saturating_sub(first.get()) < kv::REVISION_GAP / 2;
         let version = self.interval.one_key().and_then(|key| store.version(key));
-        is_same_history && version.is_some_and(|held| held.mod_revision < first)
+        // A restore loses the end of the history: the key may have gone back to an older value.
+        store.is_since_restore(first) && version.is_some_and(|held| held.mod_revision < first)
     }
 
     /// The changes that match and were made after a revision.

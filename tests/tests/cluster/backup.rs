@@ -120,7 +120,7 @@ async fn a_backup_under_load_holds_a_moment_of_it_and_is_restored_as_a_cluster_o
     refuses_what_is_damaged(&archive, directory.path());
 
     let (mut cluster, made) = restored(&[text(&archive)]).await;
-    assert_eq!(made["revision"].as_u64().unwrap(), saved["revision"].as_u64().unwrap() + GAP);
+    assert!(made["revision"].as_u64().unwrap() > saved["revision"].as_u64().unwrap() + GAP);
     let address = cluster.addresses().remove(0);
     let reader = client(&address);
     let found = reader.get("before/49").await.unwrap();
@@ -410,13 +410,21 @@ async fn a_single_survivor_is_recovered_with_its_log_to_the_end() {
         for key in 0..acknowledged {
             last = writer.put(format!("key/{key}"), key.to_string()).await.unwrap().header.revision;
         }
+        assert!(refusal(&["snapshot", "inspect", text(&cluster.node(2).data())]).contains("in use"));
         let survivor = cluster.node(2).direct(DEADLINE);
         survivor.get("key/0", Consistency::Eventual, last.get()).await.unwrap();
         // As when two of three machines lose power: the survivor had no time to flush its state.
         cluster.kill_all();
         kept = cluster.keep().join("n2").join("data");
     }
-    let (cluster, made) = restored(&["--from-data-dir", text(&kept)]).await;
+    std::fs::write(kept.join("DIVERGED"), "found by a check").unwrap();
+    let seen = json(&["snapshot", "inspect", text(&kept)]);
+    assert!(seen["node_id"] == 2 && seen["diverged"] == true, "{seen}");
+    assert!(seen["last_log_term"].as_u64() > Some(0) && seen["last_log_index"].as_u64() > Some(acknowledged), "{seen}");
+    let (source, unused) = (["--from-data-dir", text(&kept)], kept.with_file_name("unused"));
+    let unforced = ["snapshot", "restore", "--node-id", "1", "--data-dir", text(&unused)];
+    assert!(refusal(&[&unforced[..], &source].concat()).contains("pass --force"));
+    let (cluster, made) = restored(&[&source[..], &["--force"]].concat()).await;
     assert_eq!(made["keys"].as_u64(), Some(acknowledged));
     let reader = client(&cluster.addresses()[0]);
     for key in 0..acknowledged {

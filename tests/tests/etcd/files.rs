@@ -9,6 +9,7 @@ use std::process::{Command, Output, Stdio};
 
 use d_engine_proto::NodeId;
 use d_engine_proto::etcd::{self, permission::Type, request_op, watch_request::RequestUnion};
+use d_engine_server::clock::unix_time;
 use d_engine_server::migration::{EtcdData, RestoreOptions};
 use d_engine_tests::cluster::process::d_engine;
 use d_engine_tests::cluster::{Cluster, Shape};
@@ -302,16 +303,101 @@ async fn a_data_directory_is_restored_only_once_etcd_has_stopped_with_all_its_wr
     // Only the start of the file is written: the rest is preallocated.
     let name = "0000000000000000-0000000000000000.wal";
     let mut start = Vec::new();
-    File::open(moved.join(name)).unwrap().take(8192).read_to_end(&mut start).unwrap();
+    File::open(moved.join(name)).unwrap().take(1 << 20).read_to_end(&mut start).unwrap();
     fs::create_dir(&wal).unwrap();
-    fs::write(wal.join(name), &start).unwrap();
-    assert_eq!(succeeded(inspect(&data))["writes_only_in_wal"], 0, "a torn last record is no corruption");
+    let inspect_with = |bytes: &[u8]| {
+        fs::write(wal.join(name), bytes).unwrap();
+        inspect(&data)
+    };
+    assert_eq!(succeeded(inspect_with(&start))["writes_only_in_wal"], 0);
+    assert_fails(inspect_with(&start[..8192]), "is truncated");
+    assert_fails(inspect_with(&[&start[..8192], &vec![0; 1 << 20]].concat()), "but the database has applied");
     let key = start.windows(12).position(|bytes| bytes == b"acknowledged").unwrap();
     for offset in [key, 5] {
         start[offset] ^= 1;
-        fs::write(wal.join(name), &start).unwrap();
-        assert_fails(inspect(&data), "is corrupt at byte");
+        assert_fails(inspect_with(&start), "is corrupt at byte");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn etcd_does_not_start_on_the_data_directory_of_a_node() {
+    let mut cluster = prepare(1).await;
+    put(&start_single(&mut cluster).await, "key", "v", 0).await;
+    cluster.kill_all();
+    // As an earlier release has left it.
+    let data = cluster.node(1).data();
+    let _ = fs::remove_dir_all(data.join("member"));
+    start_single(&mut cluster).await;
+    cluster.kill_all();
+
+    let output = Etcd::fails_on(&data).await;
+    assert!(output.contains("member/snap/db"), "{output}");
+    assert_eq!(keys_at(&start_single(&mut cluster).await, 0).await.unwrap().0.len(), 1);
+    assert!(!cluster.node(1).output().contains("etcd's data"));
+}
+
+/// Member 3 is left from the first restore, with a longer log. It comes back before or after the new cluster's first
+/// election.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_of_an_earlier_restore_with_the_same_token_does_not_take_over() {
+    let etcd = Etcd::start().await;
+    put(&etcd.client, "restored", "v", 0).await;
+    for returns_first in [true, false] {
+        let mut cluster = Cluster::prepare(Shape::default()).await;
+        let file = save(&etcd.client, cluster.directory()).await;
+        let token = ["--initial-cluster-token", "used twice"];
+        for id in 1..=3 {
+            succeeded(restore(&file, &cluster, id, &token));
+        }
+        cluster.start_all().await;
+        let old = cluster.client(wait::PATIENCE);
+        for _ in 0..10 {
+            old.put("old", "v").await.unwrap();
+        }
+        let last = old.put("old", "v").await.unwrap().header;
+        cluster.node(3).direct(wait::PATIENCE).at(last.revision.get()).await.unwrap();
+        cluster.stop_all().await;
+        let has_passed = || async { (unix_time().as_secs() > last.term.get() + 5).then_some(()) };
+        wait::until("the clock to pass the old terms", wait::PATIENCE, has_passed).await;
+
+        for id in [1, 2] {
+            cluster.node(id).lose_data();
+            succeeded(restore(&file, &cluster, id, &token));
+        }
+        cluster.node_mut(1).start();
+        if returns_first {
+            cluster.node_mut(3).start();
+            cluster.node(1).until_logged("earlier restore").await;
+        }
+        cluster.node_mut(2).start();
+        let new = d_engine_client::Client::builder().endpoints(cluster.addresses().into_iter().take(2));
+        let new = new.call_timeout(wait::PATIENCE).build().unwrap();
+        new.put("new", "v").await.unwrap();
+        if !returns_first {
+            cluster.node_mut(3).start();
+        }
+        assert!(!cluster.node_mut(3).exit().await.0, "it stops with an error");
+        for (key, exists) in [("restored", true), ("old", false), ("new", true)] {
+            assert_eq!(new.get(key).await.unwrap().kv.is_some(), exists, "{key}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_that_is_restored_after_the_others_have_started_keeps_their_writes() {
+    let (etcd, mut cluster) = (Etcd::start().await, Cluster::prepare(Shape::default()).await);
+    let file = save(&etcd.client, cluster.directory()).await;
+    let token = ["--initial-cluster-token", "used once"];
+    for id in [1, 2] {
+        succeeded(restore(&file, &cluster, id, &token));
+        cluster.node_mut(id).start();
+    }
+    let written = cluster.client(wait::PATIENCE).put("key", "v").await.unwrap().header;
+    let has_passed = || async { (unix_time().as_secs() > written.term.get()).then_some(()) };
+    wait::until("the clock to pass the term", wait::PATIENCE, has_passed).await;
+    succeeded(restore(&file, &cluster, 3, &token));
+    cluster.start_all().await;
+    assert_eq!(cluster.node(3).direct(wait::PATIENCE).at(written.revision.get()).await.unwrap().len(), 1);
 }
 
 fn number<const BYTES: usize>(bytes: &[u8], offset: usize) -> usize {

@@ -38,6 +38,15 @@ impl Etcd {
         etcd
     }
 
+    /// Starts etcd on another data directory, waits for it to fail, and returns its output.
+    pub(crate) async fn fails_on(data: &Path) -> String {
+        let directory = tempfile::tempdir().unwrap();
+        let address = SocketAddr::new(free_loopback(1).into(), GRPC_PORT + 1);
+        let mut process = run(address, directory.path(), &["--data-dir".into(), data.into()]);
+        assert!(!process.exit(wait::PATIENCE).await.success());
+        process.output()
+    }
+
     /// Its data directory.
     pub(crate) fn data(&self) -> PathBuf {
         self.directory.path().join("data")

@@ -182,6 +182,11 @@ async fn a_cluster_of_the_first_release_serves_the_clients_of_etcd_once_every_me
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_is_restored_whole() {
     for release in Release::all_stores() {
-        same_text(&release.text(RESTORED), &restored(&release).await, "the restored store");
+        let (recorded, found) = (release.text(RESTORED), restored(&release).await);
+        // The revision depends on the time of the restore.
+        let revision = |text: &str| text.lines().next().unwrap().replace("at revision ", "").parse::<u64>().unwrap();
+        let (then, now) = (revision(&recorded), revision(&found));
+        assert!(now >= then, "{now} after {then}");
+        same_text(&recorded.replace(&then.to_string(), &now.to_string()), &found, "the restored store");
     }
 }

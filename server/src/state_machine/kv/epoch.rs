@@ -6,21 +6,27 @@
 //! remember may not be what was answered. Leases start again with their full time to live, since nobody could renew
 //! them meanwhile. The ids of both jump too: a client that was given one after the backup may still use it, and must
 //! not keep alive what belongs to another.
+//!
+//! A backup does not know of the clusters that were restored before, perhaps from a newer backup. Only the clock orders
+//! them all. So the epoch is the time of the restore in seconds since 1970, and revision and ids continue from that time
+//! in microseconds. No cluster issues a million of them a second, so they stay behind the clock, and below 2^53, up to
+//! which every JSON reader represents numbers exactly.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use d_engine_proto::{Epoch, LeaseId, Revision, SessionId};
 
 use super::machine::KvStateMachine;
+use super::rules::CHOSEN_LEASE_MAX;
 use super::store::Store;
 use crate::state_machine::{StateMachine, StoreTime};
 use crate::storage::versions::{StoreState, Submission};
 use crate::storage::{LogPosition, StorageError};
 
-/// How far the revision jumps, and the ids of leases and sessions: more than were issued since the backup. At a million
-/// a second, which no cluster reaches, that is twelve days. Thousands of restores stay below 2^53, up to which every
-/// JSON reader represents numbers exactly.
+/// The least jump of a revision, or of the ids of leases or sessions, that cannot continue from the clock: more than were
+/// issued since the backup. At a million a second, which no cluster reaches, that is twelve days.
 pub const REVISION_GAP: u64 = 1 << 40;
 
 impl KvStateMachine {
@@ -30,17 +36,17 @@ impl KvStateMachine {
     /// # Errors
     /// When the disk refuses.
     pub fn begin_epoch(&self, position: LogPosition, membership: Bytes) -> Result<StoreState, StorageError> {
-        self.begin_epoch_from(Epoch(0), position, membership)
+        self.begin_epoch_at(Duration::ZERO, position, membership)
     }
 
-    /// As [`begin_epoch`](Self::begin_epoch); the epoch is `least`, or the next one if that is greater.
-    pub(crate) fn begin_epoch_from(
+    /// As [`begin_epoch`](Self::begin_epoch), at this time since 1970.
+    pub(crate) fn begin_epoch_at(
         &self,
-        least: Epoch,
+        unix_time: Duration,
         position: LogPosition,
         membership: Bytes,
     ) -> Result<StoreState, StorageError> {
-        let state = self.replace(|store| store.begin_epoch(least, position, membership))?;
+        let state = self.replace(|store| store.begin_epoch(unix_time, position, membership))?;
         self.flush()?;
         Ok(state)
     }
@@ -63,7 +69,17 @@ impl KvStateMachine {
 }
 
 impl Store {
-    fn begin_epoch(&mut self, least: Epoch, position: LogPosition, membership: Bytes) -> Submission {
+    /// Whether `revision` is certainly one of this store's history, and not of one whose end a restore has lost.
+    pub(crate) fn is_since_restore(&self, revision: Revision) -> bool {
+        let (current, epoch) = (self.state.revision.get(), self.state.epoch);
+        // A restore of etcd's data may raise the revision by too little to tell the old revisions from the new ones.
+        let was_bumped = epoch.get() > 0 && current < REVISION_GAP;
+        let jumped_to_clock = (revision.get()..=current).contains(&start_us(epoch));
+        let jumped_by_gap = current.saturating_sub(revision.get()) >= REVISION_GAP / 2;
+        !was_bumped && !jumped_to_clock && !jumped_by_gap
+    }
+
+    fn begin_epoch(&mut self, unix_time: Duration, position: LogPosition, membership: Bytes) -> Submission {
         let now = StoreTime(self.state.store_time);
         let leases: Vec<LeaseId> = self.leases.records().map(|(id, _)| id).collect();
         for lease in leases {
@@ -73,15 +89,34 @@ impl Store {
         for session in sessions {
             self.sessions.close(session);
         }
-        let revision = Revision(self.state.revision.get().saturating_add(REVISION_GAP));
+        let (now_us, epoch) = (u64::try_from(unix_time.as_micros()).unwrap_or(0), self.state.epoch);
+        let revision = Revision(jump(self.state.revision.get(), epoch, now_us));
         self.state.position = Some(position);
         self.state.membership = Some((position, membership));
-        self.state.epoch = least.max(Epoch(self.state.epoch.get() + 1));
+        self.state.epoch = Epoch(unix_time.as_secs().max(epoch.get() + 1));
         self.state.revision = revision;
         self.state.compacted = revision;
-        self.state.last_lease = LeaseId(self.state.last_lease.get().saturating_add(REVISION_GAP));
-        self.state.last_session = SessionId(self.state.last_session.get().saturating_add(REVISION_GAP));
+        self.state.last_lease = LeaseId(jump(self.state.last_lease.get(), epoch, now_us));
+        self.state.last_session = SessionId(jump(self.state.last_session.get(), epoch, now_us));
         let records = self.leases.take_records().chain(self.sessions.take_records()).collect();
         Submission { changes: Default::default(), records, state: self.state.clone() }
     }
+}
+
+/// Where a counter continues that was at `last` in a backup of this `epoch`.
+fn jump(last: u64, epoch: Epoch, now_us: u64) -> u64 {
+    // A clock that is not set begins in 1970.
+    if now_us > last.max(REVISION_GAP) {
+        return now_us;
+    }
+    // The clock is wrong, or the counter comes from elsewhere, as etcd's lease ids do. The age of the epoch still puts a
+    // later restore of its backups above an earlier one, if that leaves room among etcd's signed ids.
+    let least = last.saturating_add(REVISION_GAP);
+    let later = least.saturating_add(now_us.saturating_sub(start_us(epoch)));
+    if later < CHOSEN_LEASE_MAX - REVISION_GAP { later } else { least }
+}
+
+/// When an epoch began, in microseconds since 1970.
+fn start_us(epoch: Epoch) -> u64 {
+    epoch.get().saturating_mul(1_000_000)
 }

@@ -18,11 +18,14 @@ use d_engine_common::text;
 
 use crate::storage::StorageError;
 use crate::storage::crash_points;
-use crate::storage::directory::{DirectoryLock, FORMAT, io_error, lock_directory};
+use crate::storage::directory::{DirectoryLock, FORMAT, copy_files, io_error, lock_directory};
 
 const UNFINISHED: &str = "new";
 /// Holds the number that a directory was installed under, until it has the plain name.
 const INSTALLED: &str = "INSTALLED";
+
+/// Directories with their numbers, the greatest last.
+type Generations = Vec<(u64, PathBuf)>;
 
 /// Gives the newest installed directory its plain name and removes the ones it replaced. Call it while none of them is
 /// open.
@@ -30,16 +33,7 @@ const INSTALLED: &str = "INSTALLED";
 /// # Errors
 /// [`StorageError::Locked`] when one is in use; [`StorageError::Io`].
 pub(super) fn finish_install(path: &Path) -> Result<(), StorageError> {
-    let (mut installed, mut others): (Vec<_>, Vec<_>) =
-        generations(path)?.into_iter().partition(|(number, directory)| is_installed(*number, directory));
-    if installed.is_empty() && !path.exists() {
-        // The first release did not mark the directories that it installed, so the newest complete one is taken. If
-        // that is somebody's copy, its greater number shows that it was made later, and snapshot and log bring it up to
-        // date. If the plain directory exists, the first release was killed before it removed that one, which is
-        // brought up to date in the same way.
-        let newest = others.iter().rposition(|(_, path)| path.join(FORMAT).exists());
-        installed.extend(newest.map(|index| others.remove(index)));
-    }
+    let (installed, others) = installed_and_others(path)?;
     for (_, other) in &others {
         tracing::info!(directory = %text::path(other), "ignoring a directory that is not part of the node's data");
     }
@@ -64,6 +58,35 @@ pub(super) fn finish_install(path: &Path) -> Result<(), StorageError> {
     Ok(())
 }
 
+/// Copies the directory that is in use for `path`, if there is one, into the new directory `into`. Changes nothing else.
+///
+/// # Errors
+/// [`StorageError::Locked`] when it is open; [`StorageError::Io`].
+pub(crate) fn copy_newest(path: &Path, into: &Path) -> Result<(), StorageError> {
+    let (installed, _) = installed_and_others(path)?;
+    let newest = installed.last().map_or(path, |(_, newest)| newest.as_path());
+    if !newest.exists() {
+        return Ok(());
+    }
+    let _lock = lock_directory(newest)?;
+    copy_files(newest, into)
+}
+
+/// The numbered directories that have replaced `path`, and those that are somebody's copies.
+fn installed_and_others(path: &Path) -> Result<(Generations, Generations), StorageError> {
+    let (mut installed, mut others): (Vec<_>, Vec<_>) =
+        generations(path)?.into_iter().partition(|(number, directory)| is_installed(*number, directory));
+    if installed.is_empty() && !path.exists() {
+        // The first release did not mark the directories that it installed, so the newest complete one is taken. If
+        // that is somebody's copy, its greater number shows that it was made later, and snapshot and log bring it up to
+        // date. If the plain directory exists, the first release was killed before it removed that one, which is
+        // brought up to date in the same way.
+        let newest = others.iter().rposition(|(_, path)| path.join(FORMAT).exists());
+        installed.extend(newest.map(|index| others.remove(index)));
+    }
+    Ok((installed, others))
+}
+
 /// Replaces `path` by a copy of the directory `from`, which nobody writes to, and returns where the copy is. Files that
 /// never change are hard links, if the file system can. The old directory stays until its owner removes it.
 ///
@@ -74,7 +97,7 @@ pub(crate) fn install(path: &Path, from: &Path) -> Result<PathBuf, StorageError>
     let number = generations(path)?.last().map_or(1, |(number, _)| number + 1);
     let whole = with_suffix(path, &number.to_string());
     let unfinished = with_suffix(&whole, UNFINISHED);
-    copy(from, &unfinished)?;
+    copy_files(from, &unfinished)?;
     mark(&unfinished, number).map_err(|error| io_error("write to", &unfinished, &error))?;
     crash_points::reach("install/copied")?;
     let renamed = fs::rename(&unfinished, &whole).and_then(|()| sync_parent(&whole));
@@ -98,27 +121,6 @@ fn remove(path: &Path) -> Result<(), StorageError> {
     }
 }
 
-fn copy(from: &Path, into: &Path) -> Result<(), StorageError> {
-    let failed = |error| io_error("copy into", into, &error);
-    fs::create_dir(into).map_err(failed)?;
-    for file in fs::read_dir(from).map_err(failed)? {
-        let file = file.map_err(failed)?;
-        copy_file(&file.path(), &into.join(file.file_name())).map_err(failed)?;
-        crash_points::reach("install/file")?;
-    }
-    File::open(into).and_then(|directory| directory.sync_all()).map_err(failed)
-}
-
-fn copy_file(source: &Path, target: &Path) -> io::Result<()> {
-    // Tables are written once; everything else RocksDB may write to.
-    let is_table = source.extension().is_some_and(|extension| extension == "sst");
-    if is_table && fs::hard_link(source, target).is_ok() {
-        return Ok(());
-    }
-    fs::copy(source, target)?;
-    File::open(target)?.sync_all()
-}
-
 fn mark(directory: &Path, number: u64) -> io::Result<()> {
     let mut file = File::create(directory.join(INSTALLED))?;
     file.write_all(number.to_string().as_bytes())?;
@@ -131,8 +133,8 @@ pub(crate) fn is_installed(number: u64, directory: &Path) -> bool {
     fs::read_to_string(directory.join(INSTALLED)).is_ok_and(|marked| marked == number.to_string())
 }
 
-/// What is beside `path` under its name and a number, the greatest last.
-fn generations(path: &Path) -> Result<Vec<(u64, PathBuf)>, StorageError> {
+/// What is beside `path` under its name and a number.
+fn generations(path: &Path) -> Result<Generations, StorageError> {
     let mut found: Vec<_> =
         beside(path)?.into_iter().filter_map(|(rest, path)| Some((rest.parse().ok()?, path))).collect();
     found.sort_unstable();

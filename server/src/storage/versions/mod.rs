@@ -24,7 +24,7 @@ mod write_behind;
 
 pub use cursor::{Cursor, ScanOrder};
 pub(crate) use database::verify_copy;
-pub(crate) use generations::{install, is_installed};
+pub(crate) use generations::{copy_newest, install, is_installed};
 pub use key_version::{Change, KeyVersion, VersionNumbers, prefix};
 pub use store::VersionStore;
 pub use submission::{Record, RecordKey, RecordValue, StoreState, Submission};

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use d_engine_proto::v1::{self, command::Command, compact_request::Target};
@@ -172,4 +173,18 @@ async fn a_watch_from_before_a_restore_is_refused_though_its_key_is_older_still(
     let create = v1::WatchCreate { from_revision: 3, ..super::fixture::watch(b"k", b"k\0") };
     let refused = fixture.hub.watch(&create, &Lane::default()).map(drop).unwrap_err();
     assert_eq!(refused.code(), ErrorCode::Compacted);
+}
+
+/// The revisions of two restores are only as far apart as their times.
+#[tokio::test]
+async fn a_watch_from_the_previous_restore_is_refused_a_minute_later() {
+    let mut fixture = Fixture::new(tiny(), 1 << 20);
+    fixture.apply(vec![super::fixture::put("k", "as in the backup")]);
+    let position = LogPosition { term: Term(1), index: LogIndex(2) };
+    let restore_at = |seconds| fixture.kv.begin_epoch_at(Duration::from_secs(seconds), position, Bytes::new()).unwrap();
+    let (earlier, later) = (restore_at(1_800_000_000).revision, restore_at(1_800_000_060).revision);
+    let create = v1::WatchCreate { from_revision: earlier.get() + 5, ..super::fixture::watch(b"k", b"k\0") };
+    let refused = fixture.hub.watch(&create, &Lane::default()).map(drop).unwrap_err();
+    assert_eq!(refused.code(), ErrorCode::Compacted);
+    assert!(fixture.kv.current().is_since_restore(later.next()));
 }

@@ -1,6 +1,7 @@
 //! A store can be restored from what it records; and what a store issues that was restored from a backup.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use d_engine_proto::v1::{self, command::Command, command_reply::Reply};
@@ -10,7 +11,7 @@ use super::{apply_at, decode, entry, position, put};
 use crate::state_machine::StateMachine;
 use crate::state_machine::kv::apply::Effects;
 use crate::state_machine::kv::invariants::Violation;
-use crate::state_machine::kv::{KvStateMachine, Store};
+use crate::state_machine::kv::{KvStateMachine, REVISION_GAP, Store};
 use crate::storage::versions::{KeyVersion, RecordKey, StoreState};
 
 /// What would be on the disk if everything were written at once.
@@ -130,4 +131,44 @@ fn after_a_restore_no_lease_and_no_session_has_an_id_that_was_given_after_the_ba
         let given = give(&lost, index);
         assert!(given.0 != lease && given.1 != session, "{given:?} is given again");
     }
+}
+
+/// Restores a store that has had `puts` writes and a lease with this ID, at each of these times in seconds since 1970.
+/// Returns its revision, and the IDs after which it assigns leases and sessions.
+fn counters_after_restores(puts: u64, lease: u64, times: &[u64]) -> [u64; 3] {
+    let directory = tempfile::tempdir().unwrap();
+    let machine = KvStateMachine::open(directory.path()).unwrap();
+    let grant = Command::LeaseGrant(v1::LeaseGrantRequest { ttl_ms: 10_000, lease, session: None });
+    let commands = (0..puts).map(|_| Command::Put(put(b"key", b""))).chain([grant]).map(v1::Command::from);
+    machine.apply(&entry(1, &commands.collect::<Vec<_>>())).unwrap();
+    for time in times {
+        machine.begin_epoch_at(Duration::from_secs(*time), position(1), Bytes::new()).unwrap();
+    }
+    let state = machine.current().state().clone();
+    [state.revision.get(), state.last_lease.get(), state.last_session.get()]
+}
+
+const NOW: u64 = 1_800_000_000;
+
+#[test]
+fn later_restore_outranks_an_earlier_one_of_a_newer_backup() {
+    // The second is a lease ID of etcd.
+    for lease in [1, 0x694d_8000_0000_0007] {
+        let older = counters_after_restores(1, lease, &[NOW + 60]);
+        for times in [&[NOW][..], &[NOW - 3600, NOW]] {
+            let newer = counters_after_restores(20, lease + 20, times);
+            assert!(older[0] > newer[0] + 1_000_000 && older[0] < 1 << 53, "{older:?} after {newer:?}");
+            assert!((1..3).all(|id| older[id].abs_diff(newer[id]) > 1_000_000), "{older:?} after {newer:?}");
+        }
+    }
+}
+
+#[test]
+fn restore_jumps_although_the_clock_is_behind() {
+    let before = counters_after_restores(1, 1, &[NOW]);
+    for time in [5, NOW - 1] {
+        let after = counters_after_restores(1, 1, &[NOW, time]);
+        assert_eq!(after, before.map(|counter| counter + REVISION_GAP));
+    }
+    assert!(counters_after_restores(1, 1, &[5])[0] > REVISION_GAP);
 }

@@ -1,0 +1,43 @@
+//! What an operator needs to know to choose among the data directories that are left of a cluster.
+
+use std::path::Path;
+
+use d_engine_proto::NodeId;
+
+use super::BackupError;
+use crate::storage::LogPosition;
+use crate::storage::layout::{LOG_DIRECTORY, WorkingCopy, divergence};
+use crate::storage::log_engine::open_log;
+
+/// The data directory of a stopped node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Survivor {
+    /// `None` if the node never joined a cluster.
+    pub cluster_id: Option<u64>,
+    /// `None` if its first start was interrupted.
+    pub node_id: Option<NodeId>,
+    /// The last entry of its log. The survivor with the greatest one, by term first, has every committed write that any
+    /// of the survivors has.
+    pub last_entry: Option<LogPosition>,
+    /// Whether a consistency check has marked it.
+    pub is_diverged: bool,
+}
+
+impl Survivor {
+    /// Reads a data directory without changing it, through a copy of its log in the empty directory `scratch`. Blocks.
+    ///
+    /// # Errors
+    /// [`BackupError::Storage`] if the node runs, or its log cannot be read.
+    pub fn read(data_directory: &Path, scratch: &Path) -> Result<Self, BackupError> {
+        let copy = WorkingCopy::of_log(data_directory, scratch)?;
+        let log = open_log(None, &scratch.join(LOG_DIRECTORY)).and_then(|log| log.state());
+        let log = log.map_err(|error| copy.name_original(error))?;
+        Ok(Self {
+            cluster_id: log.identity.and_then(|identity| identity.cluster_id),
+            node_id: log.identity.map(|identity| identity.node_id),
+            last_entry: log.last.or(log.purged),
+            is_diverged: divergence(data_directory).is_some(),
+        })
+    }
+}

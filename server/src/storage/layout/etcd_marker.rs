@@ -1,0 +1,97 @@
+//! Keeps etcd from starting on a node's data directory, and tells etcd's own data from the marker that does that.
+//!
+//! etcd ignores files that it does not know. After a swap of the binaries, a tool that puts etcd back would get a
+//! healthy, empty store. So the directory looks like that of an etcd member whose database is invalid:
+//! ```text
+//! member/snap/db   text for the operator; etcd exits because it cannot open it; k0s looks for this file
+//! member/wal/      empty; RKE2 looks for this directory
+//! ```
+//! Both launchers take a member without its path for a new one, and add it to the cluster again.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+
+use crate::storage::{StorageError, create_durably, io_error};
+
+const MEMBER: &str = "member";
+/// The marker is made under this name: etcd would take an empty `db` for a new database.
+const UNFINISHED: &str = "member.partial";
+const DATABASE: &str = "snap/db";
+const WAL: &str = "wal";
+/// The marker is recognized by this line, so it never changes.
+const FIRST_LINE: &str = "This is not an etcd database.\n";
+const EXPLANATION: &str = "The data directory belongs to d-engine, and this file keeps etcd from starting on it with an \
+                           empty store.\nStart d-engine instead. Do not delete this file to make etcd start.\n";
+
+/// Marks a data directory, unless it is marked or etcd has data there. Durable on return. Blocks.
+pub(crate) fn write(data_directory: &Path) -> Result<(), StorageError> {
+    let (member, unfinished) = (data_directory.join(MEMBER), data_directory.join(UNFINISHED));
+    if looks_like_member(&member) {
+        return Ok(());
+    }
+    let make = || -> io::Result<()> {
+        let snap = unfinished.join("snap");
+        create_durably(&snap)?;
+        create_durably(&unfinished.join(WAL))?;
+        let mut database = File::create(unfinished.join(DATABASE))?;
+        database.write_all([FIRST_LINE, EXPLANATION].concat().as_bytes())?;
+        database.sync_all()?;
+        File::open(snap)?.sync_all()?;
+        fs::rename(&unfinished, &member)?;
+        File::open(data_directory)?.sync_all()
+    };
+    make().map_err(|error| {
+        // If it stays, the next attempt uses it.
+        let _ = fs::remove_dir_all(&unfinished);
+        io_error("create", &member, &error)
+    })
+}
+
+/// Whether this entry of a data directory is the marker.
+pub(crate) fn is_marker(entry: &Path) -> bool {
+    let mut start = [0; FIRST_LINE.len()];
+    let read = File::open(entry.join(DATABASE)).and_then(|mut database| database.read_exact(&mut start));
+    read.is_ok() && start == FIRST_LINE.as_bytes()
+}
+
+/// etcd's `member` directory, if `path` has one or is one. The marker does not count.
+pub(crate) fn etcd_data(path: &Path) -> Option<PathBuf> {
+    [path.join(MEMBER), path.to_owned()].into_iter().find(|member| looks_like_member(member) && !is_marker(member))
+}
+
+fn looks_like_member(path: &Path) -> bool {
+    path.join(DATABASE).exists() || path.join("snap").is_dir() && path.join(WAL).is_dir()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn marker_has_the_paths_of_a_member_and_is_not_etcds_data() {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path();
+        // As a crash leaves it.
+        fs::create_dir_all(root.join("member.partial/snap")).unwrap();
+        fs::write(root.join("member.partial/snap/db"), "").unwrap();
+        write(root).unwrap();
+        write(root).unwrap();
+        assert!(root.join("member/snap/db").is_file() && root.join("member/wal").is_dir());
+        assert_eq!((etcd_data(root), etcd_data(&root.join("member"))), (None, None));
+        assert_eq!(root.read_dir().unwrap().count(), 1);
+    }
+
+    #[test]
+    fn marker_never_replaces_other_files() {
+        for (file, is_etcds) in [("member/snap/db", true), ("member/of/an/application", false)] {
+            let root = tempfile::tempdir().unwrap();
+            let (root, file) = (root.path(), root.path().join(file));
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(&file, "precious").unwrap();
+            assert_eq!((write(root).is_ok(), etcd_data(root).is_some()), (is_etcds, is_etcds));
+            assert_eq!(fs::read_to_string(&file).unwrap(), "precious");
+            assert_eq!(root.read_dir().unwrap().count(), 1);
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! A copy of the log and the state of a stopped node. Opening either of them writes to it, so a data directory that must
+//! not change is read through a copy.
+
+use std::path::{Path, PathBuf};
+
+use super::{LOG_DIRECTORY, STATE_DIRECTORY};
+use crate::storage::StorageError;
+use crate::storage::directory::{DirectoryLock, copy_files, lock_directory};
+use crate::storage::versions::copy_newest;
+
+/// Until this is dropped, no node can start on the original. The copy stays.
+#[derive(Debug)]
+pub(crate) struct WorkingCopy {
+    original: PathBuf,
+    copy: PathBuf,
+    _lock: DirectoryLock,
+}
+
+impl WorkingCopy {
+    /// Copies the log from the data directory `original`, which may be read-only, into the directory `copy`.
+    /// Blocks.
+    ///
+    /// # Errors
+    /// [`StorageError::Locked`] if the node runs; [`StorageError::Io`].
+    pub(crate) fn of_log(original: &Path, copy: &Path) -> Result<Self, StorageError> {
+        let log = original.join(LOG_DIRECTORY);
+        let lock = lock_directory(&log)?;
+        copy_files(&log, &copy.join(LOG_DIRECTORY))?;
+        Ok(Self { original: original.to_owned(), copy: copy.to_owned(), _lock: lock })
+    }
+
+    /// Copies the state too, and fails as [`of_log`](Self::of_log) does. Blocks.
+    pub(crate) fn with_state(self) -> Result<Self, StorageError> {
+        copy_newest(&self.original.join(STATE_DIRECTORY), &self.copy.join(STATE_DIRECTORY)).map(|()| self)
+    }
+
+    /// Makes an error about the content of the copy name the original, which is what an operator can examine.
+    pub(crate) fn name_original(&self, mut error: StorageError) -> StorageError {
+        if let StorageError::Corrupt { path, .. }
+        | StorageError::NewerFormat { path, .. }
+        | StorageError::OlderFormat { path, .. }
+        | StorageError::Foreign { path, .. } = &mut error
+            && let Ok(original) = path.strip_prefix(&self.copy).map(|below| self.original.join(below))
+        {
+            *path = original;
+        }
+        if let StorageError::Corrupt { message, .. } = &mut error {
+            *message = message.replace(&*self.copy.to_string_lossy(), &self.original.to_string_lossy());
+        }
+        error
+    }
+}
