@@ -455,6 +455,26 @@ async fn a_leader_without_a_quorum_stops_believing_in_itself() {
     assert!(!matches!(refused, ReadIndexError::Overloaded { .. }), "{refused}");
 }
 
+/// No lease can be renewed meanwhile, so none may come closer to its expiry.
+#[tokio::test(flavor = "multi_thread")]
+async fn store_time_stops_on_a_leader_without_a_quorum() {
+    let mut cluster = Cluster::start_stable(2).await;
+    let leader = cluster.leader().await.consensus.clone();
+    let follower = cluster.nodes.iter().position(|node| node.consensus.node_id() != leader.node_id()).unwrap();
+    cluster.nodes.swap_remove(follower).stop().await;
+    let last = Mutex::new((leader.store_time(), Moment::now()));
+    let has_stopped = || {
+        let (last, now) = (&mut *last.lock(), leader.store_time());
+        if last.0 != now {
+            *last = (now, Moment::now());
+            return false;
+        }
+        Moment::now().since(last.1) > Duration::from_millis(100)
+    };
+    until("store time stops", has_stopped).await;
+    assert!(leader.store_time().is_some(), "it has kept its term");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_graceful_stop_hands_leadership_over_without_losing_a_write() {
     let mut cluster = Cluster::start_stable(3).await;

@@ -31,6 +31,11 @@
 //! leader keeps counting until it notices, and a lease granted meanwhile by the next leader would end too early by that
 //! much. For the same reason, a batch stamped in one reign is proposed in that reign or not at all. Time that no entry
 //! recorded is lost, so a lease may last longer, never shorter.
+//!
+//! Within a reign, store time stops `election_timeout_max` after the last append that a quorum acknowledged, which is
+//! when the followers stop believing in a silent leader. It resumes from there with the next acknowledgement. A leader
+//! that is paused or has no quorum renews no lease, but may keep its term: if it kept counting, its first entry after
+//! the outage would expire them all.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -90,10 +95,13 @@ pub(crate) struct Leadership {
     term: AtomicU64,
     /// End of the read lease as nanoseconds of [`Moment`]; 0: none. Read without a lock on every lease read.
     lease_end: AtomicU64,
-    /// Store time minus [`Moment`], in nanoseconds; [`STANDS_STILL`] outside of a reign. Read without a lock on every
-    /// read; changed together with `reign.clock_term`.
+    /// Store time minus [`Moment`], in nanoseconds. Read without a lock on every read; changed under `reign`.
     store_clock: AtomicI64,
-    /// Whether the store clock runs; for tasks that wait for it.
+    /// The store time at which the clock stops without a further acknowledgement, in nanoseconds; [`NO_REIGN`] outside
+    /// of a reign. Like the end of the lease, it holds even if the whole process is paused. Written after `store_clock`
+    /// and read before it, so that no reader counts a pause that has just ended.
+    store_time_max: AtomicU64,
+    /// Whether there is a store time; for tasks that wait for it.
     reigning: watch::Sender<bool>,
     reign: Mutex<Reign>,
     /// When a leader that has a quorum was last heard, as nanoseconds of [`Moment`].
@@ -115,7 +123,7 @@ struct Reign {
     clock_term: Option<u64>,
 }
 
-const STANDS_STILL: i64 = i64::MIN;
+const NO_REIGN: u64 = u64::MAX;
 
 /// A store time, and the term in which it was counted. It means something only in that term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,7 +141,8 @@ impl Leadership {
             role: AtomicU8::new(0),
             term: AtomicU64::new(0),
             lease_end: AtomicU64::new(0),
-            store_clock: AtomicI64::new(STANDS_STILL),
+            store_clock: AtomicI64::new(0),
+            store_time_max: AtomicU64::new(NO_REIGN),
             reigning: watch::Sender::new(false),
             reign: Mutex::default(),
             heard: AtomicU64::new(0),
@@ -239,11 +248,12 @@ impl Leadership {
     }
 
     /// Store time at this moment; `None` unless this node leads and has applied the first entry of its reign. Within a
-    /// reign it never goes back, and batches that are stamped later carry no earlier time.
+    /// reign it never goes back, and batches that are stamped later carry no earlier time. It stops without a quorum.
     pub(crate) fn store_time(&self) -> Option<StoreTime> {
+        let max = self.store_time_max.load(Ordering::Acquire);
         let ahead = self.store_clock.load(Ordering::Acquire);
-        (ahead != STANDS_STILL)
-            .then(|| StoreTime(Duration::from_nanos(nanoseconds(Moment::now()).saturating_add_signed(ahead))))
+        (max != NO_REIGN)
+            .then(|| StoreTime(Duration::from_nanos(nanoseconds(Moment::now()).saturating_add_signed(ahead).min(max))))
     }
 
     /// As [`store_time`](Self::store_time), but gives a leader that was just elected the time to apply its first entry.
@@ -269,18 +279,28 @@ impl Leadership {
         Some(Stamp { store_time: self.store_time()?, term: reign.clock_term? })
     }
 
-    /// Starts the store clock at `applied` if the reign is a new one, and stops it if there is none.
-    fn keep_store_clock(&self, reign_of: Option<u64>, applied: StoreTime) {
+    /// Lets the store clock run until the moment `until`: from `applied` if the reign is a new one, and otherwise from
+    /// where it is. Without a reign, there is no store time.
+    fn keep_store_clock(&self, reign_of: Option<u64>, applied: StoreTime, until: Moment) {
         let mut reign = self.reign.lock();
-        match reign_of {
-            Some(_) if reign.clock_term == reign_of => return,
-            Some(_) => {
-                // Read after `applied` was: everything in that was proposed before this moment.
-                let now = nanoseconds(Moment::now()).cast_signed();
-                let applied = duration_nanoseconds(applied.0).cast_signed();
-                self.store_clock.store(applied.saturating_sub(now), Ordering::Release);
-            }
-            None => self.store_clock.store(STANDS_STILL, Ordering::Release),
+        let is_same_reign = reign.clock_term == reign_of;
+        if reign_of.is_some() {
+            // Read after `applied` was: everything in that was proposed before this moment. And under the lock that
+            // stamps take, so that no two stamps are further apart than the moments at which they were taken.
+            let (now, until) = (nanoseconds(Moment::now()), nanoseconds(until));
+            let (time, max) = if is_same_reign {
+                let max = self.store_time_max.load(Ordering::Acquire);
+                (now.saturating_add_signed(self.store_clock.load(Ordering::Acquire)).min(max), max)
+            } else {
+                (duration_nanoseconds(applied.0), 0)
+            };
+            self.store_clock.store(time.cast_signed().saturating_sub(now.cast_signed()), Ordering::Release);
+            self.store_time_max.store(max.max(time.saturating_add(until.saturating_sub(now))), Ordering::Release);
+        } else {
+            self.store_time_max.store(NO_REIGN, Ordering::Release);
+        }
+        if is_same_reign {
+            return;
         }
         reign.clock_term = reign_of;
         drop(reign);
@@ -431,8 +451,8 @@ impl Monitor {
         self.leadership.lost_quorum.store(has_lost_quorum, Ordering::Relaxed);
         self.leadership.role.store(observed.role as u8, Ordering::Relaxed);
         self.leadership.term.store(observed.term, Ordering::Relaxed);
+        let acknowledged = if observed.sole_voter { Some(now) } else { observed.quorum_acknowledged };
         let (info, lease_end) = if observed.role == Role::Leader {
-            let acknowledged = if observed.sole_voter { Some(now) } else { observed.quorum_acknowledged };
             let end = acknowledged.map(|acknowledged| acknowledged + observed.lease);
             let valid = end.filter(|end| reign_is_applied && *end > now);
             (valid.map(|_| self.raft.node_id()), valid.map_or(0, nanoseconds))
@@ -444,7 +464,8 @@ impl Monitor {
         let info = info.map(|leader_id| LeaderInfo { leader_id: *leader_id, term: observed.term });
         let reigns = observed.role == Role::Leader && reign_is_applied;
         // Before the lease is published: a read by lease needs a store time.
-        self.leadership.keep_store_clock(reigns.then_some(observed.term), applied.store_time);
+        let runs_until = acknowledged.map(|acknowledged| acknowledged + self.timings.election_max).unwrap_or_default();
+        self.leadership.keep_store_clock(reigns.then_some(observed.term), applied.store_time, runs_until);
         // Before the leader is published: a caller that waits for it may ask next whether this node is ready.
         let index = applied.position.map_or(0, |position| position.index.get());
         let committed = if reigns { Some(index) } else { observed.committed };
@@ -486,7 +507,7 @@ impl Monitor {
 impl Drop for Monitor {
     fn drop(&mut self) {
         self.leadership.role.store(0, Ordering::Relaxed);
-        self.leadership.keep_store_clock(None, StoreTime::default());
+        self.leadership.keep_store_clock(None, StoreTime::default(), Moment::default());
         self.publish(None, 0);
     }
 }
@@ -515,11 +536,37 @@ mod tests {
         StoreTime(Duration::from_secs(seconds))
     }
 
+    fn far_off() -> Moment {
+        Moment::now() + Duration::from_secs(3600)
+    }
+
+    #[test]
+    fn the_store_clock_stops_without_a_quorum_and_resumes_without_a_jump() {
+        let leadership = Leadership::new();
+        let wait_until = |moment| while Moment::now() < moment {};
+        let until = Moment::now() + Duration::from_millis(1);
+        leadership.keep_store_clock(Some(3), seconds(1000), until);
+        wait_until(until);
+        let stopped = leadership.store_time().unwrap();
+        wait_until(until + Duration::from_millis(20));
+        assert_eq!(leadership.stamp().unwrap().store_time, stopped, "also if the monitor does not run");
+        for stale in [until, Moment::default()] {
+            leadership.keep_store_clock(Some(3), seconds(1000), stale);
+            assert_eq!(leadership.store_time(), Some(stopped));
+        }
+
+        let resumed = Moment::now();
+        leadership.keep_store_clock(Some(3), seconds(1000), far_off());
+        wait_until(Moment::now() + Duration::from_millis(1));
+        let now = leadership.store_time().unwrap();
+        assert!(stopped < now && now <= stopped.after(Moment::now().since(resumed)), "{stopped:?} became {now:?}");
+    }
+
     #[test]
     fn the_store_clock_runs_within_a_reign_and_never_goes_back() {
         let leadership = Leadership::new();
         assert_eq!((leadership.store_time(), leadership.stamp()), (None, None));
-        leadership.keep_store_clock(Some(3), seconds(1000));
+        leadership.keep_store_clock(Some(3), seconds(1000), far_off());
         let mut last = seconds(1000);
         for _ in 0..1000 {
             let read = leadership.store_time().unwrap();
@@ -528,7 +575,7 @@ mod tests {
             assert_eq!(stamp.term, 3);
             last = stamp.store_time;
             // What is applied meanwhile does not move it.
-            leadership.keep_store_clock(Some(3), seconds(5));
+            leadership.keep_store_clock(Some(3), seconds(5), far_off());
         }
     }
 
@@ -597,16 +644,16 @@ mod tests {
     #[test]
     fn a_new_reign_carries_nothing_over_from_the_one_before() {
         let leadership = Leadership::new();
-        leadership.keep_store_clock(Some(3), seconds(1000));
+        leadership.keep_store_clock(Some(3), seconds(1000), far_off());
         for through_nothing in [true, false] {
             if through_nothing {
-                leadership.keep_store_clock(None, seconds(7));
+                leadership.keep_store_clock(None, seconds(7), far_off());
                 assert_eq!(leadership.store_time(), None);
                 assert!(!*leadership.reigning().borrow());
             }
             let before = Moment::now();
             let term = leadership.stamp().map_or(8, |stamp| stamp.term + 2);
-            leadership.keep_store_clock(Some(term), seconds(7));
+            leadership.keep_store_clock(Some(term), seconds(7), far_off());
             let Stamp { store_time, term: stamped } = leadership.stamp().unwrap();
             assert!(store_time >= seconds(7) && store_time.0 <= seconds(7).0 + Moment::now().since(before));
             assert_eq!(stamped, term);

@@ -142,7 +142,9 @@ impl Task {
                 None => None,
             };
             if wait != Some(Duration::ZERO) {
-                self.sleep(wait.map(until_next_check)).await;
+                // Without a quorum store time may have stopped, and then the shortest wait never ends.
+                let at_least = if self.consensus.is_leader() { Duration::ZERO } else { TICK_PAUSE_MIN };
+                self.sleep(wait.map(|wait| until_next_check(wait).max(at_least))).await;
                 continue;
             }
             let review = self.lease_keeper.review().map(|review| v1::Command::from(Command::LeaseReview(review)));
