@@ -45,12 +45,19 @@ pub(crate) async fn run(args: &ClientArgs) -> Result<(), Failure> {
             rows.into_iter().map(|row| [row.id.to_string(), row.finding.to_owned(), row.hash]),
         )?,
     }
-    match different.is_empty() {
-        true => Ok(()),
-        false => Err(Failure::Unhealthy(format!(
-            "after log entry {index}, the state of these members differed from the cluster's: {}. These members \
-             stop. Remove each one, empty its data directory, and add it again",
-            different.join(", ")
-        ))),
+    let different = different.join(", ");
+    if different.is_empty() {
+        Ok(())
+    } else if members.iter().any(|member| member.finding == CheckFinding::Same) {
+        Err(Failure::Unhealthy(format!(
+            "after log entry {index}, the state of these members differed from the cluster's: {different}. These \
+             members stop. Remove each one, empty its data directory, and add it again"
+        )))
+    } else {
+        Err(Failure::Unhealthy(format!(
+            "after log entry {index}, the states of these members differed from each other: {different}. No majority \
+             agrees on a state, so no member stops. Start any member that is down and check again, or compare the \
+             members with a backup to find the one that is wrong"
+        )))
     }
 }

@@ -134,7 +134,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "A member's state diverged from the cluster's"
-          description: "d-engine status names the member. Save a snapshot, then remove the member, empty its data directory and add it again: docs/operating/troubleshooting.md."
+          description: "d-engine status names the member, or says that no majority agrees on a state. Save a snapshot, and keep the data directories until you know which member is wrong: docs/operating/troubleshooting.md."
       - alert: DEngineMemberReplaced
         expr: sum by (namespace) (increase(d_engine_self_replacement_steps_total{job="d-engine",step="replaced"}[1h])) > 0
         labels: { severity: warning }

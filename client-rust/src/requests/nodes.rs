@@ -31,8 +31,8 @@ const PIECE_BYTES_MAX: usize = 4 << 20;
 pub enum CheckFinding {
     /// The member's state matches the cluster's.
     Same,
-    /// The member's state differs from the cluster's. The member stops, unless self-replacement is enabled and no
-    /// majority of the voters agrees on a state.
+    /// The member's state differs from the cluster's. The member stops. If no majority agrees on a state, all
+    /// members that contradict each other have this finding, none is `Same`, and none stops.
     Different,
     /// The member did not respond in time, or runs a different version.
     Unknown,
@@ -121,7 +121,7 @@ impl Stream for Snapshot {
 
 impl Client {
     /// Checks the members for corruption: each member hashes its state after the same log entry. A member whose state
-    /// differs from the cluster's stops, so that it cannot serve wrong data.
+    /// differs from the majority's stops, so that it cannot serve wrong data.
     ///
     /// # Errors
     /// `Unavailable` or `NotLeader` if there is no leader, `DeadlineExceeded` after the call timeout.

@@ -225,8 +225,8 @@ impl Engine {
                 let checking = check::check_periodically(engine.clone(), interval);
                 tasks.spawn(poison.guard("the periodic consistency check", checking));
             }
-            let (checks, backups) =
-                (Checks::new(metrics.clone()), Backups::new(metrics.clone(), config.data_directories.first()));
+            let checks = Checks::new(consensus.clone(), metrics.clone());
+            let backups = Backups::new(metrics.clone(), config.data_directories.first());
             tasks.spawn(watch_writing(Arc::downgrade(&kv), poison.clone()));
             let (noticed, stalled) = watch::channel(false);
             let progress = watches::progress(kv.clone(), consensus.clone());

@@ -6,6 +6,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
+use d_engine_client::{CheckFinding, NodeId};
 use d_engine_server::storage::versions::{Change, KeyVersion, ScanOrder, Submission, VersionStore};
 use d_engine_tests::cluster::process::d_engine;
 use d_engine_tests::cluster::{Cluster, LONG_LEASE, Shape};
@@ -105,4 +106,43 @@ async fn a_check_by_command_finds_it_and_the_status_shows_the_alarm() {
     let status = String::from_utf8_lossy(&status.stdout).into_owned();
     assert!(status.contains("alarm") && status.contains(&format!("the state of node {victim}")), "{status}");
     stops_and_stays_down(&mut cluster, victim).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_corrupt_leader_stops_no_member_and_is_outvoted_when_the_third_voter_returns() {
+    let mut cluster = prepared(3, "[raft.state_machine]\ncheck_interval_ms = 0\n").await;
+    let corrupt = corrupt_a_follower(&mut cluster).await;
+    cluster.node_mut(corrupt).ready().await;
+    let (healthy, absent) = (corrupt % 3 + 1, (corrupt + 1) % 3 + 1);
+    cluster.node_mut(absent).stop().await;
+    let client = cluster.client(wait::PATIENCE);
+    wait::until("the corrupt member to lead", wait::PATIENCE, || async {
+        // It fails during an election.
+        let _ = client.transfer_leadership().to(NodeId(corrupt)).await;
+        cluster.leader_now(&[absent]).await.filter(|leader| *leader == corrupt)
+    })
+    .await;
+    // The second check needs both members, so the first has stopped neither.
+    for _ in 0..2 {
+        let members = wait::until("a check", wait::PATIENCE, || async { client.check().await.ok() }).await.members;
+        let findings = [corrupt, healthy, absent].map(|id| members[id as usize - 1].finding);
+        assert_eq!(findings, [CheckFinding::Different, CheckFinding::Different, CheckFinding::Unknown]);
+    }
+    let run = |cluster: &Cluster, command| {
+        let arguments = ["--endpoints", &cluster.addresses().join(","), "--timeout", "30s", command];
+        let output = Command::new(d_engine()).args(arguments).output().unwrap();
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+    };
+    for (command, words) in [("check", "so no member stops"), ("status", "no majority agrees on a state")] {
+        wait::until(words, wait::PATIENCE, || async { run(&cluster, command).contains(words).then_some(()) }).await;
+    }
+
+    cluster.node_mut(absent).start();
+    wait::until("the corrupt member to be outvoted", wait::PATIENCE, || async {
+        let _ = client.check().await;
+        cluster.node(corrupt).data().join("DIVERGED").exists().then_some(())
+    })
+    .await;
+    stops_and_stays_down(&mut cluster, corrupt).await;
+    client.put("after", "value").await.unwrap();
 }

@@ -17,6 +17,13 @@ pub struct StateHash {
     pub hash: u64,
 }
 
+impl StateHash {
+    /// Whether the two cannot both be right: they are comparable, and differ.
+    pub(crate) fn contradicts(self, other: Self) -> bool {
+        (self.index, self.kind) == (other.index, other.kind) && self.hash != other.hash
+    }
+}
+
 /// The last hash of this node's state, and what it should have been.
 #[derive(Debug, Default)]
 pub(crate) struct StateHashes {
@@ -37,8 +44,7 @@ impl StateHashes {
     /// Whether `right` shows that this node's hash is wrong. If so, publishes it to `accused`.
     pub(crate) fn accuse(&self, right: StateHash) -> bool {
         let own = *self.own.borrow();
-        let is_wrong =
-            own.is_some_and(|own| (own.index, own.kind) == (right.index, right.kind) && own.hash != right.hash);
+        let is_wrong = own.is_some_and(|own| own.contradicts(right));
         if is_wrong {
             self.accused.send_replace(Some(right));
         }

@@ -87,6 +87,17 @@ async fn a_repeated_change_is_not_reported_as_made_before_it_is_complete() {
     }
 }
 
+#[tokio::test]
+async fn a_quorum_of_a_joint_configuration_has_a_majority_of_both_sets_of_voters() {
+    let (first, second, third) = (listen().await, listen().await, listen().await);
+    let all = [member(1, &first), member(2, &second), member(3, &third)];
+    let log = [configuration(&all, &[&[1, 2], &[1, 2, 3]])];
+    let node = Node::start(1, &all, Arc::new(log_of(1, &log)), first).await;
+    until("it knows the members", || node.consensus.membership().voters().count() == 3).await;
+    assert!(node.consensus.is_quorum(&[1, 2].map(NodeId)));
+    assert!(!node.consensus.is_quorum(&[1, 3].map(NodeId)));
+}
+
 /// The configuration is the joint one from {1, 2} to {2}. Only node 1 can be elected, since its log is longer, and node 2
 /// fails right after its vote.
 #[tokio::test]
