@@ -175,6 +175,9 @@ async fn refresh(shared: &Shared, queries: &mut MemberQueries<'_>) {
     if let Some(refusal) = refusal
         && !answered
     {
+        if refusal.kind == ErrorKind::WrongCluster {
+            shared.cluster_replaced.notify_waiters();
+        }
         state.topology.set_refusal(refusal);
     }
     shared.changed.notify_waiters();

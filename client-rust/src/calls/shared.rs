@@ -36,6 +36,8 @@ pub(crate) struct Shared {
     pub(crate) sessions: Sessions,
     /// Wakes calls that wait for an available node.
     pub(crate) changed: Notify,
+    /// Notified after each refresh in which only nodes of another cluster or epoch responded.
+    pub(crate) cluster_replaced: Notify,
     pub(crate) counters: Counters,
     /// The highest revision that callers have seen.
     pub(crate) max_revision_seen: AtomicU64,
@@ -95,6 +97,7 @@ impl Shared {
             state: Mutex::new(State { topology, budget: Budget::new(Instant::now()), rng: fastrand::Rng::new() }),
             routes,
             changed: Notify::new(),
+            cluster_replaced: Notify::new(),
             counters: Counters::default(),
             max_revision_seen: AtomicU64::new(0),
             runtime_ended: AtomicBool::new(false),

@@ -56,7 +56,8 @@ pub enum LeaseState {
     /// renewal.
     Suspect,
     /// The lease has ended or may have ended: its TTL has passed without a confirmed renewal, the server does not know
-    /// it, or it is no longer renewed. This state is final.
+    /// it, another cluster (such as a restored one) has taken the place of its own, or it is no longer renewed. This
+    /// state is final.
     Lost,
 }
 
@@ -393,6 +394,8 @@ async fn keep(shared: Arc<Shared>, lease: LeaseId, guard: LoseOnDrop) {
     tokio::select! {
         () = watch_expiry(monitor) => {}
         () = renew(&shared, lease, monitor) => {}
+        // A restored cluster may give this lease's locks to other clients at once, long before a renewal is due.
+        () = shared.cluster_replaced.notified() => {}
         () = shared.closed().cancelled() => {}
     }
     drop(guard);
@@ -409,7 +412,7 @@ async fn watch_expiry(monitor: &LeaseMonitor) {
     }
 }
 
-/// Renews the lease, through the next leader if there is a new one; returns when the server does not know the lease.
+/// Renews the lease, through the next leader if there is a new one; returns when the lease is [`Gone`].
 async fn renew(shared: &Arc<Shared>, lease: LeaseId, monitor: &LeaseMonitor) {
     let mut failures = 0;
     loop {
@@ -435,7 +438,11 @@ async fn renew(shared: &Arc<Shared>, lease: LeaseId, monitor: &LeaseMonitor) {
                     Decision::Retry { at_least, .. } => at_least,
                     Decision::GiveUp => Duration::ZERO,
                 };
-                (shared.note_failure(&address, &failure), at_least)
+                let redirected = shared.note_failure(&address, &failure);
+                if matches!(failure, Failure::WrongCluster(_)) || failure.is_refused_as(ErrorCode::WrongCluster) {
+                    return;
+                }
+                (redirected, at_least)
             }
         };
         if !redirected {
@@ -446,7 +453,7 @@ async fn renew(shared: &Arc<Shared>, lease: LeaseId, monitor: &LeaseMonitor) {
     }
 }
 
-/// The server does not know the lease.
+/// The server does not know the lease, or belongs to another cluster.
 struct Gone;
 
 /// Renews the lease once, when that is due, with a call that another node forwards to the leader: streams are not
@@ -461,7 +468,7 @@ async fn renew_by_call(shared: &Arc<Shared>, lease: LeaseId, monitor: &LeaseMoni
             monitor.read(|validity, now| validity.confirm(sent, Duration::from_millis(answer.ttl_ms), now));
             None
         }
-        Err(error) if error.kind() == ErrorKind::LeaseNotFound => Some(Gone),
+        Err(error) if matches!(error.kind(), ErrorKind::LeaseNotFound | ErrorKind::WrongCluster) => Some(Gone),
         Err(error) => {
             tracing::debug!(%error, "a renewal failed");
             tokio::time::sleep(shared.backoff(0)).await;

@@ -260,7 +260,10 @@ impl Claim {
                         Err(_) => pause(&self.client, &mut retries).await,
                     }
                 }
-                Err(error) if error.kind().is_transient() => pause(&self.client, &mut retries).await,
+                // One address may have passed to another cluster. If all have, the keeper loses the lease.
+                Err(error) if error.kind().is_transient() || error.kind() == ErrorKind::WrongCluster => {
+                    pause(&self.client, &mut retries).await;
+                }
                 // If the key cannot be watched, only the lease tells.
                 Err(_) => std::future::pending().await,
             }

@@ -90,6 +90,35 @@ async fn a_keeper_renews_through_whoever_leads() {
 }
 
 #[tokio::test]
+async fn a_lease_is_lost_when_a_restored_cluster_responds_although_no_renewal_is_due() {
+    let nodes = cluster(3);
+    let client = client(&[&nodes[0]], PATIENCE);
+    let keeper = client.keep_lease(Duration::from_secs(3600)).await.unwrap();
+    nodes.iter().for_each(|node| node.set(|script| script.header.epoch += 1));
+    assert_eq!(client.get("k").await.unwrap_err().kind(), ErrorKind::WrongCluster);
+    lost(&keeper).await;
+}
+
+#[tokio::test]
+async fn a_lease_is_lost_when_another_cluster_responds_to_its_renewal_and_not_for_another_address() {
+    let nodes = cluster(3);
+    let client = client(&[&nodes[0]], PATIENCE);
+    let keeper = keeper(&client).await;
+    nodes[2].set(|script| script.header.cluster_id += 1);
+    let refreshes = client.stats().refreshes;
+    elect(&nodes, 1, 2);
+    eventually("the next leader was asked", || nodes[1].renewals() > 0 && client.stats().refreshes > refreshes).await;
+    assert!(keeper.is_alive());
+
+    nodes[1].set(|script| script.header.cluster_id += 1);
+    let renewals = nodes[1].renewals();
+    eventually("the other cluster was asked", || nodes[1].renewals() > renewals || !keeper.is_alive()).await;
+    // This leader would go on renewing it.
+    elect(&nodes, 0, 3);
+    lost(&keeper).await;
+}
+
+#[tokio::test]
 async fn a_keeper_without_answers_is_suspect_and_then_lost() {
     let nodes = cluster(1);
     let client = client(&[&nodes[0]], PATIENCE);
