@@ -1,7 +1,8 @@
 //! Runs a command only while a lock or a leadership is held.
 //!
 //! The command ends, with everything that it has started, when the lock is lost, when this program is asked to end, and
-//! when this program is killed: see [`supervise`](crate::supervise), which runs it.
+//! when this program is killed or paused beyond the lock's deadline: see [`supervise`](crate::supervise), which runs
+//! it.
 
 use std::ffi::OsString;
 use std::io::IsTerminal;
@@ -18,6 +19,7 @@ use rustix::process::{Pid, Signal, getpid, kill_process, kill_process_group};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::failure::Failure;
+use crate::lock_deadline;
 use crate::signals::{EndSignals, KEYBOARD_SIGNALS};
 use crate::supervise::{adopt_orphans, kill_descendants};
 
@@ -52,13 +54,13 @@ pub(crate) enum End {
 }
 
 impl WorkArgs {
-    /// Runs the command, and ends it once `lost` is ready, which is no sooner than `ttl` after the last sign of life.
+    /// Runs the command, and ends it once `lost` is ready, or the time that was last `remaining` has passed.
     /// The command finds the token in its environment, and the name of the lock or election in `variable`.
     pub(crate) async fn run(
         &self,
         (variable, name): (&str, &str),
         token: FencingToken,
-        ttl: Duration,
+        remaining: impl Fn() -> Duration,
         lost: impl Future<Output = ()>,
         signals: &mut EndSignals,
     ) -> Result<End, Failure> {
@@ -72,8 +74,10 @@ impl WorkArgs {
         let pause = SignalKind::from_raw(Signal::TSTP.as_raw());
         let pauses = (!shares_group).then(|| signal(pause)).transpose();
         let mut pauses = pauses.map_err(Failure::io("cannot listen for signals"))?;
-        let mut supervisor = self.supervisor(ttl).map_err(Failure::io("cannot find the d-engine binary"))?;
-        supervisor.env("D_ENGINE_FENCING_TOKEN", token.to_string()).env(variable, name);
+        let mut supervisor = self.supervisor().map_err(Failure::io("cannot find the d-engine binary"))?;
+        let (mut deadline, channel) =
+            lock_deadline::Sender::open(&remaining).map_err(Failure::io("cannot pass the lock's deadline on"))?;
+        supervisor.env("D_ENGINE_FENCING_TOKEN", token.to_string()).env(variable, name).stdin(channel);
         if !shares_group {
             supervisor.process_group(0);
         }
@@ -86,6 +90,10 @@ impl WorkArgs {
             }
             tokio::select! {
                 _ = changes.recv() => {}
+                () = deadline.keep_current(&remaining), if !is_lost => {
+                    is_lost = true;
+                    end(&supervisor);
+                }
                 () = &mut lost, if !is_lost => {
                     is_lost = true;
                     end(&supervisor);
@@ -101,10 +109,12 @@ impl WorkArgs {
             // The supervisor was killed, which has made the command a child of this process.
             kill_descendants().await?;
         }
+        // It may have been lost while this program was stopped, when its timers did not run.
+        is_lost |= deadline.has_passed() || remaining().is_zero();
         Ok(if is_lost { End::Lost } else { End::Finished(exit_code(status)) })
     }
 
-    fn supervisor(&self, ttl: Duration) -> std::io::Result<Command> {
+    fn supervisor(&self) -> std::io::Result<Command> {
         // On Linux this path stays valid if the program's file is replaced while it runs.
         let program = if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { std::env::current_exe()? };
         let mut command = Command::new(program);
@@ -112,8 +122,6 @@ impl WorkArgs {
             .arg0("d-engine")
             .args(["supervise", "--holder", &std::process::id().to_string()])
             .args(["--grace", &format_duration(self.grace)])
-            // The lock is renewed after each third of it: two thirds are left at any time before another can hold it.
-            .args(["--orphan-grace", &format_duration(ttl / 2)])
             .arg("--")
             .args(&self.command);
         Ok(command)
@@ -133,10 +141,12 @@ async fn next(signals: &mut Option<tokio::signal::unix::Signal>) {
     }
 }
 
-/// Stops the supervisor's process group and this process, and continues the group when this process is continued.
+/// Stops the command's process group and this process, and continues the group when this process is continued.
 fn pause_with(supervisor: &Child) {
     let group = Pid::from_child(supervisor);
     let _ = kill_process_group(group, Signal::STOP);
+    // Descendants in other groups still run, and only the supervisor can end them at the deadline.
+    let _ = kill_process(group, Signal::CONT);
     let _ = kill_process(getpid(), Signal::STOP);
     let _ = kill_process_group(group, Signal::CONT);
 }
@@ -144,5 +154,8 @@ fn pause_with(supervisor: &Child) {
 /// Asks the supervisor to end the command; asked again, it does so at once. It has not been reaped yet, so its process
 /// id is still its own.
 fn end(supervisor: &Child) {
-    let _ = kill_process(Pid::from_child(supervisor), Signal::TERM);
+    // It may have been stopped.
+    for signal in [Signal::TERM, Signal::CONT] {
+        let _ = kill_process(Pid::from_child(supervisor), signal);
+    }
 }

@@ -89,7 +89,7 @@ pub(crate) async fn lock(lock: LockArgs, args: &ClientArgs) -> Result<ExitCode, 
     }
     let mut signals = EndSignals::listen()?;
     let guard = signals.unless_ended(acquire(request, &lock)).await?;
-    let holding = Holding { variable: "D_ENGINE_LOCK_NAME", name: &lock.name, ttl: lock.ttl, held: guard };
+    let holding = Holding { variable: "D_ENGINE_LOCK_NAME", name: &lock.name, held: guard };
     holding.keep(&lock.work, args, &mut signals).await
 }
 
@@ -151,7 +151,7 @@ pub(crate) async fn elect(elect: ElectArgs, args: &ClientArgs) -> Result<ExitCod
             "election {name} was not won within {wait} (--wait): another candidate is the leader"
         ))
     })?;
-    let holding = Holding { variable: "D_ENGINE_ELECTION_NAME", name: &elect.name, ttl: elect.ttl, held: leadership };
+    let holding = Holding { variable: "D_ENGINE_ELECTION_NAME", name: &elect.name, held: leadership };
     holding.keep(&elect.work, args, &mut signals).await
 }
 
@@ -209,8 +209,8 @@ fn print_leader(leader: Option<&ElectionLeader>, args: &ClientArgs) -> Result<()
 /// A lock or a leadership.
 trait Held {
     fn token(&self) -> FencingToken;
-    /// Whether it is certainly still held, by the clock.
-    fn is_certain(&self) -> bool;
+    /// For how long it is certainly still held, by the clock.
+    fn remaining(&self) -> Duration;
     fn lost(&self) -> impl Future<Output = ()>;
     async fn release(self) -> Result<(), Error>;
 }
@@ -219,8 +219,8 @@ impl Held for LockGuard {
     fn token(&self) -> FencingToken {
         self.token()
     }
-    fn is_certain(&self) -> bool {
-        self.is_held()
+    fn remaining(&self) -> Duration {
+        self.remaining()
     }
     fn lost(&self) -> impl Future<Output = ()> {
         self.lost()
@@ -234,8 +234,8 @@ impl Held for Leadership {
     fn token(&self) -> FencingToken {
         self.token()
     }
-    fn is_certain(&self) -> bool {
-        self.is_leader()
+    fn remaining(&self) -> Duration {
+        self.remaining()
     }
     fn lost(&self) -> impl Future<Output = ()> {
         self.lost()
@@ -249,7 +249,6 @@ impl Held for Leadership {
 struct Holding<'a, H> {
     variable: &'static str,
     name: &'a str,
-    ttl: Duration,
     held: H,
 }
 
@@ -267,10 +266,9 @@ impl<H: Held> Holding<'_, H> {
                 _ = signals.next() => ExitCode::SUCCESS,
             }
         } else {
-            match work.run((self.variable, self.name), token, self.ttl, self.held.lost(), signals).await? {
+            let remaining = || self.held.remaining();
+            match work.run((self.variable, self.name), token, remaining, self.held.lost(), signals).await? {
                 End::Lost => return Err(self.lost()),
-                // It may have been lost while this program was stopped, when its timers did not run.
-                End::Finished(_) if !self.held.is_certain() => return Err(self.lost()),
                 End::Finished(code) => code,
             }
         };

@@ -23,6 +23,7 @@ mod kubernetes;
 mod kv;
 mod lease;
 mod lock;
+mod lock_deadline;
 mod logging;
 mod manual;
 mod member;

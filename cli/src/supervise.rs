@@ -7,8 +7,12 @@
 //! It gets SIGTERM from `lock` when the command must end, and also when `lock` is gone, whatever ended it. Then this
 //! process ends all its descendants: by SIGTERM, and by SIGKILL once the grace period is over. On Linux, orphans of the
 //! command become children of this process, so none escapes, and if this process is killed, `lock` takes its place.
+//!
+//! A `lock` that is stopped sends no signal. So this process also ends the command when the lock's
+//! [deadline](crate::lock_deadline) passes, and job control does not stop it.
 
 use std::ffi::OsString;
+use std::os::fd::OwnedFd;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
@@ -17,10 +21,11 @@ use d_engine_common::text::parse_duration;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getppid, kill_process, wait};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::descendants::descendants;
 use crate::failure::Failure;
+use crate::lock_deadline::{self, CLOCK_CHECK_INTERVAL};
 use crate::signals::{EndSignals, StopRequest, TERMINATE};
 
 /// How often to look again at what no signal reports, such as a process that was started while others were killed.
@@ -34,9 +39,6 @@ pub(crate) struct SuperviseArgs {
     /// Time between SIGTERM and SIGKILL
     #[arg(long, value_parser = parse_duration)]
     grace: Duration,
-    /// The same when the holder is gone: nobody renews what it held any more
-    #[arg(long, value_parser = parse_duration)]
-    orphan_grace: Duration,
     /// The command and its arguments
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
@@ -54,9 +56,22 @@ pub(crate) async fn run(args: SuperviseArgs) -> Result<ExitCode, Failure> {
     if is_orphan() {
         return Err(Failure::Interrupted { signal: TERMINATE });
     }
-    let grace = || if is_orphan() { args.orphan_grace.min(args.grace) } else { args.grace };
-    let command = start(&args.command)?;
-    let (mut ended, mut kill_at) = (None, None);
+    let (mut deadline, input) =
+        lock_deadline::Receiver::open().map_err(Failure::io("cannot receive the lock's deadline"))?;
+    if deadline.remaining().is_zero() {
+        return Err(Failure::Interrupted { signal: TERMINATE });
+    }
+    let command = start(&args.command, input)?;
+    // Only now, so that the command inherits these signals as they were. The handlers outlast the streams.
+    for stop in [Signal::TSTP, Signal::TTIN, Signal::TTOU] {
+        if let Err(error) = signal(SignalKind::from_raw(stop.as_raw())) {
+            kill_descendants().await?;
+            return Err(Failure::io("cannot listen for signals")(error));
+        }
+    }
+    // Nobody renews the lock of an orphan, whose command must be gone before another client can have it.
+    let grace = |remaining: Duration| if is_orphan() { args.grace.min(remaining * 3 / 4) } else { args.grace };
+    let (mut ended, mut kill_at, mut has_expired) = (None, None, false);
     let mut stop_request = StopRequest::default();
     loop {
         let is_alone = reap(|process, status| {
@@ -65,6 +80,7 @@ pub(crate) async fn run(args: SuperviseArgs) -> Result<ExitCode, Failure> {
             }
         });
         let running = ended.is_none().then_some(command);
+        let remaining = deadline.remaining();
         match (ended, kill_at) {
             (Some(status), _) if is_alone => return Ok(ExitCode::from(exit_code(status))),
             // It exited by itself: what it leaves behind was meant to go on.
@@ -72,16 +88,27 @@ pub(crate) async fn run(args: SuperviseArgs) -> Result<ExitCode, Failure> {
             // It was killed, perhaps by something that is about to end the holder too, such as a closing terminal.
             (Some(_), None) => {
                 signal_descendants(Signal::TERM, running);
-                kill_at = Some(Instant::now() + grace());
+                kill_at = Some(Instant::now() + grace(remaining));
+            }
+            (None, None) if remaining.is_zero() => {
+                has_expired = true;
+                signal_descendants(Signal::TERM, running);
+                // After Ctrl-Z, the command could not use its grace period otherwise.
+                signal_descendants(Signal::CONT, running);
+                kill_at = Some(Instant::now() + grace(remaining));
             }
             _ => {}
         }
         tokio::select! {
             _ = changes.recv() => {}
+            () = sleep(remaining.min(CLOCK_CHECK_INTERVAL)), if kill_at.is_none() => {}
             _ = terminate.recv() => {
                 let now = Instant::now();
-                let patience = if stop_request.is_repeated(now) { Duration::ZERO } else { grace() };
-                signal_descendants(Signal::TERM, running);
+                let patience = if stop_request.is_repeated(now) { Duration::ZERO } else { grace(deadline.remaining()) };
+                // The holder reports the same loss, and many programs take a second SIGTERM for "exit at once".
+                if !has_expired {
+                    signal_descendants(Signal::TERM, running);
+                }
                 // The holder may be gone since then, which shortens the grace period.
                 kill_at = Some(kill_at.map_or(now + patience, |at: Instant| at.min(now + patience)));
             }
@@ -93,10 +120,10 @@ pub(crate) async fn run(args: SuperviseArgs) -> Result<ExitCode, Failure> {
     }
 }
 
-fn start(words: &[OsString]) -> Result<Pid, Failure> {
+fn start(words: &[OsString], input: OwnedFd) -> Result<Pid, Failure> {
     let (program, arguments) =
         words.split_first().ok_or_else(|| Failure::Usage("a command is missing after --".to_owned()))?;
-    let started = Command::new(program).args(arguments).spawn();
+    let started = Command::new(program).args(arguments).stdin(input).spawn();
     let child =
         started.map_err(|source| Failure::Command { program: program.to_string_lossy().into_owned(), source })?;
     Ok(Pid::from_child(&child))

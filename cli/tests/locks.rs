@@ -53,8 +53,8 @@ fn parent(process: &str) -> String {
     stat.rsplit_once(") ").unwrap().1.split(' ').nth(1).unwrap().to_owned()
 }
 
-fn kill(process: &str) {
-    assert!(std::process::Command::new("kill").args(["-KILL", process]).status().unwrap().success());
+fn send(signal: &str, process: &str) {
+    assert!(std::process::Command::new("kill").args([signal, process]).status().unwrap().success());
 }
 
 #[test]
@@ -179,7 +179,7 @@ fn a_command_whose_supervisor_is_killed_ends_too() {
     let server = Server::start();
     let mut holder = server.spawn(&["lock", "l", "--ttl", "1h", "--", "sh", "-c", PARENT]);
     let child = holder.line();
-    kill(&parent(&parent(&child)));
+    send("-KILL", &parent(&parent(&child)));
     assert_eq!(holder.code(), 128 + 9);
     assert!(!runs(&child), "{child} goes on without the lock");
     assert!(server.run(&["lock", "l", "--try", "--", "true"]).status.success(), "it was released");
@@ -193,7 +193,7 @@ fn a_command_at_a_terminal_ends_with_its_holder() {
     let terminal = server.spawn_program("script", &["-qec", &command, "/dev/null"]);
     let child = terminal.line().trim().to_owned();
     let holder = parent(&parent(&parent(&child)));
-    kill(&holder);
+    send("-KILL", &holder);
     ends(&child);
 }
 
@@ -264,6 +264,46 @@ fn a_holder_that_was_stopped_too_long_knows_it() {
     holder.signal("CONT");
     assert_eq!(holder.line(), "told");
     assert_eq!(holder.code(), 7);
+}
+
+#[test]
+fn a_command_ends_at_the_deadline_while_its_holder_is_stopped() {
+    let server = Server::start();
+    // Ctrl-Z does not reach a daemon.
+    let cases: [(&[&str], _, _); 4] = [
+        (&["lock", "lock"], PARENT, "STOP"),
+        (&["lock", "semaphore", "--permits", "2"], PARENT, "STOP"),
+        (&["elect", "election", "me"], PARENT, "STOP"),
+        (&["lock", "job control"], PARENT_OF_A_DAEMON, "TSTP"),
+    ];
+    let stopped = cases.map(|(claim, command, signal)| {
+        let holder = server.spawn(&[claim, &["--ttl", "4s", "--grace", "100ms", "--", "sh", "-c", command]].concat());
+        let child = holder.line();
+        holder.signal(signal);
+        (holder, child)
+    });
+    for (mut holder, child) in stopped {
+        ends(&child);
+        holder.signal("CONT");
+        assert_eq!(holder.code(), 7);
+    }
+}
+
+#[test]
+fn renewals_move_the_deadline_of_a_command() {
+    let server = Server::start();
+    assert_eq!(server.text(&["lock", "l", "--ttl", "6s", "--", "sh", "-c", "sleep 7; echo done"]), "done\n");
+}
+
+#[test]
+fn a_stopped_supervisor_does_not_keep_a_command_running_without_its_lock() {
+    let server = Server::start();
+    let mut holder = server.spawn(&["lock", "l", "--ttl", "1h", "--grace", "100ms", "--", "sh", "-c", PARENT]);
+    let child = holder.line();
+    send("-STOP", &parent(&parent(&child)));
+    take_away(&server);
+    assert_eq!(holder.code(), 7);
+    assert!(!runs(&child), "{child} goes on without the lock");
 }
 
 #[test]
