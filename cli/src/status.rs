@@ -86,8 +86,7 @@ fn failure(row: &Node) -> Option<NoStatus> {
     row.status.as_ref().err().map(NoStatus::of)
 }
 
-/// Prints why members are not ready. In the table, a terminal would cut the causes short and drop the column LOG, which
-/// disaster recovery needs.
+/// Prints why members are not ready. In the table, a terminal would cut the causes short and drop the column LOG.
 fn print_causes(rows: &[Node]) {
     for row in rows {
         let cause = match &row.status {
