@@ -121,7 +121,7 @@ mod tests {
 
     fn proposed(put: v1::PutRequest, session: Option<v1::SessionCall>) -> v1::Command {
         let command = Some(v1::command::Command::Put(put));
-        v1::Command { command, session, payload_hash: u64::from(session.is_some()) << 60, trace: None, author: 0 }
+        v1::Command { command, session, payload_hash: u64::from(session.is_some()) << 60, ..Default::default() }
     }
 
     #[test]

@@ -4461,6 +4461,9 @@ pub struct Command {
     /// password, or 0 for an unauthenticated caller. Not part of the hash.
     #[prost(uint64, tag = "22")]
     pub author: u64,
+    /// With `session_register`: see `StoredSession.owner`. Versions up to 0.4.0 ignore it.
+    #[prost(uint64, tag = "24")]
+    pub session_owner: u64,
     #[prost(oneof = "command::Command", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 19, 20, 21, 23")]
     pub command: ::core::option::Option<command::Command>,
 }
@@ -5082,13 +5085,17 @@ pub mod pipeline_server {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ForwardedCall {
-    /// On whose behalf an operation is done, as in Command.
+    /// On whose behalf the request is made, as in Command. A command has its own.
     #[prost(uint64, tag = "5")]
     pub author: u64,
     /// The remote end of the client's connection, as ip:port. The leader shares the log fairly between connections. Empty
     /// if there is no such connection, and from version 0.3.0 or older.
     #[prost(string, tag = "6")]
     pub client: ::prost::alloc::string::String,
+    /// Whether `author` counts for every kind of request, and the sender writes the request to its audit log. Versions up to
+    /// 0.4.0 do not set it: their `author` counts only for an `operation`, which they leave to the leader's audit log.
+    #[prost(bool, tag = "10")]
+    pub names_caller: bool,
     #[prost(oneof = "forwarded_call::Call", tags = "1, 2, 3, 4, 7, 8, 9")]
     pub call: ::core::option::Option<forwarded_call::Call>,
 }
@@ -6423,9 +6430,14 @@ pub struct StoredSession {
     /// By ascending sequence.
     #[prost(message, repeated, tag = "4")]
     pub answers: ::prost::alloc::vec::Vec<StoredAnswer>,
-    /// The user who opened it, and the only one who may use it; 0: anybody may.
+    /// The first user who opened or used it. A command of another user fails when it is applied. 0: there was none yet.
     #[prost(uint64, tag = "5")]
     pub user: u64,
+    /// Who opened it: 1 for a caller with all permissions, the number of a user, or the hash of a certificate's names with
+    /// the highest bit set. 0: a caller without credentials, or it is unknown. Checked before a command is proposed. Versions
+    /// up to 0.4.0 do not record it, so it has no effect on how a command is applied, and no part in the state's hash.
+    #[prost(uint64, tag = "6")]
+    pub owner: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StoredAnswer {

@@ -207,8 +207,9 @@ impl EmbeddedEngine {
     }
 
     /// Waits until the node can serve requests: the cluster has a leader, and this node has applied the first entry of
-    /// the leader's term. The node may still lack writes made while it was down. In a rolling restart, also wait until
-    /// [`problem`](Self::problem) is `None`, as `/ready` does, before you restart the next member.
+    /// the leader's term, and what was committed when the node joined. The node may still lack writes made while it was
+    /// down. In a rolling restart, also wait until [`problem`](Self::problem) is `None`, as `/ready` does, before you
+    /// restart the next member.
     ///
     /// # Errors
     /// [`EmbeddedError::NotReady`] after `timeout`, [`EmbeddedError::Stopped`], or the error that stopped the node.
@@ -218,6 +219,9 @@ impl EmbeddedEngine {
         let serving = async {
             // Another task publishes it, which may run later than the one that publishes the leader.
             membership.wait_for(|membership| !membership.members.is_empty()).await.ok()?;
+            if let Ok(engine) = self.inner.client.engine() {
+                engine.until_joined().await;
+            }
             *leader.wait_for(Option::is_some).await.ok()?
         };
         let ready = async {

@@ -1,23 +1,26 @@
 //! What clients of etcd ask for, in this engine's own terms: plans (transactions), selections (range reads) and the
 //! rest. Any member answers.
 
+use std::future::ready;
 use std::sync::Arc;
 
 use d_engine_proto::v1::plan_result::Result as Outcome;
 use d_engine_proto::v1::{self, command::Command, command_reply::Reply, plan_step::Step};
 use d_engine_proto::{ErrorCode, LeaseId, Revision};
 
+use super::auth::audit::is_denial;
 use super::forwarding::appliers_of;
 use super::reads::{Reading, read_barrier};
 use super::{Deadline, Engine, EngineError};
 use crate::config::Profile;
 use crate::consensus::{Appliers, Member};
 use crate::limits::{ACCEPT_PLANS_PAUSE, CALL_TIMEOUT_DEFAULT, REQUEST_BYTES_MAX};
-use crate::state_machine::kv::{self, KvError, PastStore, ReadPoint, Store};
+use crate::state_machine::kv::{self, KvError, Need, PastStore, ReadPoint, Store};
 use crate::storage::versions::KeyVersion;
 
 impl Engine {
-    /// Makes sure that the store has a revision. If it has none yet, an empty plan uses up the first one.
+    /// Makes sure that the store has a revision. If it has none yet, an empty plan uses up the first one, unless the
+    /// caller may not send even that: its request will be denied, and must change nothing.
     ///
     /// # Errors
     /// As [`plan`](Self::plan).
@@ -26,7 +29,16 @@ impl Engine {
             return Ok(());
         }
         // Boxed, as every call of etcd's clients begins with this, and would carry its size.
-        Box::pin(self.trusted().plan(v1::Plan::default(), deadline)).await.map(drop)
+        Box::pin(async {
+            match self.recheck_denial(deadline, || ready(self.permit_need(Need::Name))).await {
+                Ok(_) if self.revision() == Revision(0) => {
+                    self.trusted().plan(v1::Plan::default(), deadline).await.map(drop)
+                }
+                Err(error) if !is_denial(&error) => Err(error),
+                _ => Ok(()),
+            }
+        })
+        .await
     }
 
     /// Returns once this node has applied what was committed when this was called.
@@ -120,6 +132,13 @@ impl Engine {
             })?;
         }
         Ok((header, reply))
+    }
+
+    /// Checks the permissions for a plan without applying it. A denial is written to the audit log.
+    pub(crate) async fn permit_plan(&self, plan: &v1::Plan, deadline: Deadline) -> Result<(), EngineError> {
+        let permit = || self.inner.kv.with_store(|store| self.permit_touches(store, plan)).map(drop);
+        let permitted = self.permit_current(deadline, permit).await;
+        permitted.inspect_err(|error| self.write_check("Kv/Txn", Some(plan), Err(error)))
     }
 
     /// Answers a plan that cannot write, from a single state: linearizably, or from this node's own.

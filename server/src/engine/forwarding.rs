@@ -2,6 +2,9 @@
 //!
 //! A forwarded call is never forwarded again: a node that does not lead refuses it.
 //!
+//! The member that receives a call authenticates the caller, applies its access file and writes the audit line. The call
+//! names its author, and the leader checks that author's permissions again: see `auth::staleness`.
+//!
 //! For clients of etcd's API, which expect every member to serve them, a call is retried here. A command is retried only
 //! if it was certainly not applied; if no answer came, its outcome stays unknown. Renewals and reads of leases are
 //! retried in any case: repeating them does no harm. d-engine's own clients retry by themselves, and ask for this only
@@ -19,14 +22,14 @@ use futures_util::FutureExt;
 use prost::Message;
 
 use super::auth::caller::Caller;
-use super::operation::answer_to;
+use super::operation::{answer_to, method_of};
 use super::pacing::Permit;
 use super::writes::revision_of;
 use super::{Deadline, Engine, EngineError, Inner, TURN, counters, deadline_exceeded};
 use crate::consensus::{Appliers, Flow, ForwardError, ForwardHandler, Load, Role};
 use crate::limits::{FORWARD_RETRY_PAUSE, PLAN_ANSWER_BYTES_MAX};
 use crate::state_machine::StateMachine as _;
-use crate::state_machine::kv::{Author, Need, Store, has_increment};
+use crate::state_machine::kv::{Author, Denied, Need, Store, has_increment};
 use crate::storage::versions::StoreState;
 
 /// Random lease ids are below this. They, and the ids that are counted up from the greatest, stay exact as numbers in
@@ -41,16 +44,12 @@ impl Engine {
             let engine = engine.upgrade().map(|inner| Self { inner, caller: None });
             async move {
                 let answer = match (engine, v1::ForwardedCall::decode(call)) {
-                    (Some(engine), Ok(v1::ForwardedCall { call: Some(call), author, client })) => {
-                        let engine = match call {
-                            Call::Operation(_) => engine.on_behalf_of(Caller::forwarded(Author(author))),
-                            // The sender has checked it, and a command is checked again when it is applied.
-                            _ => engine,
-                        };
+                    (Some(engine), Ok(v1::ForwardedCall { call: Some(call), author, client, names_caller })) => {
                         let flow = client.parse().map_or(Flow::Local, Flow::Connection);
                         #[cfg(feature = "fault-points")]
                         let method = method_with_fault_points(flow, &call);
-                        let run = engine.run_here(flow, call, Deadline::now() + patience);
+                        let run =
+                            engine.run_forwarded(flow, call, Author(author), names_caller, Deadline::now() + patience);
                         #[cfg(feature = "fault-points")]
                         let run = crate::faults::around_write(method, run);
                         run.await
@@ -77,6 +76,37 @@ impl Engine {
         self.inner.consensus.serve_forwarded(handler, appliers);
     }
 
+    /// Serves a call from another member, if its author may make it. See [`v1::ForwardedCall`] for the arguments.
+    async fn run_forwarded(
+        self,
+        flow: Flow,
+        call: Call,
+        author: Author,
+        names_caller: bool,
+        deadline: Deadline,
+    ) -> Result<Answer, EngineError> {
+        let engine = match &call {
+            Call::Command(command) | Call::CounterCommand(command) => {
+                match self.leave_denial_to_leader(self.permit_forwarded_command(command)) {
+                    Ok(()) => self,
+                    // As if it had been applied: only in that form does every version recognize the reason.
+                    Err(EngineError::Refused(denied)) => {
+                        let reply = Some(Reply::Error(denied.into()));
+                        let reply = v1::CommandReply { revision: self.revision().get(), reply };
+                        return Ok(Answer::Reply(reply.encode_to_vec().into()));
+                    }
+                    Err(error) => return Err(error),
+                }
+            }
+            call if names_caller || matches!(call, Call::Operation(_)) => {
+                self.on_behalf_of(Some(Caller::forwarded(author, names_caller)))
+            }
+            // An older member has checked it, and names no author.
+            _ => self,
+        };
+        engine.run_here(flow, call, deadline).await
+    }
+
     /// Proposes a command on the member that leads. On return its effects can be read here, unless that takes too long.
     pub(super) async fn propose_on_leader(
         &self,
@@ -99,8 +129,9 @@ impl Engine {
         command: Command,
         deadline: Deadline,
     ) -> Result<answer::Reply, EngineError> {
-        let run = |call| self.run_on_leader_once(call, deadline);
-        let (header, reply) = self.propose_by(command, None, deadline, run).await?;
+        let run = |call| self.attempt_on_leader(call, deadline);
+        let proposed = self.propose_by(command, None, deadline, run).await;
+        let (header, reply) = proposed.map_err(|error| self.explain_attempt(error, deadline))?;
         answer_to(header, reply)
     }
 
@@ -110,25 +141,26 @@ impl Engine {
         command: Command,
         paced: Option<Flow>,
         deadline: Deadline,
-        run: impl FnOnce(Call) -> F,
+        run: impl Fn(Call) -> F,
     ) -> Result<(Option<v1::ResponseHeader>, Reply), EngineError> {
         let event = self.audited_command(&command);
-        let proposed = self.propose_unaudited_by(command, paced, deadline, run).await;
+        let proposed =
+            self.recheck_denial(deadline, || self.propose_unaudited_by(&command, paced, deadline, &run)).await;
         self.write_event(event, proposed.as_ref().map(|(header, _)| revision_of(header.as_ref())));
         proposed
     }
 
     async fn propose_unaudited_by<F: Future<Output = Result<Answer, EngineError>>>(
         &self,
-        command: Command,
+        command: &Command,
         paced: Option<Flow>,
         deadline: Deadline,
-        run: impl FnOnce(Call) -> F,
+        run: &impl Fn(Call) -> F,
     ) -> Result<(Option<v1::ResponseHeader>, Reply), EngineError> {
-        self.know_lease(&command, deadline).await?;
+        self.know_lease(command, deadline).await?;
+        let encoded = self.check_and_encode(command.clone(), None, &mut BytesMut::new())?;
         // The leader checks a forwarded command only against the disks: it alone knows which members get the log.
-        self.check_quota(&command)?;
-        let encoded = self.prepare(command, None, &mut BytesMut::new())?;
+        self.check_quota(command)?;
         let permit = match paced {
             Some(flow) => Some(self.pace(flow, &encoded, deadline).await?),
             None => None,
@@ -217,9 +249,8 @@ impl Engine {
     /// # Errors
     /// As [`put`](Self::put), but any member may be asked.
     pub async fn renew_anywhere(&self, leases: Vec<u64>, deadline: Deadline) -> Result<Vec<u64>, EngineError> {
-        self.permit_renewal(&leases)?;
         let renewals = v1::LeaseRenewals { leases, kept: true };
-        match self.run_on_leader(Call::Renewals(renewals), deadline).await? {
+        match self.ask_leader(Call::Renewals(renewals), deadline).await? {
             Answer::Renewed(renewed) => Ok(renewed.ttl_ms),
             _ => Err(EngineError::Stopped),
         }
@@ -227,9 +258,8 @@ impl Engine {
 
     /// Renews a lease, without a retry, and returns its time to live in milliseconds; 0: there is no such lease.
     pub(super) async fn renew_on_leader(&self, lease: u64, deadline: Deadline) -> Result<u64, EngineError> {
-        self.permit_renewal(&[lease])?;
         let renewals = v1::LeaseRenewals { leases: vec![lease], kept: true };
-        match self.run_on_leader_once(Call::Renewals(renewals), deadline).await? {
+        match self.ask_leader_once(Call::Renewals(renewals), deadline).await? {
             Answer::Renewed(renewed) => renewed.ttl_ms.first().copied().ok_or(EngineError::Stopped),
             _ => Err(EngineError::Stopped),
         }
@@ -244,14 +274,26 @@ impl Engine {
         request: v1::LeaseTimeToLiveRequest,
         deadline: Deadline,
     ) -> Result<v1::LeaseTimeToLiveResponse, EngineError> {
-        self.permit_need(Need::Name)?;
-        match self.run_on_leader(Call::TimeToLive(request), deadline).await? {
+        match self.ask_leader(Call::TimeToLive(request), deadline).await? {
             Answer::TimeToLive(response) => {
                 self.wait_until_applied_here(response.header, deadline).await;
-                self.permit_lease_keys(&response).map(|()| response)
+                self.permit_keys_from_leader(&response, deadline).await.map(|()| response)
             }
             _ => Err(EngineError::Stopped),
         }
+    }
+
+    /// Checks the keys of a lease that the leader has listed. The leader has no access file, and one of version 0.4.0 or
+    /// older checks nothing. A key may be newer than the permissions that this member knows, so it catches up first.
+    async fn permit_keys_from_leader(
+        &self,
+        lease: &v1::LeaseTimeToLiveResponse,
+        deadline: Deadline,
+    ) -> Result<(), EngineError> {
+        if !lease.keys.is_empty() && self.caller.is_some() && !self.is_leader() {
+            self.catch_up(deadline).await?;
+        }
+        self.permit_lease_keys(lease)
     }
 
     /// As [`place_member`](Self::place_member), on any member, if the caller may change the membership.
@@ -260,8 +302,7 @@ impl Engine {
         placement: v1::MemberPlacement,
         deadline: Deadline,
     ) -> Result<(), EngineError> {
-        self.permit_admin()?;
-        self.run_on_leader(Call::Placement(placement), deadline).await.map(drop)
+        self.ask_leader(Call::Placement(placement), deadline).await.map(drop)
     }
 
     /// Changes the membership, on any member. If the leader itself is to go, the next one does it.
@@ -272,36 +313,53 @@ impl Engine {
     ) -> Result<v1::ChangeMemberResponse, EngineError> {
         let change = Some(change);
         let request = operation::Request::ChangeMember(v1::ChangeMemberRequest { change, force: false });
-        let leader = self.on_behalf_of(Caller::forwarded(self.permit_request(&request)?));
+        let method = method_of(&request);
         let operation = v1::Operation { request: Some(request), ..v1::Operation::default() };
-        match leader.run_on_leader(Call::Operation(operation), deadline).await? {
+        match self.audit(method, self.ask_leader(Call::Operation(operation), deadline).await)? {
             Answer::Answered(v1::Answer { reply: Some(answer::Reply::ChangeMember(changed)), .. }) => Ok(changed),
             _ => Err(EngineError::Stopped),
         }
     }
 
     /// Has the leader do an operation that is no command, without a retry.
-    pub(super) async fn ask_leader(
+    pub(super) async fn operate_on_leader(
         &self,
         request: operation::Request,
         deadline: Deadline,
     ) -> Result<answer::Reply, EngineError> {
-        let author = self.permit_request(&request)?;
         let operation = v1::Operation { request: Some(request), ..v1::Operation::default() };
-        let leader = self.on_behalf_of(Caller::forwarded(author));
-        let answer = leader.attempt_on_leader(Call::Operation(operation), deadline).await;
-        match answer.map_err(|error| self.explain_attempt(error, deadline))? {
-            Answer::Answered(v1::Answer { reply: Some(reply), .. }) => {
-                // By the file that only this node has.
-                self.permit_reply(&reply).map(|()| reply)
-            }
-            _ => Err(EngineError::Stopped),
+        let Answer::Answered(v1::Answer { reply: Some(reply), .. }) =
+            self.ask_leader_once(Call::Operation(operation), deadline).await?
+        else {
+            return Err(EngineError::Stopped);
+        };
+        if let answer::Reply::LeaseTimeToLive(lease) = &reply {
+            self.permit_keys_from_leader(lease, deadline).await?;
         }
+        Ok(reply)
     }
 
-    /// Has the leader serve a call, without a retry.
-    pub(super) async fn run_on_leader_once(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
-        self.attempt_on_leader(call, deadline).await.map_err(|error| self.explain_attempt(error, deadline))
+    /// Has the leader serve a call that is no command, on behalf of the caller.
+    async fn ask_leader(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
+        let attempt = || async { self.as_author_of(&call)?.run_on_leader(call.clone(), deadline).await };
+        self.recheck_denial(deadline, attempt).await
+    }
+
+    /// The same without a retry.
+    async fn ask_leader_once(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
+        let attempt = || async { self.as_author_of(&call)?.attempt_on_leader(call.clone(), deadline).await };
+        self.recheck_denial(deadline, attempt).await.map_err(|error| self.explain_attempt(error, deadline))
+    }
+
+    /// Checks a call that is no command, and returns the engine that acts for the caller as the leader will know it.
+    fn as_author_of(&self, call: &Call) -> Result<Self, EngineError> {
+        let author = match call {
+            Call::Renewals(renewals) => self.permit_renewal(&renewals.leases),
+            Call::TimeToLive(_) => self.permit_need(Need::Name),
+            Call::Operation(v1::Operation { request: Some(request), .. }) => self.permit_request(request),
+            _ => self.permit_need(Need::Admin),
+        }?;
+        Ok(self.on_behalf_of(Some(Caller::forwarded(author, true))))
     }
 
     /// What no leader has taken is refused as by any node that does not lead: the node itself is well. The application
@@ -394,7 +452,7 @@ impl Engine {
             call => call,
         };
         let increments = matches!(call, Call::CounterCommand(_));
-        let call = v1::ForwardedCall { call: Some(call), author: author.0, client }.encode_to_vec();
+        let call = v1::ForwardedCall { call: Some(call), author: author.0, client, names_caller: true }.encode_to_vec();
         let answer = match self.inner.consensus.forward_in(flow, call.into(), patience).await {
             Ok(answer) => v1::ForwardedAnswer::decode(answer).ok().and_then(|answer| answer.answer),
             Err(ForwardError::NotTaken(reason)) => return Err(self.unavailable(reason)),
@@ -407,6 +465,11 @@ impl Engine {
             // A leader gives no message for a call that it does not know.
             Some(Answer::Error(error)) if increments && error.message.is_empty() => {
                 Err(counters::too_old("the leader"))
+            }
+            Some(Answer::Error(v1::ForwardedError { detail: Some(detail), .. }))
+                if detail.code == ErrorCode::Unauthenticated.number() =>
+            {
+                Err(if author == Author::default() { Denied::Nobody } else { Denied::Token }.into())
             }
             Some(Answer::Error(error)) => {
                 let unknown = || v1::ErrorDetail::of(ErrorCode::Internal, v1::Outcome::Unknown);
@@ -426,6 +489,7 @@ impl Engine {
             }
             Call::DiskReport(report) => Answer::FullDisks(self.inner.disks.take_report(report)),
             Call::Placement(placement) => {
+                self.leave_denial_to_leader(self.permit_admin())?;
                 self.place_member(placement, deadline).await?;
                 Answer::Answered(v1::Answer::default())
             }

@@ -66,10 +66,7 @@ impl Engine {
             match self.read_now(read_time, &read) {
                 Ok(found) => return Ok(found),
                 Err(Next::Wait(lack)) => self.wait_for(lack, deadline).await?,
-                Err(_) => {
-                    self.check_data()?;
-                    return Ok(self.inner.kv.with_store(&read));
-                }
+                Err(_) => return self.inner.kv.with_store(|store| self.check_data(store).map(|()| read(store))),
             }
         }
     }
@@ -77,7 +74,8 @@ impl Engine {
     /// Reads from memory, or tells what to do first.
     fn read_now<T>(&self, read_time: ReadTime, read: impl FnOnce(&Store) -> T) -> Result<T, Next> {
         self.inner.kv.with_store(|store| match next(store, v1::ReadOptions::default(), read_time) {
-            Next::Answer => Ok(read(store)),
+            Next::Answer if self.has_joined(store) => Ok(read(store)),
+            Next::Answer => Err(Next::NoData),
             next => Err(next),
         })
     }

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use d_engine_proto::v1::{self, answer::Reply, command::Command, compact_request::Target};
+use d_engine_proto::v1::{self, command::Command, command_reply::Reply, compact_request::Target, operation::Request};
 
+use super::writes::revision_of;
 use super::{Deadline, Engine, EngineError};
 use crate::consensus::Appliers;
 
@@ -14,6 +15,17 @@ impl Engine {
     /// # Errors
     /// As [`put`](Self::put).
     pub async fn compact(
+        &self,
+        request: v1::CompactRequest,
+        deadline: Deadline,
+    ) -> Result<v1::CompactResponse, EngineError> {
+        let event = self.audited_request(&Request::Compact(request));
+        let compacted = self.compact_unaudited(request, deadline).await;
+        self.write_event(event, compacted.as_ref().map(|response| revision_of(response.header.as_ref())));
+        compacted
+    }
+
+    async fn compact_unaudited(
         &self,
         request: v1::CompactRequest,
         deadline: Deadline,
@@ -39,8 +51,8 @@ impl Engine {
                 }
             }
         };
-        match self.write(command, deadline).await? {
-            Reply::Compact(response) => Ok(response),
+        match self.propose_unaudited(command, deadline).await? {
+            (header, Reply::Compact(response)) => Ok(v1::CompactResponse { header, ..response }),
             _ => Err(EngineError::Stopped),
         }
     }

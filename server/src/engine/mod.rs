@@ -21,6 +21,7 @@ mod disk;
 mod error;
 mod etcd;
 mod forwarding;
+mod joining;
 mod lease;
 mod local;
 mod maintenance;
@@ -71,6 +72,7 @@ use auth::login::Logins;
 use backup::Backups;
 use check::Checks;
 use disk::Disks;
+use joining::Joined;
 use lease::expiry::Expirer;
 use lease::keeper::LeaseKeeper;
 use lease::renewals::Renewals;
@@ -145,6 +147,7 @@ struct Inner {
     watches: Option<Hub>,
     config: EngineConfig,
     tuning: Tuning,
+    joined: Joined,
     /// The store is full once it has this many bytes; 0: there is no limit.
     store_bytes_max: AtomicU64,
     expirer: Expirer,
@@ -237,6 +240,7 @@ impl Engine {
                 watches,
                 config,
                 tuning,
+                joined: Joined::default(),
                 store_bytes_max: AtomicU64::new(0),
                 expirer,
                 lease_keeper,

@@ -11,6 +11,8 @@
 //!
 //! A new operation gets a line in [`operations`] below, and says in [`Touches`] which keys it reads and writes.
 
+use std::future::ready;
+
 use bytes::Bytes;
 use d_engine_proto::ErrorCode;
 use d_engine_proto::v1::answer::Reply;
@@ -160,8 +162,8 @@ macro_rules! operations {
             let reply = match applied {
                 $(Applied::$command(response) => Reply::$command(response),)+
                 Applied::Txn(response) => Reply::Txn(response),
-                Applied::Compact(response) => Reply::Compact(response),
-                Applied::Error(_)
+                Applied::Compact(_)
+                | Applied::Error(_)
                 | Applied::LeaseRenewed(_)
                 | Applied::Plan(_)
                 | Applied::Access(_)
@@ -321,26 +323,29 @@ impl Engine {
             Work::Command(command) => self.write(command, deadline).await,
             Work::Query(query) => self.read(query, deadline).await,
             // Boxed, so that frequent calls take no memory for what only these need.
-            Work::Other(request) => {
-                Box::pin(async {
-                    // A login writes its own line, with its user.
-                    let is_login = matches!(request, Request::Login(_));
-                    let event = if is_login { None } else { self.audited(method_of(&request), None) };
-                    let run = async {
-                        self.permit_other(&request)?;
-                        let reply = self.run_other(request, deadline).await?;
-                        self.permit_reply(&reply).map(|()| reply)
-                    };
-                    let done = run.await;
-                    self.write_event(event, done.as_ref().map(|reply| revision_of(header_of(reply).as_ref())));
-                    done
-                })
-                .await
-            }
+            Work::Other(request) => Box::pin(self.permit_and_run(request, deadline)).await,
         };
         #[cfg(feature = "fault-points")]
         crate::faults::reached(crate::faults::BEFORE_REPLY, method).await?;
         reply
+    }
+
+    async fn permit_and_run(&self, request: Request, deadline: Deadline) -> Result<Reply, EngineError> {
+        let event = self.audited_request(&request);
+        let permitted = match request {
+            // They need no quorum.
+            Request::Members(_) | Request::Status(_) => self.permit_other(&request).map(drop),
+            Request::ChangeAccess(_) => self.permit_current_admin(deadline).await,
+            _ => self.recheck_denial(deadline, || ready(self.permit_other(&request).map(drop))).await,
+        };
+        let writes_own_line = matches!(request, Request::Login(_) | Request::ChangeAccess(_) | Request::Compact(_));
+        let done = match permitted {
+            Ok(()) if writes_own_line => return self.run_other(request, deadline).await,
+            Ok(()) => self.run_other(request, deadline).await,
+            Err(error) => Err(error),
+        };
+        self.write_event(event, done.as_ref().map(|reply| revision_of(header_of(reply).as_ref())));
+        done
     }
 
     /// Reads keys. The current state is read on this thread, since the size of the answer is bounded; a past revision is

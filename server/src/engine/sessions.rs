@@ -29,7 +29,7 @@ pub(super) fn encode(mut command: v1::Command, buffer: &mut BytesMut) -> Bytes {
     // The encodings of two parts of a message, concatenated, are an encoding of the whole.
     if session.is_some() {
         let payload_hash = payload_hash(buffer);
-        v1::Command { command: None, session, payload_hash, trace, author }.encode_raw(buffer);
+        v1::Command { command: None, session, payload_hash, trace, author, session_owner: 0 }.encode_raw(buffer);
     } else if trace.is_some() || author != 0 {
         v1::Command { trace, author, ..v1::Command::default() }.encode_raw(buffer);
     }

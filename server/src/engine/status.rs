@@ -127,7 +127,8 @@ impl Engine {
     /// Why this node is not ready; `None` if it is.
     #[must_use]
     pub fn problem(&self) -> Option<String> {
-        availability::problem(&self.inner.consensus)
+        let joining = || self.is_joining().then(|| "this node is new: it is receiving the cluster's data".to_owned());
+        availability::problem(&self.inner.consensus).or_else(joining)
     }
 
     /// Why the state of this node may be stale; `None` if it is current.

@@ -31,7 +31,7 @@ impl Engine {
         proposed
     }
 
-    async fn propose_unaudited(
+    pub(super) async fn propose_unaudited(
         &self,
         command: Command,
         deadline: Deadline,
@@ -88,8 +88,19 @@ impl Engine {
         }
     }
 
-    /// Checks a command, and encodes it for the log, with its trace context, into a part of `buffer`.
+    /// As [`check_and_encode`](Self::check_and_encode), for a command that this node is to propose itself.
+    #[inline]
     pub(super) fn prepare(
+        &self,
+        command: Command,
+        trace: Option<v1::TraceContext>,
+        buffer: &mut BytesMut,
+    ) -> Result<Bytes, EngineError> {
+        self.leave_denial_to_leader(self.check_and_encode(command, trace, buffer))
+    }
+
+    /// Checks a command, and encodes it for the log, with its trace context, into a part of `buffer`.
+    pub(super) fn check_and_encode(
         &self,
         mut command: Command,
         trace: Option<v1::TraceContext>,
@@ -103,12 +114,13 @@ impl Engine {
         let mut command = v1::Command { command: Some(command), session, ..v1::Command::default() };
         self.check_request_size(command.encoded_len())?;
         kv::validate(&command)?;
+        // Before the quota, whose error tells whether a key exists.
+        self.permit_command(&mut command)?;
         // Only the leader refuses: other members name the leader, whose store may have room.
         if self.is_full() && self.inner.consensus.role() == Role::Leader {
             self.refuse_growth(command.command.as_ref())?;
         }
-        let author = self.permit_command(command.command.as_ref().ok_or(EngineError::Stopped)?)?;
-        (command.trace, command.author) = (trace, author.0);
+        command.trace = trace;
         Ok(sessions::encode(command, buffer))
     }
 

@@ -91,7 +91,8 @@ impl Calls {
 
     async fn check(&self, request: Request<Bytes>) -> Answer<Vec<u8>> {
         let (engine, deadline) = (self.gate.engine_for(&request), self.deadlines.of(&request)?);
-        let checked = engine.audit("Maintenance/Check", engine.check(deadline).await).map_err(to_status)?;
+        let checked = engine.leave_denial_to_leader(engine.check(deadline).await);
+        let checked = engine.audit("Maintenance/Check", checked).map_err(to_status)?;
         Ok(Response::new(checked.encode_to_vec()))
     }
 

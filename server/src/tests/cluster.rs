@@ -2,13 +2,20 @@
 
 use std::net::Ipv4Addr;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
-use d_engine_proto::{NodeId, v1};
+use bytes::Bytes;
+use d_engine_proto::{LogIndex, NodeId, v1};
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 
 use crate::config::RaftNodeConfig;
 use crate::consensus::{ConsensusConfig, SnapshotPolicy};
+use crate::state_machine::kv::KvStateMachine;
+use crate::state_machine::{AppliedState, CommittedEntry, StateMachine};
+use crate::storage::{LogPosition, StorageError};
 
 /// How long a test waits for something that comes soon if it comes.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
@@ -60,4 +67,70 @@ pub(crate) fn consensus_config(
         snapshot_directory: directory.join("snapshots"),
         snapshot_policy: SnapshotPolicy::OFF,
     }
+}
+
+/// With a channel in it, the next entry from that index on is not applied until the other end is dropped.
+pub(crate) type Hold = Arc<Mutex<Option<(LogIndex, Receiver<()>)>>>;
+
+/// A store that can be held up.
+pub(crate) struct Held {
+    kv: Arc<KvStateMachine>,
+    hold: Hold,
+}
+
+impl Held {
+    pub(crate) fn new(kv: Arc<KvStateMachine>, hold: Hold) -> Self {
+        Self { kv, hold }
+    }
+}
+
+impl StateMachine for Held {
+    fn applied(&self) -> AppliedState {
+        self.kv.applied()
+    }
+
+    fn durable(&self) -> Option<LogPosition> {
+        self.kv.durable()
+    }
+
+    fn apply(&self, entry: &CommittedEntry) -> Result<Vec<Bytes>, StorageError> {
+        let hold = self.hold.lock().take_if(|(from, _)| entry.position.index >= *from);
+        if let Some((_, hold)) = hold {
+            // Nothing is ever sent.
+            let _ = hold.recv();
+        }
+        self.kv.apply(entry)
+    }
+
+    fn may_block(&self, _entry: &CommittedEntry) -> bool {
+        true
+    }
+
+    fn query(&self, query: Bytes) -> Result<Bytes, StorageError> {
+        self.kv.query(query)
+    }
+
+    fn flush(&self) -> Result<(), StorageError> {
+        self.kv.flush()
+    }
+
+    fn save(&self, directory: &Path) -> Result<AppliedState, StorageError> {
+        self.kv.save(directory)
+    }
+
+    fn restore(&self, directory: &Path) -> Result<(), StorageError> {
+        self.kv.restore(directory)
+    }
+}
+
+/// Holds up the store until the result is dropped.
+pub(crate) fn hold_up(hold: &Hold) -> SyncSender<()> {
+    hold_up_from(hold, LogIndex(0))
+}
+
+/// The same once the store has applied all entries before `index`.
+pub(crate) fn hold_up_from(hold: &Hold, index: LogIndex) -> SyncSender<()> {
+    let (release, held) = sync_channel(1);
+    *hold.lock() = Some((index, held));
+    release
 }

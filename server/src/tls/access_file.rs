@@ -51,7 +51,7 @@ pub(crate) struct Permissions {
 
 impl AccessFile {
     /// Reads the file, if the configuration names one.
-    pub(super) fn load(config: &TlsConfig) -> Result<Option<Arc<Self>>, TlsError> {
+    pub(crate) fn load(config: &TlsConfig) -> Result<Option<Arc<Self>>, TlsError> {
         let Some(path) = config.access_file.clone() else { return Ok(None) };
         let in_force = ArcSwap::from_pointee(read(&path)?);
         Ok(Some(Arc::new(Self { path, in_force, failure: Mutex::default() })))

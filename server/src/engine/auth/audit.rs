@@ -1,8 +1,8 @@
 //! The audit log: who did what, when and with which outcome, as one line of JSON for each request. It has neither
 //! values nor secrets.
 //!
-//! The node that received a request writes its line once the outcome is known, on a thread of its own. If the disk is
-//! slow or full, lines are lost and counted, and no request waits.
+//! The node that received a request writes its line once the outcome is known, also if it forwarded the request. A
+//! thread of its own does the writing. If the disk is slow or full, lines are lost and counted, and no request waits.
 
 mod writer;
 
@@ -12,19 +12,21 @@ use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
 
 use d_engine_proto::v1::access_change::Change;
-use d_engine_proto::v1::{self, AccessMode, command::Command};
+use d_engine_proto::v1::{self, AccessMode, command::Command, operation::Request};
 use d_engine_proto::{ErrorCode, NodeId, Revision};
 use serde_json::{Map, Value, json};
 use x509_cert::der::DateTime;
 
 use crate::clock::unix_time;
 use crate::config::AuditScope;
-use crate::engine::operation::method_of_command;
+use crate::engine::operation::{keys_of, method_of, method_of_command};
 use crate::engine::{Engine, EngineError};
 use crate::limits::{AUDIT_KEY_BYTES_MAX, AUDIT_KEYS_MAX, AUDIT_LINES_WAITING_MAX};
 use crate::metrics::Metrics;
 use crate::state_machine::kv::{Denied, Keys, KvError, Touch, Touches, keys_of_command};
 use writer::{Losses, Writer};
+
+const LOGIN: &str = "Access/Login";
 
 /// The audit log of one node.
 pub(in crate::engine) struct Audit {
@@ -110,10 +112,16 @@ impl Engine {
         Some(Box::new(self.event(audit, call, keys, AuditScope::All)))
     }
 
+    /// The same for an operation that is not proposed as it is.
+    pub(in crate::engine) fn audited_request(&self, request: &Request) -> Option<Box<Event>> {
+        let scope = if matches!(request, Request::Compact(_)) { AuditScope::Writes } else { AuditScope::All };
+        Some(Box::new(self.event(self.inner.audit.get()?, method_of(request), keys_of(request), scope)))
+    }
+
     /// Writes the line of a login as `user`. A failed one is written in every scope, also if it was throttled or the
     /// member has no quorum.
     pub(super) fn audit_login(&self, user: &str, outcome: Result<(), &EngineError>) {
-        let Some(mut event) = self.audited("Access/Login", None) else { return };
+        let Some(mut event) = self.audited(LOGIN, None) else { return };
         event.line.insert("user".to_owned(), user.into());
         if outcome.is_err_and(|error| !matches!(error, EngineError::UsersOff)) {
             event.scope = AuditScope::Changes;
@@ -182,10 +190,19 @@ impl Engine {
         // Such a client only asks whether it has to authenticate.
         let is_repeated = matches!(outcome, Err(EngineError::Refused(KvError::Denied(Denied::Nobody))))
             && self.caller.as_ref().is_some_and(|caller| caller.will_log_in());
-        if is_repeated || event.scope > audit.scope && !is_denied {
+        let is_audited_elsewhere = self.caller.as_ref().is_some_and(|caller| caller.is_audited_elsewhere());
+        if is_repeated || is_audited_elsewhere || event.scope > audit.scope && !is_denied {
             return;
         }
         let mut line = event.line;
+        // This member may have caught up since the call began. A permitted call keeps the user of its token, which it
+        // may have revoked. A login has the user that it names.
+        if let Some(caller) = self.caller.as_ref().filter(|_| line["call"] != LOGIN)
+            && (is_denied || !line.contains_key("user") || line["by"] == "certificate")
+        {
+            line.remove("user");
+            line.extend(self.user_of(caller).map(|user| ("user".to_owned(), user.into())));
+        }
         line.insert("time".to_owned(), now().into());
         match outcome {
             Ok(revision) => {
@@ -215,7 +232,7 @@ impl Engine {
 }
 
 /// Whether somebody was refused because of who it is.
-pub(super) fn is_denial(error: &EngineError) -> bool {
+pub(in crate::engine) fn is_denial(error: &EngineError) -> bool {
     matches!(error, EngineError::Forbidden { .. } | EngineError::LoginFailed | EngineError::Refused(KvError::Denied(_)))
 }
 

@@ -18,6 +18,8 @@ pub(crate) struct Caller {
     /// What `tls.access_file` allows. `None`: there is no such file, or `tls.allow_plain` lets the caller pass it by.
     pub(super) file: Option<Permissions>,
     claim: Claim,
+    /// Its certificate, also if it has a token.
+    pub(super) certificate: Option<Arc<Identity>>,
     address: Option<SocketAddr>,
 }
 
@@ -30,8 +32,12 @@ enum Claim {
     Token(Option<Token>),
     Jwt(Result<Verified, Rejection>),
     Certificate(Arc<Identity>),
-    /// The member that forwards the call has checked it.
-    Checked(Author),
+    /// The member that forwards the call has authenticated it.
+    Checked {
+        author: Author,
+        /// Whether that member writes the call to its audit log.
+        is_audited: bool,
+    },
 }
 
 impl Caller {
@@ -56,22 +62,27 @@ impl Caller {
             (None, None) => Claim::Nobody,
         };
         let address = connection.and_then(|connection| connection.address);
-        Some(Arc::new(Self { file, claim, address }))
+        Some(Arc::new(Self { file, claim, certificate: identity.cloned(), address }))
     }
 
     /// Whoever another member has found to be the author.
-    pub(in crate::engine) fn forwarded(author: Author) -> Option<Arc<Self>> {
-        (author != Author::TRUSTED).then(|| Arc::new(Self { file: None, claim: Claim::Checked(author), address: None }))
+    pub(in crate::engine) fn forwarded(author: Author, is_audited: bool) -> Arc<Self> {
+        Arc::new(Self { file: None, claim: Claim::Checked { author, is_audited }, certificate: None, address: None })
+    }
+
+    /// Whether the member that forwards the call writes it to its audit log.
+    pub(super) fn is_audited_elsewhere(&self) -> bool {
+        matches!(self.claim, Claim::Checked { is_audited: true, .. })
     }
 
     /// Whether another member has checked the call.
     pub(super) fn is_forwarded(&self) -> bool {
-        matches!(self.claim, Claim::Checked(_))
+        matches!(self.claim, Claim::Checked { .. })
     }
 
     /// Who a caller was found to be, by [`forwarded`](Self::forwarded).
     pub(in crate::engine) fn checked_author(&self) -> Author {
-        if let Claim::Checked(author) = self.claim { author } else { Author::default() }
+        if let Claim::Checked { author, .. } = self.claim { author } else { Author::default() }
     }
 
     /// Whether it repeats a call that is refused because it is not logged in.
@@ -87,7 +98,7 @@ impl Caller {
             Claim::Token(_) => (user(), "password"),
             Claim::Jwt(token) => (token.as_ref().ok().map(|token| token.user.clone()), "jwt"),
             Claim::Certificate(identity) => (user().or_else(|| Some(identity.subject.clone())), "certificate"),
-            Claim::Checked(_) => (user(), "member"),
+            Claim::Checked { .. } => (user(), "member"),
         }
     }
 
@@ -139,7 +150,7 @@ impl Caller {
                 let user = names.find_map(|name| access.user(name));
                 user.map(|user| Author(user.number)).ok_or(Denied::UnknownUser)
             }
-            Claim::Checked(author) => Ok(*author),
+            Claim::Checked { author, .. } => Ok(*author),
         }
     }
 }

@@ -114,7 +114,9 @@ impl Verified {
         let user = access.user(&self.user).ok_or_else(|| Rejection::UnknownUser { user: self.user.clone() })?;
         match self.revision {
             Some(revision) if revision < user.since => Err(Rejection::OldRevision { revision, needed: user.since }),
-            _ => Ok(Author(user.number)),
+            // A change of the password revokes this token. Under the password's number, the leader sees that too.
+            Some(_) => Ok(Author(user.passwords.first().map_or(user.number, |password| password.number))),
+            None => Ok(Author(user.number)),
         }
     }
 

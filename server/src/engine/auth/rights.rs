@@ -3,8 +3,10 @@
 //! | what | when |
 //! | --- | --- |
 //! | a read | against the store that is read, because permissions may change while a read waits |
-//! | a command | by every member when it is applied, and by the leader before it is proposed |
+//! | a command | before it is proposed, so that a denied one changes nothing, and by every member when it is applied |
 //! | anything else | at its beginning |
+//!
+//! A request that is forwarded is checked by both members: see [`staleness`](super::staleness).
 //!
 //! A request is allowed if `tls.access_file` allows all of it, or if the user's roles do. While authentication is
 //! disabled, only the file counts.
@@ -12,9 +14,11 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
 use d_engine_proto::LeaseId;
 use d_engine_proto::v1::command::Command;
-use d_engine_proto::v1::{self, AccessMode, answer::Reply, operation::Request};
+use d_engine_proto::v1::{self, AccessMode, operation::Request};
+use prost::Message;
 
 use super::caller::Caller;
 use crate::clock::unix_time;
@@ -60,8 +64,19 @@ impl Engine {
         by_file: impl FnOnce(&Permissions) -> Result<(), Forbidden>,
         by_user: impl FnOnce(Author) -> Result<(), Denied>,
     ) -> Result<Author, EngineError> {
+        self.check_data(store)?;
+        self.decide(store, by_file, by_user)
+    }
+
+    /// As [`permit`](Self::permit), even on a member that has not joined yet.
+    fn decide(
+        &self,
+        store: &Store,
+        by_file: impl FnOnce(&Permissions) -> Result<(), Forbidden>,
+        by_user: impl FnOnce(Author) -> Result<(), Denied>,
+    ) -> Result<Author, EngineError> {
         let mode = store.access().mode();
-        let Some(caller) = &self.caller else {
+        let Some(caller) = self.caller.as_ref().filter(|caller| caller.checked_author() != Author::TRUSTED) else {
             return Ok(if mode == AccessMode::Off { Author::default() } else { Author::TRUSTED });
         };
         let by_file = caller.file.as_ref().map(by_file);
@@ -101,7 +116,7 @@ impl Engine {
         store: &Store,
         operation: &dyn Touches,
     ) -> Result<Author, EngineError> {
-        if store.access().mode() == AccessMode::Off && !self.has_file() {
+        if store.access().mode() == AccessMode::Off && !self.has_file() && self.has_joined(store) {
             return Ok(Author::default());
         }
         self.permit_touches_by_rules(store, operation)
@@ -156,31 +171,56 @@ impl Engine {
     /// Checks what every client may do while authentication is disabled, and every user otherwise.
     pub(crate) fn permit_anybody(&self) -> Result<(), EngineError> {
         let is_off = self.inner.kv.with_store(|store| store.access().mode() == AccessMode::Off);
-        if is_off || self.has_valid_provisional_token() { Ok(()) } else { self.permit_need(Need::Name).map(drop) }
+        if is_off || self.has_valid_provisional_token() { Ok(()) } else { self.permit_diagnostics(Need::Name) }
     }
 
-    /// Checks a command, and returns who sends it. A provisional token is enough, since its author is checked again when
-    /// the command is applied.
-    pub(in crate::engine) fn permit_command(&self, command: &Command) -> Result<Author, EngineError> {
-        if !self.inner.kv.has_users() && !self.has_file() {
-            return Ok(Author::default());
-        }
+    /// Checks a request for the status, the members or the metrics. They tell why a member has not joined, so it serves
+    /// them by the permissions that it knows.
+    pub(crate) fn permit_diagnostics(&self, need: Need<'_>) -> Result<(), EngineError> {
         self.inner.kv.with_store(|store| {
-            let by_file = |file: &Permissions| match command {
-                Command::LeaseRevoke(v1::LeaseRevokeRequest { lease, .. }) => {
-                    check_need(file, store, Need::Lease(Right::Write, LeaseId(*lease)))
-                }
-                command => match keys_of_command(command) {
-                    Some(operation) => check_touches(file, operation),
-                    None => file.check(Need::Admin),
-                },
-            };
-            // Another member may not know yet what the user was just allowed. But it counts what the leader would refuse.
-            let knows = self.is_leader() || store.access().mode() == AccessMode::Rehearsal;
-            let by_user = |login| if knows { store.check_command(login, Some(command)) } else { Ok(()) };
-            let permitted = self.permit(store, by_file, by_user);
-            if keys_of_command(command).is_some() { permitted.map_err(without_right) } else { permitted }
+            let author = self.decide(store, |file| file.check(need), |login| store.check_login(login, need))?;
+            self.check_provisional(author, store.access()).map(drop)
         })
+    }
+
+    /// Checks a command and its session, and records in it who sends it. A provisional token is enough, since the author
+    /// is checked again when the command is applied.
+    pub(in crate::engine) fn permit_command(&self, proposal: &mut v1::Command) -> Result<(), EngineError> {
+        if self.inner.kv.has_users() || self.has_file() {
+            self.inner.kv.with_store(|store| {
+                proposal.author = self.author_of(store, proposal.command.as_ref().ok_or(EngineError::Stopped)?)?.0;
+                self.permit_session(store, proposal)
+            })?;
+        }
+        if matches!(proposal.command, Some(Command::SessionRegister(_))) {
+            proposal.session_owner = self.session_owner();
+        }
+        Ok(())
+    }
+
+    /// Who sends a command, if the caller may.
+    fn author_of(&self, store: &Store, command: &Command) -> Result<Author, EngineError> {
+        let by_file = |file: &Permissions| match command {
+            Command::LeaseRevoke(v1::LeaseRevokeRequest { lease, .. }) => {
+                check_need(file, store, Need::Lease(Right::Write, LeaseId(*lease)))
+            }
+            command => match keys_of_command(command) {
+                Some(operation) => check_touches(file, operation),
+                None => file.check(Need::Admin),
+            },
+        };
+        let permitted = self.permit(store, by_file, |login| store.check_command(login, Some(command)));
+        if keys_of_command(command).is_some() { permitted.map_err(without_right) } else { permitted }
+    }
+
+    /// Checks the author of a command that another member has forwarded, as it will be checked when it is applied.
+    pub(in crate::engine) fn permit_forwarded_command(&self, encoded: &Bytes) -> Result<(), EngineError> {
+        if !self.inner.kv.has_users() {
+            return Ok(());
+        }
+        // What cannot be decoded is rejected when it is applied.
+        let Ok(command) = v1::Command::decode(encoded.clone()) else { return Ok(()) };
+        Ok(self.inner.kv.with_store(|store| store.check_author(Author::from(&command), command.command.as_ref()))?)
     }
 
     /// Checks an operation that another member is to do.
@@ -198,9 +238,11 @@ impl Engine {
             // Every client may list the members, and see whether they serve.
             Request::Members(_) | Request::Status(_) => self.permit_anybody().map(|()| Author::default()),
             // What of the answer the caller may see is decided once it is there.
-            Request::ShowAccess(_) | Request::LeaseTimeToLive(_) | Request::LeaseList(_) => {
-                self.permit_need(Need::Name)
-            }
+            Request::ShowAccess(_) | Request::LeaseTimeToLive(_) => self.permit_need(Need::Name),
+            Request::LeaseList(_) => self
+                .inner
+                .kv
+                .with_store(|store| self.check_provisional(self.permit_leases(store, &[])?, store.access())),
             Request::LeaseRenew(v1::LeaseRenewRequest { lease }) => self.permit_renewal(&[*lease]),
             _ => self.permit_need(Need::Admin),
         }
@@ -219,12 +261,12 @@ impl Engine {
     }
 
     /// Checks a list of leases, which a user may have who may read all of their keys.
-    pub(in crate::engine) fn permit_leases(&self, store: &Store, leases: &[LeaseId]) -> Result<(), EngineError> {
+    pub(in crate::engine) fn permit_leases(&self, store: &Store, leases: &[LeaseId]) -> Result<Author, EngineError> {
         let by_user = |login| {
             store.check_login(login, Need::Name)?;
             leases.iter().try_for_each(|lease| store.check_login(login, Need::Lease(Right::Read, *lease)))
         };
-        self.permit(store, |file| file.check(Need::Admin), by_user).map(drop)
+        self.permit(store, |file| file.check(Need::Admin), by_user)
     }
 
     /// Checks the keys that an answer names. The check of the request would not suffice: the lease may get keys while a
@@ -249,14 +291,6 @@ impl Engine {
             };
             self.permit(store, by_file, by_user).map(drop)
         })
-    }
-
-    /// Checks what could not be checked before the answer was there.
-    pub(in crate::engine) fn permit_reply(&self, reply: &Reply) -> Result<(), EngineError> {
-        match reply {
-            Reply::LeaseTimeToLive(lease) => self.permit_lease_keys(lease),
-            _ => Ok(()),
-        }
     }
 
     /// Returns once this node knows all keys of a lease that the caller wants to end, if `tls.access_file` decides about

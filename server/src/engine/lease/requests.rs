@@ -15,7 +15,7 @@ use crate::clock::milliseconds;
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::limits::{CALL_TIMEOUT_DEFAULT, KEEP_ALIVES_PER_STREAM_MAX, KEEP_ALIVES_TOGETHER_MAX};
 use crate::state_machine::StoreTime;
-use crate::state_machine::kv::{KvError, LeaseView, ReadPoint, Store};
+use crate::state_machine::kv::{KvError, LeaseView, Need, ReadPoint, Store};
 
 /// How long a keep-alive of etcd's API waits for other leases of its stream. Well below etcd's shortest TTL, 2 s.
 const BATCH_TIMEOUT: Duration = Duration::from_millis(250);
@@ -157,6 +157,8 @@ impl Engine {
         deadline: Deadline,
     ) -> Result<v1::LeaseTimeToLiveResponse, EngineError> {
         let (store, now) = self.current_store(request.read, deadline).await?;
+        // The caller's token may have been revoked while the read waited.
+        self.permit_need(Need::Name)?;
         let id = LeaseId(request.lease);
         let lease = store.lease(id).ok_or(KvError::LeaseNotFound { lease: id })?;
         let mut keys = Vec::new();
@@ -171,14 +173,15 @@ impl Engine {
             }
         }
         let summary = self.summary(&lease, now);
-        Ok(v1::LeaseTimeToLiveResponse {
+        let response = v1::LeaseTimeToLiveResponse {
             header: self.header(store.revision()),
             lease: summary.lease,
             ttl_ms: summary.ttl_ms,
             remaining_ms: summary.remaining_ms,
             key_count: summary.key_count,
             keys,
-        })
+        };
+        self.permit_lease_keys(&response).map(|()| response)
     }
 
     /// The leases that were granted, up to a page of them.

@@ -8,6 +8,7 @@ use d_engine_proto::LeaseId;
 use d_engine_proto::v1::{self, Consistency, answer::Reply, operation::Request};
 
 use crate::engine::operation::{Query, Work, header_of, is_read, with_header};
+use crate::engine::writes::revision_of;
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::state_machine::kv::KvError;
 
@@ -31,6 +32,8 @@ impl Call {
             Work::Query(query) => by_lease(query.options()),
             Work::Other(Request::LeaseTimeToLive(request)) => by_lease(request.read.unwrap_or_default()),
             Work::Other(Request::LeaseList(request)) => by_lease(request.read.unwrap_or_default()),
+            // This member hashes the password, and forwards the command.
+            Work::Other(Request::ChangeAccess(_)) => false,
             Work::Other(request) => !Self::Rare(request).is_read(),
         };
         needs_leader.then(|| Self::Forwarded(request.clone()))
@@ -72,8 +75,10 @@ async fn forward(engine: &Engine, request: Request, deadline: Deadline) -> Resul
             }
         }
         _ => {
-            let method = crate::engine::operation::method_of(&request);
-            let reply = engine.audit_denial(method, engine.ask_leader(request, deadline).await)?;
+            let event = engine.audited_request(&request);
+            let reply = engine.operate_on_leader(request, deadline).await;
+            engine.write_event(event, reply.as_ref().map(|reply| revision_of(header_of(reply).as_ref())));
+            let reply = reply?;
             // Clients take the node in the header for the one at the address that they asked.
             let own = header_of(&reply).and_then(|header| engine.header(header.revision.into()));
             Ok(with_header(reply, own))

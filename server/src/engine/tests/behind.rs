@@ -1,81 +1,14 @@
 //! The answers of a member that has not applied what others have.
 
-use std::path::Path;
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-
-use bytes::Bytes;
 use d_engine_proto::DetailedStatus;
 use d_engine_proto::v1::answer::Reply;
 use d_engine_proto::v1::watch_client::WatchClient;
 use d_engine_proto::v1::watch_request::Action;
-use parking_lot::Mutex;
 
 use super::pipeline::{ask, get};
 use super::*;
+pub(super) use crate::cluster::{Held, Hold, hold_up};
 use crate::engine::Pipeline;
-use crate::state_machine::{AppliedState, CommittedEntry, StateMachine};
-use crate::storage::{LogPosition, StorageError};
-
-/// With a channel in it, the next entry is not applied until the other end is dropped.
-pub(super) type Hold = Arc<Mutex<Option<Receiver<()>>>>;
-
-/// A store that can be held up.
-pub(super) struct Held {
-    kv: Arc<KvStateMachine>,
-    hold: Hold,
-}
-
-impl Held {
-    pub(super) fn new(kv: Arc<KvStateMachine>, hold: Hold) -> Self {
-        Self { kv, hold }
-    }
-}
-
-impl StateMachine for Held {
-    fn applied(&self) -> AppliedState {
-        self.kv.applied()
-    }
-
-    fn durable(&self) -> Option<LogPosition> {
-        self.kv.durable()
-    }
-
-    fn apply(&self, entry: &CommittedEntry) -> Result<Vec<Bytes>, StorageError> {
-        let hold = self.hold.lock().take();
-        if let Some(hold) = hold {
-            // Nothing is ever sent.
-            let _ = hold.recv();
-        }
-        self.kv.apply(entry)
-    }
-
-    fn may_block(&self, _entry: &CommittedEntry) -> bool {
-        true
-    }
-
-    fn query(&self, query: Bytes) -> Result<Bytes, StorageError> {
-        self.kv.query(query)
-    }
-
-    fn flush(&self) -> Result<(), StorageError> {
-        self.kv.flush()
-    }
-
-    fn save(&self, directory: &Path) -> Result<AppliedState, StorageError> {
-        self.kv.save(directory)
-    }
-
-    fn restore(&self, directory: &Path) -> Result<(), StorageError> {
-        self.kv.restore(directory)
-    }
-}
-
-/// Holds up the store until the result is dropped.
-pub(super) fn hold_up(hold: &Hold) -> SyncSender<()> {
-    let (release, held) = sync_channel(1);
-    *hold.lock() = Some(held);
-    release
-}
 
 /// A leader that has written a key, and a learner.
 async fn start(hold: &Hold) -> Cluster {
@@ -104,7 +37,7 @@ async fn read_in_a_pipeline(engine: &Engine) -> Result<bool, Option<ErrorCode>> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_has_no_data_yet_sends_reads_and_watches_of_the_present_to_others() {
+async fn a_member_that_has_no_data_yet_sends_reads_and_watches_to_others() {
     let hold = Hold::default();
     let release = hold_up(&hold);
     let cluster = start(&hold).await;
@@ -124,9 +57,10 @@ async fn a_member_that_has_no_data_yet_sends_reads_and_watches_of_the_present_to
         engine.watch(&v1::WatchCreate { range, from_revision, ..Default::default() })
     };
     assert_eq!(code(watch(0)), unavailable);
-    assert!(watch(1).is_ok(), "what is to come is the same everywhere");
+    assert_eq!(code(watch(1)), unavailable);
 
     drop(release);
+    within(engine.until_joined()).await;
     within(kv.revisions().wait_for(|revision| *revision >= Revision(1))).await.unwrap();
     assert!(read(engine).await.unwrap().is_some());
     assert_eq!(read_in_a_pipeline(engine).await, Ok(true));
@@ -152,6 +86,7 @@ async fn a_watch_ends_on_a_member_that_hears_its_leader_and_applies_nothing_any_
     let cluster = start(&hold).await;
     let Node { engine, address, .. } = &cluster.0[1];
     within(engine.consensus().leader_changes().wait_for(Option::is_some)).await.unwrap();
+    within(engine.until_joined()).await;
     let _release = hold_up(&hold);
     cluster.0[0].put("other").await;
 
@@ -184,6 +119,7 @@ async fn a_member_that_is_behind_catches_up_before_it_rejects_credentials() {
     change(Change::AddUser(v1::UserPassword { user: "root".to_owned(), password, keep_old: false })).await;
     change(Change::GiveRole(v1::UserRole { user: "root".to_owned(), role: "root".to_owned() })).await;
     change(Change::SetMode(v1::AccessMode::On.into())).await;
+    within(cluster.0[1].engine.until_joined()).await;
     let anonymous = cluster.0[1].engine.on_behalf_of(crate::engine::Caller::new(None, None, None, None));
     until("authentication is enabled there", || anonymous.check_credentials().is_err()).await;
     assert_eq!(code(anonymous.authenticate().await), Some(ErrorCode::Unauthenticated));

@@ -20,7 +20,7 @@ impl Etcd {
     /// Makes a change, and returns the header of its answer.
     async fn change<T>(&self, request: &Request<T>, change: Change) -> Result<Option<ResponseHeader>, Status> {
         let Call { engine, deadline } = self.begin(request).await?;
-        if let Err(refused) = engine.permit_admin() {
+        if let Err(refused) = engine.permit_current_admin(deadline).await {
             engine.write_check("Access/Change", None, Err(&refused));
             return Err(to_status(refused));
         }
@@ -33,7 +33,7 @@ impl Etcd {
     async fn show<T>(&self, request: &Request<T>, everything: bool) -> Result<v1::ShowAccessResponse, Status> {
         let Call { engine, deadline } = self.begin(request).await?;
         if everything {
-            engine.audit_denial("Access/Show", engine.permit_admin()).map_err(to_status)?;
+            engine.audit_denial("Access/Show", engine.permit_current_admin(deadline).await).map_err(to_status)?;
         }
         engine
             .audit("Access/Show", engine.show_access(v1::ShowAccessRequest::default(), deadline).await)

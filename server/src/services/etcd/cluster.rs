@@ -156,7 +156,7 @@ impl Etcd {
     ) -> Result<etcd::MoveLeaderResponse, Status> {
         const CALL: &str = "Cluster/TransferLeadership";
         let (engine, deadline) = (self.gate.engine_for(request), self.deadlines.of(request)?);
-        engine.audit_denial(CALL, engine.permit_admin()).map_err(to_status)?;
+        engine.audit_denial(CALL, engine.permit_current_admin(deadline).await).map_err(to_status)?;
         if engine.consensus().role() != Role::Leader {
             return Err(status(NOT_LEADER));
         }
@@ -180,7 +180,7 @@ impl Etcd {
         let call = self.begin(request).await?;
         let engine: &Engine = &call.engine;
         // First, so that a denial is recorded, and reveals nothing, also if there is no such member.
-        engine.audit_denial(CHANGE, engine.permit_admin()).map_err(to_status)?;
+        engine.audit_denial(CHANGE, engine.permit_current_admin(call.deadline).await).map_err(to_status)?;
         let membership = engine.linearizable_members(call.deadline).await.map_err(to_status)?;
         Ok((call, membership))
     }

@@ -64,6 +64,10 @@ impl Place {
 
     /// As [`take`](Self::take), for a caller without a lease. A request that fails leaves no lease behind.
     async fn take_with_new_lease(engine: Engine, name: Bytes, value: Bytes) -> Result<Self, EngineError> {
+        // Before the grant, so that a denied request changes nothing. The lease's ID may name any key of the queue.
+        let any_key = Step::Delete(v1::PlanDeletion { range: created(&name, None).range, return_previous: true });
+        let plan = v1::Plan { then: vec![v1::PlanStep { step: Some(any_key) }], ..v1::Plan::default() };
+        engine.permit_plan(&plan, step_deadline()).await?;
         let grant = v1::LeaseGrantRequest { ttl_ms: LEASE_TTL_MS, lease: 0, session: None };
         let lease = engine.grant_lease_anywhere(grant, step_deadline()).await?.lease;
         let place = Self::take(engine.clone(), name, lease, value).await;

@@ -12,12 +12,13 @@ use axum::routing::get;
 use crate::engine::Engine;
 use crate::metrics::{CONTENT_TYPE, Figures, Metrics};
 use crate::services::gate::Gate;
+use crate::state_machine::kv::Need;
 
 pub(super) fn route(gate: Gate, metrics: Arc<Metrics>) -> Router {
     let scrape = move |request: Request| async move {
         let engine = gate.engine_with(request.headers(), request.extensions());
         // The metrics tell of everybody's keys and calls.
-        match engine.audit("Metrics", engine.permit_admin()) {
+        match engine.audit("Metrics", engine.permit_diagnostics(Need::Admin)) {
             Ok(()) => answer(&engine, &metrics),
             Err(forbidden) => (StatusCode::FORBIDDEN, forbidden.to_string()).into_response(),
         }

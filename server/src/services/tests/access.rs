@@ -153,4 +153,5 @@ async fn nobody_is_served_by_any_method_but_the_login() {
         asked += 1;
     }
     assert!(asked > 50, "{asked}");
+    assert_eq!(node.engine.revision().get(), 0, "a denied request of etcd's API has used up the first revision");
 }

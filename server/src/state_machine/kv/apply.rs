@@ -9,7 +9,7 @@ use d_engine_proto::v1::{self, AccessMode, command_reply::Reply};
 use d_engine_proto::{Revision, SessionId, Term, limits};
 use prost::Message;
 
-use super::access::{Author, Need, Right};
+use super::access::{Author, Denied, Need, Right};
 use super::budget::{AnswerBudget, EntryBudget};
 use super::command::{Attachment, Call, Command, Proposal, Reviewed};
 use super::counter::has_increment;
@@ -150,14 +150,11 @@ impl Store {
             Ok(command) => command,
             Err(refusal) => return (self.encode(Err(refusal), buffer), None),
         };
-        let author = Author(command.author);
+        let (author, session_owner) = (Author(command.author), command.session_owner);
         let checked = self.check_author(author, command.command.as_ref());
         match (Proposal::try_from(command), checked) {
-            // No session keeps this refusal: the same command may come again with a login.
-            (Ok(Proposal { trace, .. }), Err(denied)) if denied.is_of_nobody() => {
-                (self.encode(Err(denied.into()), buffer), trace)
-            }
-            (Ok(Proposal { call, command, trace }), checked) => {
+            (Ok(Proposal { call, trace, .. }), Err(denied)) => (self.deny(denied, author, call, buffer), trace),
+            (Ok(Proposal { call, command, trace }), Ok(())) => {
                 let user = self.session_user(author);
                 let returns_keys = matches!(command, Command::Write(_) | Command::CompareAndSwap(_) | Command::Txn(_));
                 let compares = match &command {
@@ -167,10 +164,7 @@ impl Store {
                 };
                 let before = self.revision();
                 let apply = |store: &mut Self, buffer: &mut BytesMut| {
-                    let reply = match checked {
-                        Ok(()) => store.apply_command(command, user, changes),
-                        Err(denied) => Err(denied.into()),
-                    };
+                    let reply = store.apply_command(command, user, session_owner, changes);
                     store.encode(reply, buffer)
                 };
                 let mut answer = self.answer_once(call, user, buffer, apply).unwrap_or_else(|refusal| {
@@ -196,20 +190,15 @@ impl Store {
         if let Err(refusal) = rules::validate_usual_put(put) {
             return self.encode(Err(refusal), buffer);
         }
-        let (author, mut denied, mut user) = (Author(put.author), None, 0);
+        let (author, mut user) = (Author(put.author), 0);
+        let call = put.call.map(|(session, payload_hash)| Call::new(session, payload_hash));
         if self.has_limits(author) {
-            denied = self.check_login(author, Need::Keys(Right::Write, Keys::One(put.key))).err();
-            // As in `answer`.
-            if let Some(denied) = denied.take_if(|denied| denied.is_of_nobody()) {
-                return self.encode(Err(denied.into()), buffer);
+            if let Err(denied) = self.check_login(author, Need::Keys(Right::Write, Keys::One(put.key))) {
+                return self.deny(denied, author, call, buffer);
             }
             user = self.session_user(author);
         }
-        let call = put.call.map(|(session, payload_hash)| Call::new(session, payload_hash));
         let answer = self.answer_once(call, user, buffer, |store, buffer| {
-            if let Some(denied) = denied {
-                return store.encode(Err(denied.into()), buffer);
-            }
             match store.in_one_revision(changes, |writer| writer.put(put.key, put.value, Attachment::None)) {
                 Ok(_) => {
                     puts::write_reply(buffer, store.revision().get());
@@ -219,6 +208,17 @@ impl Store {
             }
         });
         answer.unwrap_or_else(|refusal| self.encode(Err(refusal), buffer))
+    }
+
+    /// The answer to a command that is denied. It is the denial, whatever the session has cached.
+    ///
+    /// The session is changed as by any other command, because every released version does that. Only a denial for lack
+    /// of credentials is not kept: the same command may come again with them.
+    fn deny(&mut self, denied: Denied, author: Author, call: Option<Call>, buffer: &mut BytesMut) -> Bytes {
+        let call = call.filter(|_| !denied.is_of_nobody());
+        let denial = self.encode(Err(denied.into()), buffer);
+        let _ = self.answer_once(call, self.session_user(author), buffer, |_, _| denial.clone());
+        denial
     }
 
     /// Applies a command with `apply`, which also encodes the answer, unless its session has the answer already or
@@ -277,7 +277,13 @@ impl Store {
     }
 
     /// Applies one command. An error, also one in the reply, means that nothing changed.
-    fn apply_command(&mut self, command: Command, user: u64, changes: &mut Vec<Change>) -> Result<Reply, KvError> {
+    fn apply_command(
+        &mut self,
+        command: Command,
+        user: u64,
+        session_owner: u64,
+        changes: &mut Vec<Change>,
+    ) -> Result<Reply, KvError> {
         match command {
             Command::Write(write) => {
                 let written = self.in_one_revision(changes, |writer| writer.write(write, &mut AnswerBudget::default()));
@@ -309,6 +315,7 @@ impl Store {
             Command::RegisterSession { ttl_ms } => {
                 let session = SessionId(self.state.last_session.get() + 1);
                 self.sessions.open(session, ttl_ms, self.now(), user)?;
+                self.sessions.set_owner(session, session_owner);
                 self.state.last_session = session;
                 let session = session.get();
                 Ok(Reply::SessionRegister(v1::SessionRegisterResponse { header: None, session, ttl_ms }))

@@ -182,7 +182,7 @@ impl TryFrom<v1::Command> for Proposal {
 
     fn try_from(proposed: v1::Command) -> Result<Self, KvError> {
         rules::validate(&proposed)?;
-        let v1::Command { command, session, payload_hash, trace, author: _ } = proposed;
+        let v1::Command { command, session, payload_hash, trace, author: _, session_owner: _ } = proposed;
         let call = session.map(|session| Call::new(session, payload_hash));
         Ok(Self { call, command: required(command, "command")?.try_into()?, trace })
     }

@@ -35,8 +35,10 @@ struct Session {
     ttl_ms: u64,
     deadline: StoreTime,
     answers: ReplyCache,
-    /// The only user who may use it; 0: whoever comes first.
+    /// The only user whose commands are applied in it; 0: whoever comes first.
     user: u64,
+    /// See [`v1::StoredSession::owner`]. Members may differ in it, so applying a command must never depend on it.
+    owner: u64,
 }
 
 impl Sessions {
@@ -65,6 +67,18 @@ impl Sessions {
         self.deadlines.insert((deadline, id));
         self.dirty.push(id);
         Ok(())
+    }
+
+    /// Records who has opened a session.
+    pub(super) fn set_owner(&mut self, id: SessionId, owner: u64) {
+        if let Some(session) = self.by_id.get_mut(&id) {
+            Arc::make_mut(session).owner = owner;
+        }
+    }
+
+    /// Who has opened a session, or else its user; 0 if neither is known. `None`: there is no such session.
+    pub(super) fn owner(&self, id: SessionId) -> Option<u64> {
+        self.by_id.get(&id).map(|session| if session.owner == 0 { session.user } else { session.owner })
     }
 
     /// Renews a session for its time to live, and returns that.
@@ -137,9 +151,9 @@ impl Sessions {
         })
     }
 
-    /// The record of every session, in the order of ids.
+    /// What all members have of every session, in the order of ids: its record without the owner.
     pub(super) fn records(&self) -> impl Iterator<Item = (SessionId, Vec<u8>)> + '_ {
-        self.by_id.iter().map(|(id, session)| (*id, session.encode()))
+        self.by_id.iter().map(|(id, session)| (*id, v1::StoredSession { owner: 0, ..session.stored() }.encode_to_vec()))
     }
 
     /// Restores a session from its record.
@@ -221,25 +235,29 @@ impl Session {
             answers.insert(sequence, payload_hash, &reply);
         }
         let deadline = StoreTime::from_nanos(stored.deadline_ns);
-        Ok(Self { ttl_ms: stored.ttl_ms, deadline, answers, user: stored.user })
+        Ok(Self { ttl_ms: stored.ttl_ms, deadline, answers, user: stored.user, owner: stored.owner })
     }
-}
 
-impl RecordValue for Session {
-    fn encode(&self) -> Vec<u8> {
+    fn stored(&self) -> v1::StoredSession {
         let mut replies = BytesMut::with_capacity(usize::try_from(self.answers.bytes()).unwrap_or_default());
         let answer = |(sequence, answer): (u64, &Answer)| {
             answer.write(&mut replies);
             let reply = replies.split().freeze();
             v1::StoredAnswer { sequence, payload_hash: answer.payload_hash, reply }
         };
-        let stored = v1::StoredSession {
+        v1::StoredSession {
             ttl_ms: self.ttl_ms,
             deadline_ns: self.deadline.as_nanos(),
             acknowledged_through: self.answers.acknowledged_through(),
             answers: self.answers.iter().map(answer).collect(),
             user: self.user,
-        };
-        stored.encode_to_vec()
+            owner: self.owner,
+        }
+    }
+}
+
+impl RecordValue for Session {
+    fn encode(&self) -> Vec<u8> {
+        self.stored().encode_to_vec()
     }
 }

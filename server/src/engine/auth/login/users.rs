@@ -15,15 +15,26 @@ impl Engine {
         request: v1::ChangeAccessRequest,
         deadline: Deadline,
     ) -> Result<v1::ChangeAccessResponse, EngineError> {
+        let change = self.prepare_change(request.change.unwrap_or_default(), deadline).await;
+        // Once it is proposed, the command has a line in the audit log.
+        let change = change.inspect_err(|error| self.write_check("Access/Change", None, Err(error)))?;
+        let (header, _) = self.propose_on_leader(Command::Access(change), deadline).await?;
+        Ok(v1::ChangeAccessResponse { header })
+    }
+
+    /// The change as the log stores it, if every member can apply it.
+    async fn prepare_change(
+        &self,
+        mut change: v1::AccessChange,
+        deadline: Deadline,
+    ) -> Result<v1::AccessChange, EngineError> {
         self.check_members(Appliers::KnowUsers).await?;
-        let mut change = request.change.unwrap_or_default();
         if let Some(Change::AddUser(user) | Change::SetPassword(user)) = &mut change.change
             && let Some(password) = &mut user.password
         {
             password.form = Some(Form::Stored(self.hashed(password.form.take(), deadline).await?));
         }
-        let (header, _) = self.propose_on_leader(Command::Access(change), deadline).await?;
-        Ok(v1::ChangeAccessResponse { header })
+        Ok(change)
     }
 
     /// Converts a standard bcrypt hash into a password that [`change_access`](Self::change_access) accepts.

@@ -2,7 +2,7 @@
 
 use d_engine_proto::v1::command::Command;
 use d_engine_proto::v1::{self, AccessMode, Denial};
-use d_engine_proto::{ErrorCode, LeaseId};
+use d_engine_proto::{ErrorCode, LeaseId, SessionId};
 
 use super::{Access, User};
 use crate::state_machine::kv::error::KeyText;
@@ -97,6 +97,11 @@ impl Store {
     /// Users and roles.
     pub(crate) fn access(&self) -> &Access {
         &self.access
+    }
+
+    /// See [`v1::StoredSession::owner`]. `None`: there is no such session.
+    pub(crate) fn session_owner(&self, session: SessionId) -> Option<u64> {
+        self.sessions.owner(session)
     }
 
     /// Refuses a command whose author may not give it. Which keys that takes is known only now.

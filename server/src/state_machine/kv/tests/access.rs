@@ -139,7 +139,7 @@ fn every_way_to_other_keys_takes_a_right_to_them() {
 }
 
 #[test]
-fn a_session_is_its_users_and_a_repeated_write_gets_its_first_answer() {
+fn a_session_is_its_users_and_a_denial_comes_before_its_cached_response() {
     let (mut store, app) = with_app();
     change(&mut store, Change::AddUser(user("other", Some(password())))).unwrap();
     change(&mut store, Change::GiveRole(role_of("other", "a"))).unwrap();
@@ -157,12 +157,30 @@ fn a_session_is_its_users_and_a_repeated_write_gets_its_first_answer() {
     run(&mut store, other, None, Command::SessionClose(v1::SessionCloseRequest { session: session.get() }));
 
     change(&mut store, Change::TakeRole(role_of("app", "a"))).unwrap();
-    assert_eq!(write(&mut store, app, 1), first, "it was applied while the user could write");
+    assert_denied(write(&mut store, app, 1), Denial::Right);
     assert_denied(write(&mut store, app, 2), Denial::Right);
     change(&mut store, Change::GiveRole(role_of("app", "a"))).unwrap();
+    assert_eq!(write(&mut store, app, 1), first);
     assert_denied(write(&mut store, app, 2), Denial::Right);
     assert_eq!(refusal(write(&mut store, app, 3)), Ok(()));
     assert_eq!(session, SessionId(1));
+}
+
+/// A member of 0.4.0 skips the field, and must have the same hash.
+#[test]
+fn the_owner_of_a_session_is_stored_but_not_hashed() {
+    let register = |session_owner| {
+        let mut store = Store::default();
+        let register = Command::SessionRegister(v1::SessionRegisterRequest { ttl_ms: 60_000 });
+        let effects = store.apply(&entry(1, &[v1::Command { session_owner, ..v1::Command::from(register) }]));
+        (store, effects)
+    };
+    let ((store, effects), (older, _)) = (register(7), register(0));
+    assert_eq!(store.hash(), older.hash());
+    let mut restored = Store::default();
+    let record = effects.records[0].value.as_ref().unwrap().encode();
+    restored.sessions.restore(SessionId(1), &record.into()).unwrap();
+    assert_eq!(restored.session_owner(SessionId(1)), Some(7));
 }
 
 #[test]

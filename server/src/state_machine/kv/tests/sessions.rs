@@ -22,7 +22,7 @@ fn store() -> Store {
 
 fn call(sequence: u64, acknowledged_through: u64, command: Command) -> v1::Command {
     let session = Some(v1::SessionCall { session: 1, sequence, acknowledged_through });
-    v1::Command { command: Some(command), session, payload_hash: 7, trace: None, author: 0 }
+    v1::Command { command: Some(command), session, payload_hash: 7, trace: None, ..v1::Command::default() }
 }
 
 fn put_k() -> Command {

@@ -1,0 +1,75 @@
+//! A session belongs to the caller that opened it. To any other caller, except one with all permissions, it does not
+//! exist.
+//!
+//! The member that receives a request checks that, because only it knows the caller's certificate. It may do so even if
+//! it is behind: a session never changes its owner, and no ID is given twice. The check cannot be part of applying a
+//! command, because members of version 0.4.0 and older would apply the command differently.
+
+use d_engine_proto::SessionId;
+use d_engine_proto::v1::{self, AccessMode, command::Command};
+
+use super::caller::{Caller, sha256};
+use crate::engine::{Engine, EngineError};
+use crate::state_machine::kv::{Access, Author, KvError, Store};
+
+/// Set in the owner that stands for a certificate, and in the number of no user.
+const CERTIFICATE: u64 = 1 << 63;
+
+/// An ID that no session ever has.
+const NO_SESSION: u64 = u64::MAX;
+
+impl Engine {
+    /// The owner of a session that the caller opens: see [`v1::StoredSession::owner`].
+    pub(super) fn session_owner(&self) -> u64 {
+        let Some(caller) = &self.caller else { return Author::TRUSTED.0 };
+        let user = self.inner.kv.with_store(|store| user_number(caller, store.access()));
+        user.or_else(|| certificate_number(caller)).unwrap_or(0)
+    }
+
+    /// Rejects a command in a session that is not the caller's. The command must have its author.
+    pub(super) fn permit_session(&self, store: &Store, command: &mut v1::Command) -> Result<(), EngineError> {
+        let Some(caller) = &self.caller else { return Ok(()) };
+        if store.access().mode() != AccessMode::On && !self.has_file() {
+            return Ok(());
+        }
+        let is_of_user = ![0, Author::TRUSTED.0].contains(&command.author);
+        let may_use = |session| match store.session_owner(SessionId(session)) {
+            // A later ID may be given to any caller before the command is applied.
+            None => SessionId(session) <= store.state().last_session,
+            // Opened without credentials, or under an older version, perhaps by a caller with all permissions.
+            Some(0) => !is_of_user,
+            Some(owner) if owner & CERTIFICATE != 0 => certificate_number(caller) == Some(owner),
+            Some(owner) => user_number(caller, store.access()) == Some(owner),
+        };
+        let session = match &mut command.command {
+            Some(Command::SessionClose(close)) if !may_use(close.session) => {
+                // Closing a session that does not exist succeeds.
+                close.session = NO_SESSION;
+                None
+            }
+            Some(Command::SessionRenew(renew)) => Some(renew.session),
+            _ => command.session.map(|call| call.session),
+        };
+        match session.filter(|session| !may_use(*session)) {
+            Some(session) => Err(KvError::SessionExpired { session: SessionId(session) }.into()),
+            None => Ok(()),
+        }
+    }
+}
+
+/// The number of the caller's user, which outlasts its passwords.
+fn user_number(caller: &Caller, access: &Access) -> Option<u64> {
+    Some(access.login(caller.login(access).ok()?.0)?.number)
+}
+
+/// Stands for the names in the caller's certificate, so it outlasts a renewal. It is stored: it must be the same in
+/// every version.
+fn certificate_number(caller: &Caller) -> Option<u64> {
+    let identity = caller.certificate.as_ref()?;
+    let mut names = Vec::new();
+    for name in identity.common_name.iter().chain(&identity.names) {
+        names.extend((name.len() as u64).to_be_bytes());
+        names.extend(name.as_bytes());
+    }
+    Some(u64::from_be_bytes(*sha256(&names).first_chunk()?) | CERTIFICATE)
+}

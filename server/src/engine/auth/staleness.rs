@@ -1,0 +1,73 @@
+//! Decisions of a member that may be behind the leader.
+//!
+//! What such a member permits, the leader checks again, under the author that the forwarded request names. What it
+//! would deny, or the leader has denied, it checks again itself once it has caught up. So the caller gets the leader's
+//! decision, in the same words and with the same audit line on every member, or is told that the member is unavailable.
+//!
+//! Requests that a member serves from its own state, without a quorum, do not come here: see `SECURITY.md`.
+
+use d_engine_proto::v1::Consistency;
+
+use super::audit::is_denial;
+use crate::engine::reads::read_barrier;
+use crate::engine::{Deadline, Engine, EngineError};
+use crate::state_machine::kv::KvError;
+
+impl Engine {
+    /// Whether an error may only mean that this member lacks recent entries. A caller without credentials gains nothing
+    /// from them, and must not make the cluster work.
+    fn may_be_stale(&self, error: &EngineError) -> bool {
+        let depends_on_state = match error {
+            EngineError::Refused(KvError::SessionExpired { .. }) => true,
+            EngineError::Unavailable { .. } => self.is_joining(),
+            error => is_denial(error) && self.caller.as_ref().is_none_or(|caller| caller.has_credentials()),
+        };
+        depends_on_state && !self.is_leader()
+    }
+
+    /// Passes on the result of a request that only the leader serves. Another member names the leader instead of
+    /// denying the request.
+    #[inline]
+    pub(crate) fn leave_denial_to_leader<T>(&self, result: Result<T, EngineError>) -> Result<T, EngineError> {
+        result.map_err(|error| if self.may_be_stale(&error) { self.not_leading() } else { error })
+    }
+
+    /// Makes an attempt, and if that is denied although this member may be behind, catches up and makes one more.
+    pub(in crate::engine) async fn recheck_denial<T, F: Future<Output = Result<T, EngineError>>>(
+        &self,
+        deadline: Deadline,
+        attempt: impl Fn() -> F,
+    ) -> Result<T, EngineError> {
+        let mut has_caught_up = false;
+        loop {
+            match attempt().await {
+                Err(error) if !has_caught_up && self.may_be_stale(&error) => {}
+                done => return done,
+            }
+            // Boxed, so that permitted requests do not carry its size.
+            Box::pin(read_barrier(self.consensus(), Consistency::Linearizable, deadline)).await?;
+            has_caught_up = true;
+        }
+    }
+
+    /// Makes a check by the permissions that are in force now: a member that may be behind catches up first. For
+    /// requests that would do work, or change something, before the leader has checked them.
+    pub(in crate::engine) async fn permit_current(
+        &self,
+        deadline: Deadline,
+        check: impl Fn() -> Result<(), EngineError>,
+    ) -> Result<(), EngineError> {
+        match check() {
+            Err(error) if !self.may_be_stale(&error) => return Err(error),
+            Ok(()) if self.is_leader() => return Ok(()),
+            _ => {}
+        }
+        self.catch_up(deadline).await?;
+        check()
+    }
+
+    /// As [`permit_admin`](Self::permit_admin), by the permissions that are in force now.
+    pub(crate) async fn permit_current_admin(&self, deadline: Deadline) -> Result<(), EngineError> {
+        self.permit_current(deadline, || self.permit_admin()).await
+    }
+}
