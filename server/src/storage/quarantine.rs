@@ -16,8 +16,8 @@ use d_engine_common::text;
 
 use super::directory::{DirectoryLock, create_durably, io_error, lock_directory};
 use super::layout::{
-    CORRUPT_FILE, DIVERGED_FILE, LOG_DIRECTORY, NEW_CLUSTER_FILE, QUARANTINE_DIRECTORY, SNAPSHOT_DIRECTORY,
-    STATE_DIRECTORY,
+    CORRUPT_FILE, DIVERGED_FILE, LOG_DIRECTORY, NEW_CLUSTER_FILE, QUARANTINE_DIRECTORY, ROLLED_BACK_FILE,
+    SNAPSHOT_DIRECTORY, STATE_DIRECTORY,
 };
 use super::versions::is_installed;
 use super::{StorageError, crash_points};
@@ -127,7 +127,7 @@ fn is_mount_point(error: &io::Error) -> bool {
 fn is_node_data(name: &str) -> bool {
     generation(name).is_some()
         || RELOCATABLE.contains(&name)
-        || [STATE_DIRECTORY, DIVERGED_FILE, CORRUPT_FILE, NEW_CLUSTER_FILE].contains(&name)
+        || [STATE_DIRECTORY, DIVERGED_FILE, CORRUPT_FILE, NEW_CLUSTER_FILE, ROLLED_BACK_FILE].contains(&name)
 }
 
 /// The number in `state.NUMBER`. The state may be opened from any such directory: see `versions::generations`.
@@ -221,6 +221,16 @@ mod tests {
             move_aside(root, reason).unwrap();
         }
         assert!(root.join("state.20260807.kept").exists() && !root.join("state.20260807").exists());
+    }
+
+    /// If it stayed, the emptied node would find it corrupt again and never start.
+    #[test]
+    fn a_corrupt_rollback_record_is_moved_with_the_log() {
+        let root = tempfile::tempdir().unwrap();
+        fill(root.path(), "");
+        fs::write(root.path().join(ROLLED_BACK_FILE), "corrupt").unwrap();
+        move_aside(root.path(), "").unwrap();
+        assert!(!root.path().join(ROLLED_BACK_FILE).exists());
     }
 
     #[test]
