@@ -11,7 +11,7 @@
 //! learns of its own votes only by casting them. Both ends see to that, because either may run an earlier release:
 //!
 //! - A member [rejects](check_disclosure) entries, heartbeats and snapshots if its higher vote names their sender, and denies
-//!   a vote [without naming](without_name) the candidate.
+//!   a vote [without naming](without_name) the candidate. The rejection carries the [later term](later_vote).
 //! - A node takes only the term from a response that names it (`wire`, `snapshot_sender`), and rejects a request that names it.
 //!
 //! A member also rejects every request of a data directory that it knows to be [superseded](is_superseded). The
@@ -24,6 +24,9 @@ use crate::consensus::types::{RaftVote, StoredMembership, to_position};
 
 /// No node has this ID.
 const NOBODY: u32 = 0;
+
+/// The metadata in which a rejection carries the member's term.
+const TERM_KEY: &str = "d-engine-term";
 
 /// Whether `vote` is for the node with this ID, whichever process that was.
 pub(crate) fn names(vote: &RaftVote, id: u32) -> bool {
@@ -41,9 +44,19 @@ pub(crate) fn check_disclosure(sent: &RaftVote, own: &RaftVote) -> Result<(), St
     let (id, term) = (sent.leader_id().voted_for, own.leader_id().term);
     if own != sent && names(own, id) {
         let message = format!("a process with node ID {id} has campaigned in the later term {term}");
-        return Err(Status::failed_precondition(message));
+        let mut rejection = Status::failed_precondition(message);
+        rejection.metadata_mut().insert(TERM_KEY, term.into());
+        return Err(rejection);
     }
     Ok(())
+}
+
+/// The vote that a leader adopts if [`check_disclosure`] has rejected its request. The leader must step down as for any
+/// later term. If it was rolled back and then elected in an earlier term, it would otherwise keep leading without that
+/// member, whose log would win a later election and replace everything written since.
+pub(crate) fn later_vote(rejection: &Status) -> Option<RaftVote> {
+    let term = rejection.metadata().get(TERM_KEY)?.to_str().ok()?.parse().ok()?;
+    Some(RaftVote::new(term, NOBODY))
 }
 
 /// Whether the sender's ID has passed to another data directory.

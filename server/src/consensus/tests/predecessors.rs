@@ -11,7 +11,7 @@ use super::*;
 
 /// A follower, and how its leader addresses it.
 struct Follower {
-    _cluster: Cluster,
+    cluster: Cluster,
     client: PeerClient<Channel>,
     route: v1::Route,
     leader: v1::Vote,
@@ -20,7 +20,10 @@ struct Follower {
 
 impl Follower {
     async fn start() -> Self {
-        let cluster = Cluster::start_stable(3).await;
+        Self::of(Cluster::start_stable(3).await).await
+    }
+
+    async fn of(cluster: Cluster) -> Self {
         let leader = cluster.leader().await;
         let info = leader.consensus.leader().unwrap();
         let follower = &cluster.nodes[info.leader_id as usize % 3];
@@ -30,7 +33,7 @@ impl Follower {
         let route = v1::Route { from: to_leader.to, from_incarnation: to_leader.to_incarnation, ..route };
         let leader = v1::Vote { term: info.term, node_id: info.leader_id, committed: true };
         let applied = follower.list.applied().position.unwrap();
-        Self { _cluster: cluster, client, route, leader, applied }
+        Self { cluster, client, route, leader, applied }
     }
 
     /// Sends an append, a heartbeat and a snapshot that the follower does not need.
@@ -73,6 +76,19 @@ async fn a_former_leader_is_never_told_that_its_id_leads_in_a_later_term() {
     }
 }
 
+/// As after the leader's disk was rolled back: the other follower knows nothing of the later term.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_steps_down_for_a_member_that_followed_its_id_in_a_later_term() {
+    let mut follower = Follower::of(Cluster::start_with(&[TIMINGS; 3], 3).await).await;
+    let later = v1::Vote { term: follower.leader.term + 5, ..follower.leader };
+    let [appended, ..] = follower.lead(follower.route, later).await;
+    appended.unwrap();
+    for node in &follower.cluster.nodes {
+        let mut leaders = node.consensus.leader_changes();
+        within(leaders.wait_for(|leader| leader.is_some_and(|leader| leader.term > later.term))).await.unwrap();
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_accepts_no_vote_for_itself_from_another_process() {
     let mut follower = Follower::start().await;
@@ -103,7 +119,7 @@ async fn another_data_directory_with_a_member_s_id_is_heard_only_as_a_later_lead
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_its_leader_can_tell_a_member_that_it_has_diverged() {
-    let Follower { _cluster, mut client, route, .. } = Follower::start().await;
+    let Follower { cluster: _cluster, mut client, route, .. } = Follower::start().await;
     let from = |from| v1::DivergedRequest { route: Some(v1::Route { from, ..route }), ..Default::default() };
     assert_rejected([client.diverged(from(9)).await.map(drop)], "only this node's leader");
     client.diverged(from(route.from)).await.unwrap();
