@@ -22,6 +22,7 @@ use d_engine_server::backup::{
 use d_engine_server::clock::unix_time;
 use d_engine_server::config::LogEngine;
 use d_engine_server::migration::etcd_member_directory;
+use d_engine_server::state_machine::kv::revision_at;
 use d_engine_server::storage::has_log;
 use indicatif::{ProgressBar, ProgressStyle};
 use jiff::Timestamp;
@@ -461,7 +462,7 @@ fn make_node(args: RestoreArgs, format: OutputFormat) -> Result<(), Failure> {
     if args.without_users {
         forget_users(&node.data_directory).map_err(backup_failure)?;
     }
-    if u128::from(revision.get()) > unix_time().as_micros() {
+    if revision > revision_at(unix_time()) {
         output::message(
             "d-engine: warning: the restored revision is ahead of this machine's clock, so a cluster that was restored \
              earlier may have issued greater revisions: if the clock is wrong, set it and restore again; otherwise \

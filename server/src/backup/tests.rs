@@ -12,7 +12,7 @@ use prost::Message;
 
 use super::*;
 use crate::config::LogEngine;
-use crate::state_machine::kv::KvStateMachine;
+use crate::state_machine::kv::{KvStateMachine, revision_at};
 use crate::state_machine::{CommittedEntry, EntryContent, StateMachine, StoreTime};
 use crate::storage::layout::{LOG_DIRECTORY, STATE_DIRECTORY};
 use crate::storage::{Durability, LogPosition, RocksDBStorageEngine, StorageEngine, StorageOperation, Vote, versions};
@@ -101,7 +101,7 @@ fn a_restored_node_begins_a_new_epoch_behind_any_revision_that_was_issued() {
 
     let kv = KvStateMachine::open(&node.data_directory.join(STATE_DIRECTORY)).unwrap();
     let store = kv.current();
-    assert!(store.revision() >= Revision(now * 1_000_000));
+    assert!(store.revision() >= revision_at(std::time::Duration::from_secs(now)));
     assert_eq!(store.compacted(), store.revision(), "older history is compacted");
     assert_eq!((store.key_count(), store.session_count()), (KEYS, 0), "sessions are dropped");
     let lease = store.lease(d_engine_proto::LeaseId(77)).unwrap();

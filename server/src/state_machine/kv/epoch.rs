@@ -8,9 +8,8 @@
 //! not keep alive what belongs to another.
 //!
 //! A backup does not know of the clusters that were restored before, perhaps from a newer backup. Only the clock orders
-//! them all. So the epoch is the time of the restore in seconds since 1970, and revision and ids continue from that time
-//! in microseconds. No cluster issues a million of them a second, so they stay behind the clock, and below 2^53, up to
-//! which every JSON reader represents numbers exactly.
+//! them all. So the epoch is the time of the restore in seconds since 1970, and revision and ids continue from
+//! [`revision_at`] that time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,6 +27,17 @@ use crate::storage::{LogPosition, StorageError};
 /// The least jump of a revision, or of the ids of leases or sessions, that cannot continue from the clock: more than were
 /// issued since the backup. At a million a second, which no cluster reaches, that is twelve days.
 pub const REVISION_GAP: u64 = 1 << 40;
+
+/// The revision from which a store continues that is restored at this time since 1970: 100,000 for each second since 2020.
+///
+/// A cluster stays behind that clock unless it averages more writes a second since its restore. A faster clock would
+/// soon have more than 14 digits, which this one keeps until 2051. Lua's JSON encoder rounds numbers to 14 digits, so a
+/// client such as APISIX would watch from another revision than it means, and skip writes.
+#[must_use]
+pub fn revision_at(unix_time: Duration) -> Revision {
+    const START_OF_2020: Duration = Duration::from_secs(1_577_836_800);
+    Revision(u64::try_from(unix_time.saturating_sub(START_OF_2020).as_micros() / 10).unwrap_or(0))
+}
 
 impl KvStateMachine {
     /// Begins the next restore epoch, in a cluster with this membership whose log begins after `position`. On return it
@@ -74,7 +84,7 @@ impl Store {
         let (current, epoch) = (self.state.revision.get(), self.state.epoch);
         // A restore of etcd's data may raise the revision by too little to tell the old revisions from the new ones.
         let was_bumped = epoch.get() > 0 && current < REVISION_GAP;
-        let jumped_to_clock = (revision.get()..=current).contains(&start_us(epoch));
+        let jumped_to_clock = (revision.get()..=current).contains(&start_of(epoch));
         let jumped_by_gap = current.saturating_sub(revision.get()) >= REVISION_GAP / 2;
         !was_bumped && !jumped_to_clock && !jumped_by_gap
     }
@@ -89,34 +99,48 @@ impl Store {
         for session in sessions {
             self.sessions.close(session);
         }
-        let (now_us, epoch) = (u64::try_from(unix_time.as_micros()).unwrap_or(0), self.state.epoch);
-        let revision = Revision(jump(self.state.revision.get(), epoch, now_us));
+        let (clock, epoch) = (revision_at(unix_time).get(), self.state.epoch);
+        let revision = Revision(jump(self.state.revision.get(), epoch, clock));
         self.state.position = Some(position);
         self.state.membership = Some((position, membership));
         self.state.epoch = Epoch(unix_time.as_secs().max(epoch.get() + 1));
         self.state.revision = revision;
         self.state.compacted = revision;
-        self.state.last_lease = LeaseId(jump(self.state.last_lease.get(), epoch, now_us));
-        self.state.last_session = SessionId(jump(self.state.last_session.get(), epoch, now_us));
+        self.state.last_lease = LeaseId(jump(self.state.last_lease.get(), epoch, clock));
+        self.state.last_session = SessionId(jump(self.state.last_session.get(), epoch, clock));
         let records = self.leases.take_records().chain(self.sessions.take_records()).collect();
         Submission { changes: Default::default(), records, state: self.state.clone() }
     }
 }
 
-/// Where a counter continues that was at `last` in a backup of this `epoch`.
-fn jump(last: u64, epoch: Epoch, now_us: u64) -> u64 {
+/// Where a counter continues that was at `last` in a backup of this `epoch`. `clock` is the [`revision_at`] the restore.
+fn jump(last: u64, epoch: Epoch, clock: u64) -> u64 {
     // A clock that is not set begins in 1970.
-    if now_us > last.max(REVISION_GAP) {
-        return now_us;
+    if clock > last.max(REVISION_GAP) {
+        return clock;
     }
     // The clock is wrong, or the counter comes from elsewhere, as etcd's lease ids do. The age of the epoch still puts a
     // later restore of its backups above an earlier one, if that leaves room among etcd's signed ids.
     let least = last.saturating_add(REVISION_GAP);
-    let later = least.saturating_add(now_us.saturating_sub(start_us(epoch)));
+    let later = least.saturating_add(clock.saturating_sub(start_of(epoch)));
     if later < CHOSEN_LEASE_MAX - REVISION_GAP { later } else { least }
 }
 
-/// When an epoch began, in microseconds since 1970.
-fn start_us(epoch: Epoch) -> u64 {
-    epoch.get().saturating_mul(1_000_000)
+/// The [`revision_at`] the start of an epoch.
+fn start_of(epoch: Epoch) -> u64 {
+    revision_at(Duration::from_secs(epoch.get())).get()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restored_revision_has_at_most_14_digits() {
+        // In 2026 and in 2050.
+        for seconds in [1_767_225_600, 2_524_608_000] {
+            let revision = jump(1, Epoch(0), revision_at(Duration::from_secs(seconds)).get());
+            assert!((2 * REVISION_GAP..10_u64.pow(14)).contains(&revision), "{revision}");
+        }
+    }
 }

@@ -42,7 +42,7 @@ pub use access::{AccessError, Denied};
 pub(crate) use budget::{answered, key_only, key_value};
 pub(crate) use cost::revoked_lease;
 pub(crate) use counter::has_increment;
-pub use epoch::REVISION_GAP;
+pub use epoch::{REVISION_GAP, revision_at};
 pub use error::{KeyText, KvError, ReadError};
 pub use etcd_range::names_one_key;
 pub use hash::STATE_HASH_KIND;
