@@ -99,9 +99,11 @@ pub(crate) async fn run(args: SuperviseArgs) -> Result<ExitCode, Failure> {
             }
             _ => {}
         }
+        // Deadlines are read during the grace period too: a holder that can send no more takes its lock for lost.
+        let pause = if kill_at.is_none() { remaining.min(CLOCK_CHECK_INTERVAL) } else { CLOCK_CHECK_INTERVAL };
         tokio::select! {
             _ = changes.recv() => {}
-            () = sleep(remaining.min(CLOCK_CHECK_INTERVAL)), if kill_at.is_none() => {}
+            () = sleep(pause) => {}
             _ = terminate.recv() => {
                 let now = Instant::now();
                 let patience = if stop_request.is_repeated(now) { Duration::ZERO } else { grace(deadline.remaining()) };

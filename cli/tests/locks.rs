@@ -4,6 +4,12 @@
 
 mod shell;
 
+use std::io::{BufRead, BufReader, IoSlice};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixDatagram;
+
+use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use shell::{Server, run};
 
 /// A command that says when it has begun, and when it gets SIGTERM.
@@ -293,6 +299,41 @@ fn a_command_ends_at_the_deadline_while_its_holder_is_stopped() {
 fn renewals_move_the_deadline_of_a_command() {
     let server = Server::start();
     assert_eq!(server.text(&["lock", "l", "--ttl", "6s", "--", "sh", "-c", "sleep 7; echo done"]), "done\n");
+}
+
+/// This test is the holder, because a real one needs minutes of renewals to fill the socket.
+#[test]
+fn a_supervisor_accepts_renewals_throughout_a_long_grace_period() {
+    let (socket, other_end) = UnixDatagram::pair().unwrap();
+    let (never, input) = (u128::MAX.to_le_bytes(), std::io::stdin());
+    let descriptors = [input.as_fd()];
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    control.push(SendAncillaryMessage::ScmRights(&descriptors));
+    sendmsg(&socket, &[IoSlice::new(&never)], &mut control, SendFlags::empty()).unwrap();
+    let command = "trap 'echo $$' TERM; echo begun; while kill -0 $0; do sleep 0.05; done";
+    let holder = std::process::id().to_string();
+    let mut supervisor = std::process::Command::new(shell::PROGRAM)
+        .args(["supervise", "--holder", &holder, "--grace", "1h", "--", "sh", "-c", command, &holder])
+        .stdin(OwnedFd::from(other_end))
+        .stdout(std::process::Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut lines = BufReader::new(supervisor.stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert_eq!(lines.next().unwrap(), "begun");
+    send("-TERM", &supervisor.id().to_string());
+    let command = lines.next().unwrap();
+
+    socket.set_write_timeout(Some(shell::PATIENCE)).unwrap();
+    // The first time, it may still be handling the signal.
+    for _ in 0..2 {
+        socket.set_nonblocking(true).unwrap();
+        while socket.send(&never).is_ok() {}
+        socket.set_nonblocking(false).unwrap();
+        socket.send(&never).unwrap();
+    }
+    send("-KILL", &command);
+    shell::ended(&mut supervisor);
 }
 
 #[test]
