@@ -45,6 +45,10 @@ impl MembershipTask {
         // Every result below rests on the latest membership, also "nothing to do" and "no such member", which the
         // caller of a repeated change takes for success.
         view.check_complete()?;
+        // Without its lease, this node may have a successor that has changed the membership.
+        if !self.leadership.lease_is_valid() {
+            return Err(ChangeError::NotLeader);
+        }
         let change = match job {
             Job::Change(change) => change,
             Job::Place(placement) => return self.place(&view, placement).await,

@@ -105,6 +105,21 @@ async fn one_node_becomes_three_and_five_and_one_again_without_losing_a_write() 
     assert_eq!(commands, kept);
 }
 
+/// The other voters may have elected a successor, demoted this follower, and added member 7.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_without_a_quorum_reports_no_change_as_made_and_no_member_as_unknown() {
+    let mut cluster = Cluster::start_stable(2).await;
+    let leader = cluster.leader().await.consensus.clone();
+    let follower = cluster.nodes.iter().position(|node| node.consensus.node_id() != leader.node_id()).unwrap();
+    let follower = cluster.nodes.swap_remove(follower);
+    let voter = follower.consensus.node_id();
+    follower.stop().await;
+    until("its lease ends", || !leader.is_leader()).await;
+    for change in [MemberChange::Promote(voter), MemberChange::Remove(NodeId(7))] {
+        assert_eq!(within(leader.change_members(change, false)).await, Err(ChangeError::NotLeader));
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn harmful_membership_changes_and_transfers_are_refused_with_the_reason() {
     let mut cluster = Cluster::start_stable(3).await;
