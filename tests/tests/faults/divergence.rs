@@ -108,9 +108,9 @@ async fn a_check_by_command_finds_it_and_the_status_shows_the_alarm() {
     stops_and_stays_down(&mut cluster, victim).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_corrupt_leader_stops_no_member_and_is_outvoted_when_the_third_voter_returns() {
-    let mut cluster = prepared(3, "[raft.state_machine]\ncheck_interval_ms = 0\n").await;
+/// Three voters: the corrupt leader, a healthy follower, and one that is stopped.
+async fn led_by_a_corrupt_member(extra: &str) -> (Cluster, [u32; 3]) {
+    let mut cluster = prepared(3, &format!("{extra}[raft.state_machine]\ncheck_interval_ms = 0\n")).await;
     let corrupt = corrupt_a_follower(&mut cluster).await;
     cluster.node_mut(corrupt).ready().await;
     let (healthy, absent) = (corrupt % 3 + 1, (corrupt + 1) % 3 + 1);
@@ -122,6 +122,34 @@ async fn a_corrupt_leader_stops_no_member_and_is_outvoted_when_the_third_voter_r
         cluster.leader_now(&[absent]).await.filter(|leader| *leader == corrupt)
     })
     .await;
+    (cluster, [corrupt, healthy, absent])
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_has_copied_a_corrupt_leader_does_not_outvote_the_healthy_one() {
+    let snapshots = "[raft.snapshot]\nmax_log_entries_before_snapshot = 50\nretained_log_entries = 0\n";
+    let (mut cluster, [corrupt, _, absent]) = led_by_a_corrupt_member(snapshots).await;
+    let client = cluster.client(wait::PATIENCE);
+    wait::until("the leader to purge what the third voter lacks", wait::PATIENCE, || async {
+        client.put("more", "value").await.unwrap();
+        cluster.node(corrupt).metric("d_engine_raft_purged_index").await.filter(|index| *index > 60.0)
+    })
+    .await;
+    cluster.node_mut(absent).start();
+    cluster.node(absent).until_logged("installed a snapshot").await;
+    let members = wait::until("a check of all three", wait::PATIENCE, || async {
+        let members = client.check().await.ok()?.members;
+        members.iter().all(|member| member.finding != CheckFinding::Unknown).then_some(members)
+    })
+    .await;
+    assert_eq!(members[corrupt as usize - 1].hash, members[absent as usize - 1].hash);
+    assert!(members.iter().all(|member| member.finding == CheckFinding::Different), "{members:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_corrupt_leader_stops_no_member_and_is_outvoted_when_the_third_voter_returns() {
+    let (mut cluster, [corrupt, healthy, absent]) = led_by_a_corrupt_member("").await;
+    let client = cluster.client(wait::PATIENCE);
     // The second check needs both members, so the first has stopped neither.
     for _ in 0..2 {
         let members = wait::until("a check", wait::PATIENCE, || async { client.check().await.ok() }).await.members;

@@ -62,6 +62,8 @@ pub(crate) struct ReplicationHealth {
     failed: Mutex<BTreeMap<u32, Moment>>,
     /// The members that are storing or installing a snapshot, which has timeouts of its own.
     receiving_snapshot: Mutex<BTreeSet<u32>>,
+    /// The members to which this node has sent a snapshot, until a consistency check has confirmed their state.
+    pub(crate) copies: Mutex<BTreeSet<u32>>,
     problem: Mutex<Option<String>>,
 }
 
@@ -76,6 +78,8 @@ impl ReplicationHealth {
 
     /// The transfer of a snapshot to a member ends when the result is dropped.
     pub(super) fn snapshot_transfer(&self, id: u32) -> SnapshotTransfer<'_> {
+        // Now, because the member may install the snapshot even if its response is lost.
+        self.copies.lock().insert(id);
         SnapshotTransfer { health: self, id }
     }
 
