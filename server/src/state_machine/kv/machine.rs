@@ -358,6 +358,7 @@ impl StateMachine for KvStateMachine {
         let Effects { answers, changes, records, expired, traced } = effects;
         let revision = state.revision;
         self.bytes.store(bytes, Ordering::Relaxed);
+        let changes_access = *self.access.borrow() != access;
         self.publish_access(access);
         // The spans end when this returns: then the changes of their commands can be read here.
         let _spans: Vec<_> =
@@ -378,6 +379,11 @@ impl StateMachine for KvStateMachine {
         }
         self.expired.fetch_add(expired as u64, Ordering::Relaxed);
         self.submit_to_history(Submission { changes, records, state })?;
+        // After a crash, only a leader can tell this node that its last entries were committed. Until then it serves
+        // eventual reads by the permissions on its disk, so those must not be left to gather in memory.
+        if changes_access {
+            self.versions.load().begin_flush();
+        }
         Ok(answers)
     }
 

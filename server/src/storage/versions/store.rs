@@ -211,6 +211,13 @@ impl VersionStore {
         self.parts()?.write_behind.flush()
     }
 
+    /// As [`flush`](Self::flush), without waiting. If the disk refuses, [`failure`](Self::failure) reports that.
+    pub(crate) fn begin_flush(&self) {
+        if let Some(open) = &self.open {
+            open.write_behind.begin_flush();
+        }
+    }
+
     /// Removes the versions that the compactions so far have released. If that leaves at least `garbage_bytes_min` of
     /// garbage, or an earlier process may have left some, also returns its space to the disk, except what a checkpoint
     /// still links. Submitting goes on.

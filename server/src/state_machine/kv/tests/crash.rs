@@ -1,12 +1,14 @@
 //! Kills a process that applies entries, again and again, and checks what it left.
 
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use d_engine_proto::Revision;
+use d_engine_proto::v1::{self, access_change::Change, command::Command};
 
-use super::contents;
 use super::model::Model;
 use super::random::log_entry;
+use super::{contents, entry, put};
 use crate::killed::{index_of, run_and_kill, task, tell};
 use crate::seed::seed;
 use crate::state_machine::StateMachine;
@@ -63,5 +65,21 @@ fn child() {
     for index in index_of(machine.applied().position) + 1.. {
         machine.apply(&log_entry(seed, index)).unwrap();
         tell(machine.applied().position, machine.durable());
+    }
+}
+
+#[test]
+fn a_change_of_permissions_becomes_durable_without_further_writes() {
+    let (directory, timeout) = (tempfile::tempdir().unwrap(), Duration::from_secs(60));
+    let machine = KvStateMachine::open(directory.path()).unwrap();
+    let change = v1::AccessChange { change: Some(Change::AddRole("role".to_owned())) };
+    let commands = [Command::Put(put(b"key", b"value")), Command::Access(change)].map(v1::Command::from);
+    machine.apply(&entry(1, &commands)).unwrap();
+    // A read of the history moves the entry to a memtable, which the passing of time alone does not flush.
+    machine.history().wait_written(Revision(1), timeout).unwrap();
+    let deadline = Instant::now() + timeout;
+    while machine.durable().is_none() {
+        assert!(Instant::now() < deadline, "a crash would bring back the old permissions");
+        std::thread::park_timeout(Duration::from_millis(10));
     }
 }
