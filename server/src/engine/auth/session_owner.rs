@@ -29,10 +29,11 @@ impl Engine {
     /// Rejects a command in a session that is not the caller's. The command must have its author.
     pub(super) fn permit_session(&self, store: &Store, command: &mut v1::Command) -> Result<(), EngineError> {
         let Some(caller) = &self.caller else { return Ok(()) };
-        if store.access().mode() != AccessMode::On && !self.has_file() {
+        let is_of_user = ![0, Author::TRUSTED.0].contains(&command.author);
+        // A user is checked in the dry run too: the leader, which may have ended that, would accept the command.
+        if store.access().mode() != AccessMode::On && !self.has_file() && !is_of_user {
             return Ok(());
         }
-        let is_of_user = ![0, Author::TRUSTED.0].contains(&command.author);
         let may_use = |session| match store.session_owner(SessionId(session)) {
             // A later ID may be given to any caller before the command is applied.
             None => SessionId(session) <= store.state().last_session,

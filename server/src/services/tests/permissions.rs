@@ -265,3 +265,16 @@ async fn no_other_caller_can_read_from_a_session_or_break_it() {
         assert_eq!(stage.leader.kv.current().session_count(), 1, "{name} has closed its session");
     }
 }
+
+/// A member that is behind may still be in the dry run when the leader has enabled authentication.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_user_cannot_use_the_session_of_another_caller_in_the_dry_run() {
+    let stage = Stage::start().await;
+    let change = Some(v1::access_change::Change::SetMode(v1::AccessMode::Rehearsal.into()));
+    let request = v1::ChangeAccessRequest { change: Some(v1::AccessChange { change }) };
+    stage.leader.engine.change_access(request, soon()).await.unwrap();
+    let renew = Operation::SessionRenew(v1::SessionRenewRequest { session: stage::SESSION });
+    let by_user = operate(&stage.leader, stage.client("team"), renew.clone()).await;
+    assert_eq!(by_user, Err(Some(ErrorCode::SessionExpired)));
+    operate(&stage.leader, stage.client("nobody"), renew).await.unwrap();
+}
