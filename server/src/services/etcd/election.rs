@@ -63,11 +63,9 @@ impl Election for Etcd {
         let name = request.into_inner().name;
         tokio::spawn(async move {
             let ended = tokio::select! {
-                // In this order, so that no value is sent after the permission is gone.
                 biased;
                 () = answers.closed() => return,
                 ended = leaderless => ended,
-                denied = permission_lost(&engine, &name) => to_status(denied),
                 ended = observe(&engine, &name, &answers) => match ended {
                     Ok(()) => return,
                     Err(error) => to_status(error),
@@ -103,6 +101,8 @@ type Answers = mpsc::Sender<Result<LeaderResponse, Status>>;
 /// Sends the leader's key, and every change of its value, until nobody listens.
 async fn observe(engine: &Engine, name: &[u8], answers: &Answers) -> Result<(), EngineError> {
     loop {
+        // The read checks the permissions once this member has caught up. Before that, they may be outdated.
+        let denied = permission_lost(engine, name);
         let (head, mut first) = engine.select(created(name, None), true, step_deadline(), as_is).await?;
         let from_revision = head.map_or(0, |header| header.revision) + 1;
         let leader = first.kvs.pop();
@@ -112,26 +112,39 @@ async fn observe(engine: &Engine, name: &[u8], answers: &Answers) -> Result<(), 
         };
         let watch =
             engine.watch_in(&v1::WatchCreate { range, from_revision, ..Default::default() }, &Lane::default())?;
-        if let Some(kv) = leader {
-            if send_leader(engine, answers, kv).await.is_err() || follow(engine, watch, answers).await?.is_err() {
-                return Ok(());
+        let is_gone = async {
+            match leader {
+                Some(kv) => match send_leader(engine, answers, kv).await {
+                    Ok(()) => follow(engine, watch, answers).await.map(|followed| followed.is_err()),
+                    Err(Gone) => Ok(true),
+                },
+                // Until there is a candidate.
+                None => wait_for_change(watch).await.map(|()| false),
             }
-        } else {
-            // Until there is a candidate.
-            wait_for_change(watch).await?;
+        };
+        let is_gone = tokio::select! {
+            // In this order, so that no value is sent after the permission is gone.
+            biased;
+            denied = denied => return Err(denied),
+            is_gone = is_gone => is_gone?,
+        };
+        if is_gone {
+            return Ok(());
         }
     }
 }
 
-/// Returns when the caller may no longer observe the election.
-async fn permission_lost(engine: &Engine, name: &[u8]) -> EngineError {
+/// Resolves when the caller may no longer observe the election. Changes count from this call, not from the first poll.
+fn permission_lost(engine: &Engine, name: &[u8]) -> impl Future<Output = EngineError> {
     let keys = created(name, None);
     let mut changed = engine.rights_changed();
-    loop {
-        changed.await;
-        changed = engine.rights_changed();
-        if let Err(denied) = engine.permit_watch(keys.range.as_ref()) {
-            return denied;
+    async move {
+        loop {
+            changed.await;
+            changed = engine.rights_changed();
+            if let Err(denied) = engine.permit_watch(keys.range.as_ref()) {
+                return denied;
+            }
         }
     }
 }
