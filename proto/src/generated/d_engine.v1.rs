@@ -3251,7 +3251,8 @@ pub enum CheckFinding {
     Unspecified = 0,
     /// The member's state matches the cluster's.
     Same = 1,
-    /// The member's state has diverged.
+    /// The member's state has diverged. Without a majority for any state, all members in the dispute have this finding,
+    /// and none has SAME.
     Different = 2,
     /// The member did not respond in time, or runs a different version.
     Unknown = 3,
@@ -3376,8 +3377,8 @@ pub mod maintenance_client {
             self.inner.unary(req, path, codec).await
         }
         /// Runs a consistency check: every member hashes its state at the same log entry, and the leader compares the hashes.
-        /// A diverged member stops, as it does after a periodic check, unless self-replacement is enabled and no majority of
-        /// the voters agrees on a state. Served by the leader.
+        /// A diverged member stops, as it does after a periodic check, unless no majority agrees on a state. Served by the
+        /// leader.
         pub async fn check(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckRequest>,
@@ -3426,8 +3427,8 @@ pub mod maintenance_server {
             request: tonic::Request<super::CompactRequest>,
         ) -> std::result::Result<tonic::Response<super::CompactResponse>, tonic::Status>;
         /// Runs a consistency check: every member hashes its state at the same log entry, and the leader compares the hashes.
-        /// A diverged member stops, as it does after a periodic check, unless self-replacement is enabled and no majority of
-        /// the voters agrees on a state. Served by the leader.
+        /// A diverged member stops, as it does after a periodic check, unless no majority agrees on a state. Served by the
+        /// leader.
         async fn check(
             &self,
             request: tonic::Request<super::CheckRequest>,
