@@ -10,7 +10,7 @@ use tonic::{Code, Status, Streaming};
 
 use super::{PeerService, stopped};
 use crate::consensus::log::to_raft_snapshot;
-use crate::consensus::peers::predecessor::check_disclosure;
+use crate::consensus::peers::predecessor::snapshot_result;
 use crate::consensus::peers::wire::vote_from_wire;
 use crate::consensus::snapshots::{Manifest, ReceiveError};
 use crate::consensus::types::RaftVote;
@@ -34,7 +34,6 @@ impl PeerService {
         self.admit(begin.route.as_ref(), begin.vote.map(|vote| vote.term)).await?;
         let vote = vote_from_wire(begin.vote)?;
         self.check_vote(&vote)?;
-        let disclosed = |own: RaftVote| check_disclosure(&vote, &own).map(|()| own);
         let promised = self.node.raft.metrics().borrow_watched().vote;
         if begin.manifest_crc32c != crc32c::crc32c(&begin.manifest) {
             return Err(Status::data_loss("the snapshot manifest was corrupted in transit"));
@@ -42,10 +41,10 @@ impl PeerService {
         let manifest = Manifest::decode(&begin.manifest).map_err(Status::invalid_argument)?;
         self.check_agreement(&vote, std::iter::once(manifest.position()))?;
         if promised > vote {
-            return disclosed(promised);
+            return Ok(snapshot_result(vote, promised));
         }
         if self.node.applied.borrow().position >= Some(manifest.position()) {
-            return disclosed(self.promise(vote).await?);
+            return Ok(snapshot_result(vote, self.promise(vote).await?));
         }
         let snapshots = self.snapshots.clone();
         let (transfer, resume) = blocking(move || snapshots.begin(manifest)).await?;
@@ -66,7 +65,7 @@ impl PeerService {
             Ok(snapshots.sweep()?)
         })
         .await?;
-        disclosed(response.vote)
+        Ok(snapshot_result(vote, response.vote))
     }
 
     /// Writes the chunks of a transfer until the snapshot is whole. They go on arriving while the disk is busy.

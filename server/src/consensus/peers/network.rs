@@ -32,7 +32,6 @@ use super::appends::{AnnouncedCommit, Appends, PeerStream, RecentRequesters, ent
 use super::forwarder::{ForwardError, Forwarder};
 use super::identity::LocalIdentity;
 use super::links::{ConnectionClass, Link, Links, reason, within};
-use super::predecessor::later_vote;
 use super::replication_monitor::ReplicationHealth;
 use super::silent_leader::SilentLeaderCheck;
 use super::snapshot_sender::send_snapshot;
@@ -432,11 +431,7 @@ impl Connection {
             self.heartbeats = Some(heartbeats);
             Ok(answer)
         });
-        let answer = answered.await;
-        if let Some(later) = answer.as_ref().err().and_then(later_vote) {
-            return Ok(Err(AppendError::HigherVote(later)));
-        }
-        let answer = answer.map_err(|status| self.unreachable(status))?;
+        let answer = answered.await.map_err(|status| self.unreachable(status))?;
         self.peers.promises.note(self.target, &answer);
         match append_result_from_wire(answer, self.peers.local.node_id)? {
             // openraft knows already, or learns it by its next append.

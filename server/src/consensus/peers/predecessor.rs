@@ -8,25 +8,21 @@
 //! leads in term 3, too ◄─────────╯
 //! ```
 //! A copy of the data directory has the same incarnation, so no check of incarnations can prevent this. Instead, a node
-//! learns of its own votes only by casting them. Both ends see to that, because either may run an earlier release:
+//! learns of its own votes only by casting them. It rejects a request that names it, and a rejection tells it only the
+//! term of a vote that names it. Both ends [remove the name](without_name), because either may run an earlier release.
 //!
-//! - A member [rejects](check_disclosure) entries, heartbeats and snapshots if its higher vote names their sender, and denies
-//!   a vote [without naming](without_name) the candidate. The rejection carries the [later term](later_vote).
-//! - A node takes only the term from a response that names it (`wire`, `snapshot_sender`), and rejects a request that names it.
+//! A plain error would not do in place of that term. A leader that was rolled back and then elected in an earlier term
+//! would keep leading without that member, whose log would win a later election and replace everything written since.
 //!
 //! A member also rejects every request of a data directory that it knows to be [superseded](is_superseded). The
 //! predecessor then hears no leader or loses its quorum, asks the members why, and stops (`membership::bootstrap`).
 
 use d_engine_proto::v1;
-use tonic::Status;
 
 use crate::consensus::types::{RaftVote, StoredMembership, to_position};
 
 /// No node has this ID.
 const NOBODY: u32 = 0;
-
-/// The metadata in which a rejection carries the member's term.
-const TERM_KEY: &str = "d-engine-term";
 
 /// Whether `vote` is for the node with this ID, whichever process that was.
 pub(crate) fn names(vote: &RaftVote, id: u32) -> bool {
@@ -39,24 +35,10 @@ pub(crate) fn without_name(vote: RaftVote, id: u32) -> RaftVote {
     if names(&vote, id) { RaftVote::new(vote.leader_id().term, NOBODY) } else { vote }
 }
 
-/// Checks that the leader with the vote `sent` may be told this node's `own` vote.
-pub(crate) fn check_disclosure(sent: &RaftVote, own: &RaftVote) -> Result<(), Status> {
-    let (id, term) = (sent.leader_id().voted_for, own.leader_id().term);
-    if own != sent && names(own, id) {
-        let message = format!("a process with node ID {id} has campaigned in the later term {term}");
-        let mut rejection = Status::failed_precondition(message);
-        rejection.metadata_mut().insert(TERM_KEY, term.into());
-        return Err(rejection);
-    }
-    Ok(())
-}
-
-/// The vote that a leader adopts if [`check_disclosure`] has rejected its request. The leader must step down as for any
-/// later term. If it was rolled back and then elected in an earlier term, it would otherwise keep leading without that
-/// member, whose log would win a later election and replace everything written since.
-pub(crate) fn later_vote(rejection: &Status) -> Option<RaftVote> {
-    let term = rejection.metadata().get(TERM_KEY)?.to_str().ok()?.parse().ok()?;
-    Some(RaftVote::new(term, NOBODY))
+/// What the leader that sent a snapshot with the vote `sent` may learn of the `receivers` vote. The same vote means
+/// success.
+pub(crate) fn snapshot_result(sent: RaftVote, receivers: RaftVote) -> RaftVote {
+    if receivers == sent { sent } else { without_name(receivers, sent.leader_id().voted_for) }
 }
 
 /// Whether the sender's ID has passed to another data directory.

@@ -11,7 +11,7 @@ use tonic::Status;
 
 use super::links::{ConnectionClass, shared_transfer, within};
 use super::network::Peers;
-use super::predecessor::without_name;
+use super::predecessor::snapshot_result;
 use super::wire::{vote_from_wire, vote_to_wire};
 use crate::consensus::snapshots::{Outgoing, Snapshot};
 use crate::consensus::types::RaftVote;
@@ -39,9 +39,7 @@ pub(super) async fn send_snapshot(
         manifest: manifest.into(),
     };
     let (requests, outgoing) = mpsc::channel(1 + SNAPSHOT_CHUNKS_IN_FLIGHT_MAX);
-    let done = |found| {
-        vote_from_wire(Some(found)).map(|found| if found == vote { vote } else { without_name(found, route.from) })
-    };
+    let done = |found| vote_from_wire(Some(found)).map(|found| snapshot_result(vote, found));
     let ended = || Status::unavailable("the peer ended the snapshot transfer");
     requests.send(v1::SnapshotRequest { part: Some(Part::Begin(begin)) }).await.map_err(|_| ended())?;
     // Closed with the transfer: an idle connection would be pinged for ever.

@@ -36,26 +36,35 @@ impl Follower {
         Self { cluster, client, route, leader, applied }
     }
 
-    /// Sends an append, a heartbeat and a snapshot that the follower does not need.
-    async fn lead(&mut self, route: v1::Route, vote: v1::Vote) -> [Result<(), Status>; 3] {
+    /// Sends an append, a heartbeat and a snapshot that the follower does not need. Returns the higher vote in each
+    /// response, if any.
+    async fn lead(&mut self, route: v1::Route, vote: v1::Vote) -> [Result<Option<v1::Vote>, Status>; 3] {
         let (route, vote) = (Some(route), Some(vote));
         let append = || stream::iter([v1::AppendRequest { route, vote, ..Default::default() }]);
         let (term, index) = (self.applied.term.get(), self.applied.index.get());
         let manifest = Bytes::from(v1::SnapshotManifest { term, index, ..Default::default() }.encode_to_vec());
         let begin = v1::SnapshotBegin { route, vote, manifest_crc32c: crc32c::crc32c(&manifest), manifest };
         let snapshot = stream::iter([v1::SnapshotRequest { part: Some(v1::snapshot_request::Part::Begin(begin)) }]);
+        let of_append = |response: Option<v1::AppendResponse>| match response.unwrap().result.unwrap() {
+            v1::append_response::Result::HigherVote(higher) => Some(higher),
+            _ => None,
+        };
+        let of_snapshot = |response: Option<v1::SnapshotResponse>| match response.unwrap().result.unwrap() {
+            v1::snapshot_response::Result::Done(own) => Some(own).filter(|own| Some(*own) != vote),
+            other => panic!("{other:?}"),
+        };
         within(async {
             [
-                self.client.append(append()).await.unwrap().into_inner().message().await.map(drop),
-                self.client.heartbeat(append()).await.unwrap().into_inner().message().await.map(drop),
-                self.client.snapshot(snapshot).await.unwrap().into_inner().message().await.map(drop),
+                self.client.append(append()).await.unwrap().into_inner().message().await.map(of_append),
+                self.client.heartbeat(append()).await.unwrap().into_inner().message().await.map(of_append),
+                self.client.snapshot(snapshot).await.unwrap().into_inner().message().await.map(of_snapshot),
             ]
         })
         .await
     }
 }
 
-fn assert_rejected<const N: usize>(results: [Result<(), Status>; N], reason: &str) {
+fn assert_rejected<T: std::fmt::Debug, const N: usize>(results: [Result<T, Status>; N], reason: &str) {
     for result in results {
         assert!(result.as_ref().is_err_and(|error| error.message().contains(reason)), "{result:?}");
     }
@@ -66,13 +75,13 @@ fn assert_rejected<const N: usize>(results: [Result<(), Status>; N], reason: &st
 async fn a_former_leader_is_never_told_that_its_id_leads_in_a_later_term() {
     let mut follower = Follower::start().await;
     let (route, former) = (follower.route, v1::Vote { term: follower.leader.term - 1, ..follower.leader });
-    assert_rejected(follower.lead(route, former).await, "in the later term");
+    let term_alone = Some(v1::Vote { term: follower.leader.term, node_id: 0, committed: false });
+    assert_eq!(follower.lead(route, former).await.map(Result::unwrap), [term_alone; 3]);
 
     let vote = Some(v1::Vote { committed: false, ..former });
     let request = v1::VoteRequest { route: Some(route), vote, ..Default::default() };
     for denial in [follower.client.pre_vote(request).await, follower.client.vote(request).await] {
-        let told = denial.unwrap().into_inner().vote;
-        assert_eq!(told, Some(v1::Vote { term: follower.leader.term, node_id: 0, committed: false }));
+        assert_eq!(denial.unwrap().into_inner().vote, term_alone);
     }
 }
 
@@ -112,9 +121,7 @@ async fn another_data_directory_with_a_member_s_id_is_heard_only_as_a_later_lead
     assert_rejected(results, "another data directory");
 
     let successor = v1::Vote { term: follower.leader.term + 1, ..follower.leader };
-    for result in follower.lead(other, successor).await {
-        result.unwrap();
-    }
+    assert_eq!(follower.lead(other, successor).await.map(Result::unwrap), [None; 3]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
