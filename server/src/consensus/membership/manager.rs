@@ -22,7 +22,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::ChangeMembers;
-use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -200,12 +199,7 @@ impl MembershipTask {
                         arrivals.push_back(arrival);
                     }
                 }
-                _ = round.tick() => {
-                    if ended.borrow_watched().state == ServerState::Shutdown {
-                        return;
-                    }
-                    self.log_unresponsive(&mut unresponsive);
-                }
+                _ = round.tick() => self.log_unresponsive(&mut unresponsive),
                 changed = WatchReceiver::changed(&mut ended) => if changed.is_err() {
                     return;
                 },

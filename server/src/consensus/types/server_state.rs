@@ -5,6 +5,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use openraft::ServerState;
 use openraft::alias::WatchReceiverOf;
 use openraft::async_runtime::watch::{WatchReceiver, WatchSender};
 use openraft::metrics::RaftServerMetrics;
@@ -34,7 +35,8 @@ fn without_contact(mut source: Receiver) -> Receiver {
     };
     let (sender, receiver) = Types::watch_channel(read(&source));
     drop(Types::spawn(async move {
-        while source.changed().await.is_ok() {
+        // A task that woke for the shutdown would still call openraft, which logs that as an error.
+        while source.changed().await.is_ok() && source.borrow_watched().state != ServerState::Shutdown {
             sender.send_if_different(read(&source));
         }
     }));
@@ -43,7 +45,7 @@ fn without_contact(mut source: Receiver) -> Receiver {
 
 #[cfg(test)]
 mod tests {
-    use openraft::{Instant, ServerState};
+    use openraft::Instant;
 
     use super::*;
     use crate::consensus::types::{RaftInstant, RaftVote};
