@@ -18,8 +18,7 @@ async fn a_wall_clock_stepped_by_an_hour_both_ways_changes_nothing() {
     let mut cluster = Cluster::prepare(Shape { extra, wall_clocks: true, ..Shape::default() }).await;
     for id in 1..=3 {
         // The lines about heartbeats, sent or received, show the node's wall clock all the time.
-        let filter = "info,openraft::core::heartbeat=debug,openraft::engine::handler::vote_handler=debug";
-        cluster.node_mut(id).set_environment("D_ENGINE_LOG", filter);
+        cluster.node_mut(id).set_environment("D_ENGINE_LOG", "info,[heartbeat]=debug,[update_vote]=debug");
     }
     cluster.start_all().await;
     let before = cluster.reign().await;
