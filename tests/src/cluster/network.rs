@@ -215,6 +215,21 @@ impl PrivateNetwork {
         };
     }
 
+    /// Makes the data of later connections wait in the sender's socket, so that a transfer over a throttled link delays
+    /// only its own connection. Otherwise it fills the link's queue, where heartbeats wait half a second or are dropped.
+    ///
+    /// # Panics
+    /// When the sizes of the socket buffers cannot be set.
+    pub fn queue_at_senders(&self) {
+        let script = "cd /proc/sys/net/ipv4; echo 4096 12288 12288 >tcp_rmem; echo 4096 4194304 4194304 >tcp_wmem";
+        for end in &self.ends {
+            if let End::Node(node) = end {
+                let status = Self::command(*node).args(["sh", "-ec", script]).status();
+                assert!(status.is_ok_and(|status| status.success()), "cannot set the socket buffers of node {node}");
+            }
+        }
+    }
+
     /// Bytes that node `id` has received since it was throttled.
     ///
     /// # Panics

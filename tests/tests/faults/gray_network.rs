@@ -180,7 +180,9 @@ fn large_write_is_forwarded_over_a_slow_link() {
     network::inside(|| async {
         // With a long lease, heartbeats count as answered on a busy machine too.
         let extra = "[raft.read_consistency]\nlease_duration_ms = 600\n".to_owned();
-        let cluster = Cluster::start_with(Shape { extra, ..shape() }).await;
+        let shape = Shape { extra, ..shape() };
+        shape.network.as_ref().unwrap().queue_at_senders();
+        let cluster = Cluster::start_with(shape).await;
         if !cluster.network().unwrap().can_throttle() {
             return eprintln!("not run: this kernel cannot limit the rate of a link");
         }
