@@ -1,6 +1,8 @@
 //! What a request may make a node decode, in both APIs: little without credentials, and a bounded number of list
 //! entries with them.
 
+use std::path::PathBuf;
+
 use bytes::Bytes;
 use d_engine_proto::fields::put_bytes;
 use d_engine_proto::v1::{self, Outcome, answer::Reply, operation::Request as Asked};
@@ -10,6 +12,8 @@ use d_engine_tests::cluster::{Cluster, Shape};
 use prost::Message;
 use prost_reflect::DescriptorPool;
 use serde_json::json;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tonic::codec::CompressionEncoding;
 use tonic::service::interceptor::InterceptedService;
 use tonic::{Code, Request, Status};
@@ -65,12 +69,34 @@ fn peak_bytes(cluster: &mut Cluster) -> u64 {
     peak.trim().trim_end_matches(" kB").parse::<u64>().unwrap() << 10
 }
 
-#[tokio::test]
-async fn no_method_decodes_a_large_message_without_credentials() {
+async fn node_with_audit_log() -> (Cluster, PathBuf) {
     let mut cluster = Cluster::prepare(Shape { nodes: 1, ..Shape::default() }).await;
     let audit = cluster.directory().join("audit");
     cluster.node_mut(1).set_environment("D_ENGINE__ACCESS__AUDIT_FILE", &audit);
     cluster.start_all().await;
+    (cluster, audit)
+}
+
+#[tokio::test]
+async fn the_gateway_denies_a_large_request_before_all_of_it_has_arrived() {
+    let (cluster, audit) = node_with_audit_log().await;
+    let address = cluster.node(1).address;
+    switch_on(&Client::new(address)).await;
+    let half = " ".repeat(500_000);
+    let head = "POST /v3/kv/put HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: 1000000\r\n\r\n";
+    let mut connection = TcpStream::connect(address).await.unwrap();
+    connection.write_all(format!("{head}{half}").as_bytes()).await.unwrap();
+    assert_eq!(line_with(&audit, "etcdserverpb.KV/Put").await["outcome"], "refused");
+
+    connection.write_all(half.as_bytes()).await.unwrap();
+    let mut response = String::new();
+    connection.read_to_string(&mut response).await.unwrap();
+    assert!(response.contains(NO_USER), "{response}");
+}
+
+#[tokio::test]
+async fn no_method_decodes_a_large_message_without_credentials() {
+    let (cluster, audit) = node_with_audit_log().await;
     let (address, anonymous) = (cluster.node(1).address, Client::new(cluster.node(1).address));
     let root = switch_on(&anonymous).await;
 
