@@ -57,6 +57,7 @@ pub(crate) use auth::jwt::Issuer;
 pub(crate) use check::refuse_if_marked;
 pub use custom::CustomEngine;
 pub use error::EngineError;
+pub(crate) use lease::denials::KeepAliveDenials;
 pub(crate) use operation::{OPERATIONS, decode, encode};
 pub(crate) use pipeline::{Answered, ENVELOPE_BYTES, Message, Pipeline};
 pub(crate) use responses::{Cost, Permit, Responses, SMALL_RESPONSE_BYTES_MAX};

@@ -1,8 +1,9 @@
 //! A denial affects only what was denied, and leaves a line in the audit log.
 
+use d_engine_proto::DetailedStatus;
 use d_engine_proto::etcd::watch_request::RequestUnion;
 use d_engine_proto::etcd::{self, permission::Type};
-use d_engine_proto::v1::{self, watch_client::WatchClient, watch_request::Action};
+use d_engine_proto::v1::{self, lease_client::LeaseClient, watch_client::WatchClient, watch_request::Action};
 use d_engine_proto::v3lockpb::{LockRequest, lock_client::LockClient};
 use d_engine_tests::cluster::{Cluster, Shape};
 use tokio_stream::StreamExt;
@@ -41,6 +42,18 @@ async fn a_denied_lease_does_not_stop_the_other_leases_of_its_stream() {
         let mut alone = bob.lease.lease_keep_alive(requests(vec![TAKEN])).await.unwrap().into_inner();
         assert_eq!(alone.message().await.unwrap_err().code(), Code::PermissionDenied, "node {}", node.id);
     }
+
+    let leader = Client::new(cluster.node(cluster.leader(&[]).await).address);
+    let mut own_api = LeaseClient::with_interceptor(leader.channel, Token(bob.token));
+    let requests = |leases: Vec<i64>| {
+        let request = |id: i64| v1::LeaseRenewRequest { lease: id.cast_unsigned() };
+        tokio_stream::iter(leases).map(request).chain(tokio_stream::pending())
+    };
+    let responses = own_api.keep_alive(requests(vec![TAKEN, OWN, TAKEN, OWN])).await.unwrap().into_inner();
+    let ttls_ms: Vec<_> = responses.take(4).map(|response| response.unwrap().ttl_ms).collect().await;
+    assert_eq!(ttls_ms, [0, 600_000, 0, 600_000]);
+    let mut alone = own_api.keep_alive(requests(vec![TAKEN])).await.unwrap().into_inner();
+    assert!(DetailedStatus::from_status(&alone.message().await.unwrap_err()).unwrap().detail.permission_denied);
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
 //! Leases: the [`requests`] of clients, renewals in the leader's memory ([`keeper`]) or through the log ([`renewals`]),
-//! and the [`expiry`] of leases and sessions.
+//! the [`denials`] on a keep-alive stream, and the [`expiry`] of leases and sessions.
 
+pub(super) mod denials;
 pub(super) mod expiry;
 pub(super) mod keeper;
 pub(super) mod renewals;

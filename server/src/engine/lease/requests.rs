@@ -7,10 +7,11 @@ use std::time::Duration;
 use d_engine_proto::fields::bytes_len;
 use d_engine_proto::v1;
 use d_engine_proto::{LeaseId, limits};
-use futures_util::future::{Either, ready};
+use futures_util::future::{Either, join_all, ready};
 use futures_util::{Stream, StreamExt, stream};
 use tokio::sync::Semaphore;
 
+use super::denials::{KeepAliveDenials, is_for_some_leases};
 use crate::clock::milliseconds;
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::limits::{CALL_TIMEOUT_DEFAULT, KEEP_ALIVES_PER_STREAM_MAX, KEEP_ALIVES_TOGETHER_MAX};
@@ -19,6 +20,9 @@ use crate::state_machine::kv::{KvError, LeaseView, Need, ReadPoint, Store};
 
 /// How long a keep-alive of etcd's API waits for other leases of its stream. Well below etcd's shortest TTL, 2 s.
 const BATCH_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// The method in the audit log.
+const KEEP_ALIVE: &str = "Lease/KeepAlive";
 
 /// The responses to a batch of renewals: one for each, or an error.
 type Batch = Vec<Result<v1::LeaseRenewResponse, EngineError>>;
@@ -41,8 +45,9 @@ impl Engine {
     }
 
     /// Renews leases for as long as requests come: one answer for each, in their order; a time to live of 0 means that
-    /// there is no such lease. Only so many requests are under way at a time; the others wait in their stream. The
-    /// answers end with the first error, which also comes when this node no longer leads.
+    /// there is no such lease, or that the caller may not renew this one of its several leases. Only so many requests are
+    /// under way at a time; the others wait in their stream. The answers end with the first error, which also comes when
+    /// this node no longer leads.
     pub fn keep_leases<Requests>(
         &self,
         requests: Requests,
@@ -51,18 +56,9 @@ impl Engine {
         Requests: Stream<Item = v1::LeaseRenewRequest> + Send + 'static,
     {
         let engine = self.clone();
+        let (denials, requests) = KeepAliveDenials::follow(requests.map(|request| request.lease));
         // Requests that have arrived by now are renewed, and answered, as one batch.
-        let renew = move |requests: Vec<v1::LeaseRenewRequest>| {
-            let engine = engine.clone();
-            let leases = requests.into_iter().map(|request| request.lease).collect();
-            async move {
-                let renewed = engine.renew(leases, Deadline::now() + CALL_TIMEOUT_DEFAULT).await;
-                match engine.audit("Lease/KeepAlive", renewed) {
-                    Ok(renewed) => renewed.into_iter().map(Ok).collect(),
-                    Err(error) => vec![Err(error)],
-                }
-            }
-        };
+        let renew = move |leases| engine.clone().renew_batch(leases, denials.clone());
         // The bound counts requests, not batches: leases are still renewed behind a batch that waits for the log.
         let slots = Arc::new(Semaphore::new(KEEP_ALIVES_PER_STREAM_MAX));
         let admitted = requests.ready_chunks(KEEP_ALIVES_TOGETHER_MAX).then(move |requests| {
@@ -76,11 +72,30 @@ impl Engine {
         let answers = Box::pin(renewed.buffered(KEEP_ALIVES_PER_STREAM_MAX).map(|(batch, _slots)| batch));
         let answers = stream::unfold(Some((self.clone(), answers)), |state| async {
             let (engine, mut answers) = state?;
-            let batch = engine.next_batch(&mut answers).await?;
-            let goes_on = batch.iter().all(Result::is_ok);
-            Some((stream::iter(batch), goes_on.then_some((engine, answers))))
+            let mut batch = engine.next_batch(&mut answers).await?;
+            let first_error = batch.iter().position(Result::is_err).inspect(|at| batch.truncate(at + 1));
+            Some((stream::iter(batch), first_error.is_none().then_some((engine, answers))))
         });
         answers.flatten()
+    }
+
+    /// A batch that is denied is renewed lease by lease, since the denial may be due to only one of them.
+    async fn renew_batch(self, leases: Vec<u64>, denials: KeepAliveDenials) -> Batch {
+        let (engine, denials, deadline) = (&self, &denials, Deadline::now() + CALL_TIMEOUT_DEFAULT);
+        let alone = |lease| async move {
+            match engine.audit(KEEP_ALIVE, engine.renew(vec![lease], deadline).await) {
+                Ok(mut renewed) => renewed.pop().ok_or(EngineError::Stopped),
+                Err(error) if denials.ends_stream(engine, &error).await => Err(error),
+                Err(_) => Ok(v1::LeaseRenewResponse { header: engine.header(engine.revision()), lease, ttl_ms: 0 }),
+            }
+        };
+        match self.renew(leases.clone(), deadline).await {
+            Err(error) if is_for_some_leases(engine, &error) => join_all(leases.into_iter().map(alone)).await,
+            renewed => match self.audit(KEEP_ALIVE, renewed) {
+                Ok(renewed) => renewed.into_iter().map(Ok).collect(),
+                Err(error) => vec![Err(error)],
+            },
+        }
     }
 
     /// Renews leases on any member, and yields each with an error or its TTL in milliseconds; 0:
@@ -105,7 +120,7 @@ impl Engine {
                 let done = |lease, renewed| Either::Left(ready((lease, renewed)));
                 let responses: Vec<_> = match renewed {
                     Ok(Ok(ttls_ms)) => leases.into_iter().zip(ttls_ms).map(|(lease, ms)| done(lease, Ok(ms))).collect(),
-                    Ok(Err(error)) if !error.detail().permission_denied => {
+                    Ok(Err(error)) if !is_for_some_leases(&engine, &error) => {
                         leases.into_iter().map(|lease| done(lease, Err(error.clone()))).collect()
                     }
                     Ok(Err(_)) | Err(_) => {

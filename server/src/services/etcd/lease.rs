@@ -2,27 +2,22 @@
 
 use std::future::ready;
 use std::pin::Pin;
-use std::time::Duration;
 
 use d_engine_proto::etcd;
 use d_engine_proto::etcd::lease_server::Lease;
 use d_engine_proto::{ErrorCode, limits, v1};
 use futures_util::{Stream, StreamExt, stream};
-use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::error::{LEASE_NOT_FOUND, LEASE_TTL_TOO_LARGE, STOPPED, status, to_status};
 use super::{Call, Etcd, has_ended, header};
-use crate::engine::{Engine, EngineError};
+use crate::engine::{Engine, EngineError, KeepAliveDenials};
 use crate::limits::KEEP_ALIVES_TOGETHER_MAX;
 
 /// The shortest time to live that etcd grants.
 const TTL_SECONDS_MIN: i64 = 2;
 /// etcd refuses longer ones. Here a lease gets a year at most, and the answer says so.
 const TTL_SECONDS_MAX: i64 = 9_000_000_000;
-/// How long the denial of a stream's only lease waits for requests for other leases. Clients send all that are due
-/// together.
-const OTHER_LEASES_TIMEOUT: Duration = Duration::from_millis(250);
 
 #[tonic::async_trait]
 impl Lease for Etcd {
@@ -66,16 +61,9 @@ impl Lease for Etcd {
         let engine = self.gate.engine_for(&request);
         // A request that cannot be read ends the stream.
         let requests = request.into_inner().scan((), |(), request| ready(request.ok()));
-        let (mut first, several) = (None, watch::Sender::new(false));
-        let has_several = several.subscribe();
-        let leases = requests.map(move |request| {
-            if *first.get_or_insert(request.id) != request.id && !*several.borrow() {
-                several.send_replace(true);
-            }
-            request.id.cast_unsigned()
-        });
+        let (denials, leases) = KeepAliveDenials::follow(requests.map(|request| request.id.cast_unsigned()));
         let renewed = engine.keep_leases_anywhere(leases);
-        let answers = renewed.map(move |(lease, renewed)| respond(engine.clone(), has_several.clone(), lease, renewed));
+        let answers = renewed.map(move |(lease, renewed)| respond(engine.clone(), denials.clone(), lease, renewed));
         // Further requests must be read while a denial waits for them.
         let answers = answers.buffered(KEEP_ALIVES_TOGETHER_MAX);
         let answers: Self::LeaseKeepAliveStream = Box::pin(answers);
@@ -128,27 +116,17 @@ impl Lease for Etcd {
 }
 
 /// The response to one keep-alive. An error ends the stream.
-///
-/// A client renews all its leases on one stream, and another user can make it lose the permission for one of them, by
-/// attaching a key. The protocol has no error for one lease, so a denied lease gets the TTL 0, at which clients give it
-/// up. Only a stream that `has_several` leases needs that; any other ends with the denial, as in etcd.
 async fn respond(
     engine: Engine,
-    mut has_several: watch::Receiver<bool>,
+    denials: KeepAliveDenials,
     lease: u64,
     renewed: Result<u64, EngineError>,
 ) -> Result<etcd::LeaseKeepAliveResponse, Status> {
     let ttl_ms = match engine.audit("Lease/KeepAlive", renewed) {
         Ok(ttl_ms) => ttl_ms,
         Err(_) if has_ended(&engine) => return Err(status(STOPPED)),
-        Err(error) => {
-            let is_for_this_lease = error.detail().permission_denied && engine.check_credentials().is_ok();
-            let others = async { has_several.wait_for(|several| *several).await.is_ok() };
-            if !is_for_this_lease || tokio::time::timeout(OTHER_LEASES_TIMEOUT, others).await != Ok(true) {
-                return Err(to_status(error));
-            }
-            0
-        }
+        Err(error) if denials.ends_stream(&engine, &error).await => return Err(to_status(error)),
+        Err(_) => 0,
     };
     let header = header(engine.header(engine.revision()));
     Ok(etcd::LeaseKeepAliveResponse { header, id: lease.cast_signed(), ttl: seconds(ttl_ms) })

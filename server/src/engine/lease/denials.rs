@@ -1,0 +1,47 @@
+//! Whether an error ends a keep-alive stream of either API.
+//!
+//! A client may renew all its leases on one stream, and another user can make it lose the permission for one of them, by
+//! attaching a key. Neither protocol has an error for one lease, so a denied lease gets the TTL 0, at which clients give it
+//! up. Only a stream with several leases needs that; any other ends with the denial, as in etcd.
+
+use std::time::Duration;
+
+use futures_util::{Stream, StreamExt};
+use tokio::sync::watch;
+
+use crate::engine::{Engine, EngineError};
+
+/// How long the denial of a stream's only lease waits for requests for other leases. Clients send all that are due
+/// together.
+const OTHER_LEASES_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Decides on the errors of one keep-alive stream.
+#[derive(Clone)]
+pub(crate) struct KeepAliveDenials {
+    has_several_leases: watch::Receiver<bool>,
+}
+
+impl KeepAliveDenials {
+    /// Follows the leases that a stream asks for. The returned stream must be read on while a decision is pending.
+    pub(crate) fn follow(leases: impl Stream<Item = u64>) -> (Self, impl Stream<Item = u64>) {
+        let (mut first, several) = (None, watch::Sender::new(false));
+        let denials = Self { has_several_leases: several.subscribe() };
+        let leases = leases.inspect(move |lease| {
+            if *first.get_or_insert(*lease) != *lease && !*several.borrow() {
+                several.send_replace(true);
+            }
+        });
+        (denials, leases)
+    }
+
+    /// Whether the error of one lease's renewal ends the stream. If not, that lease gets the TTL 0.
+    pub(crate) async fn ends_stream(&self, engine: &Engine, error: &EngineError) -> bool {
+        let others = async { self.has_several_leases.clone().wait_for(|several| *several).await.is_ok() };
+        !is_for_some_leases(engine, error) || tokio::time::timeout(OTHER_LEASES_TIMEOUT, others).await != Ok(true)
+    }
+}
+
+/// Whether an error denies certain leases to a caller that may still renew others.
+pub(super) fn is_for_some_leases(engine: &Engine, error: &EngineError) -> bool {
+    error.detail().permission_denied && engine.check_credentials().is_ok()
+}
