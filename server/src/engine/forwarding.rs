@@ -85,6 +85,14 @@ impl Engine {
         names_caller: bool,
         deadline: Deadline,
     ) -> Result<Answer, EngineError> {
+        // An older member would pass this denial on to its client.
+        if names_caller {
+            let author = match &call {
+                Call::Command(command) | Call::CounterCommand(command) => Author::of_encoded(command),
+                _ => author,
+            };
+            self.check_roles_apply(author, deadline).await?;
+        }
         let engine = match &call {
             Call::Command(command) | Call::CounterCommand(command) => {
                 match self.leave_denial_to_leader(self.permit_forwarded_command(command)) {

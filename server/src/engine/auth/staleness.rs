@@ -11,7 +11,7 @@ use d_engine_proto::v1::Consistency;
 use super::audit::is_denial;
 use crate::engine::reads::read_barrier;
 use crate::engine::{Deadline, Engine, EngineError};
-use crate::state_machine::kv::KvError;
+use crate::state_machine::kv::{Author, Denied, KvError};
 
 impl Engine {
     /// Whether an error may only mean that this member lacks recent entries. A caller without credentials gains nothing
@@ -48,6 +48,21 @@ impl Engine {
             Box::pin(read_barrier(self.consensus(), Consistency::Linearizable, deadline)).await?;
             has_caught_up = true;
         }
+    }
+
+    /// Denies a forwarded request that a user's roles have permitted, if authentication has been disabled since. Only the
+    /// other member's access file counts then, so that member has to decide again.
+    pub(in crate::engine) async fn check_roles_apply(
+        &self,
+        author: Author,
+        deadline: Deadline,
+    ) -> Result<(), EngineError> {
+        let is_outdated = || author.is_user() && !self.inner.kv.has_users();
+        if is_outdated() {
+            // A follower may apply `auth enable` before its leader does.
+            Box::pin(self.catch_up(deadline)).await?;
+        }
+        if is_outdated() { Err(Denied::Token.into()) } else { Ok(()) }
     }
 
     /// Makes a check by the permissions that are in force now: a member that may be behind catches up first. For

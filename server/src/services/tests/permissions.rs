@@ -6,9 +6,10 @@ mod stage;
 use std::net::Ipv4Addr;
 
 use d_engine_proto::etcd;
+use d_engine_proto::v1::access_change::Change;
 use d_engine_proto::v1::answer::Reply;
 use d_engine_proto::v1::operation::Request as Operation;
-use futures_util::future::{join_all, maybe_done};
+use futures_util::future::{join, join_all, maybe_done};
 use futures_util::{FutureExt, StreamExt, stream};
 
 use super::*;
@@ -270,11 +271,30 @@ async fn no_other_caller_can_read_from_a_session_or_break_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_user_cannot_use_the_session_of_another_caller_in_the_dry_run() {
     let stage = Stage::start().await;
-    let change = Some(v1::access_change::Change::SetMode(v1::AccessMode::Rehearsal.into()));
-    let request = v1::ChangeAccessRequest { change: Some(v1::AccessChange { change }) };
-    stage.leader.engine.change_access(request, soon()).await.unwrap();
+    stage.leader.change(Change::SetMode(v1::AccessMode::Rehearsal.into())).await;
     let renew = Operation::SessionRenew(v1::SessionRenewRequest { session: stage::SESSION });
     let by_user = operate(&stage.leader, stage.client("team"), renew.clone()).await;
     assert_eq!(by_user, Err(Some(ErrorCode::SessionExpired)));
     operate(&stage.leader, stage.client("nobody"), renew).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn roles_permit_nothing_through_a_member_that_has_not_applied_auth_disable() {
+    let mut stage = Stage::start().await;
+    let holds = stage.take_holds();
+    stage.leader.change(Change::SetMode(v1::AccessMode::Off.into())).await;
+    let before = stage.leader.kv.current().revision();
+    let (by_roles, by_file) = (stage.client("certificate of a user"), stage.client("access file entry"));
+    let put = || Operation::Put(v1::PutRequest { key: "team/key".into(), ..Default::default() });
+    let renew = || Operation::LeaseRenew(v1::LeaseRenewRequest { lease: stage::TEAM_LEASE });
+    let denied = |member| join_all([put(), renew()].map(|request| operate(member, by_roles, request)));
+    // Polled in this order, so the requests are forwarded while the member is behind.
+    let (behind, ()) = join(denied(&stage.behind), async {
+        operate(&stage.behind, by_file, renew()).await.unwrap();
+        drop(holds);
+    })
+    .await;
+    assert_eq!(behind, [const { Err(Some(ErrorCode::FailedPrecondition)) }; 2]);
+    assert_eq!(behind, denied(&stage.leader).await);
+    assert_eq!(stage.leader.kv.current().revision(), before);
 }

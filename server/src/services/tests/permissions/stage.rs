@@ -240,7 +240,7 @@ impl Member {
         assert_eq!(self.engine.register_session(register, soon()).await.unwrap().session, SESSION);
     }
 
-    async fn change(&self, change: Change) {
+    pub(super) async fn change(&self, change: Change) {
         let change = Some(v1::AccessChange { change: Some(change) });
         self.engine.change_access(v1::ChangeAccessRequest { change }, soon()).await.unwrap();
     }
