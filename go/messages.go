@@ -728,6 +728,7 @@ const (
 	operationStatus            = 115
 	operationNextNotice        = 116
 	operationGetValues         = 117
+	operationWatchCache        = 118
 )
 
 // Bytes are parts of what was read, and messages not read yet.

@@ -69,8 +69,8 @@ pub use connection::TlsOptions;
 pub use connection::open_channel;
 pub use lease::{
     GrantLease, KeepAlive, KeepLease, LeaseGrantResponse, LeaseKeeper, LeasePages, LeaseRenewResponse,
-    LeaseRevokeResponse, LeaseState, LeaseSummary, LeaseTimeToLive, LeaseTimeToLiveResponse, Leases, LeasesResponse,
-    RenewLease, RevokeLease,
+    LeaseRevokeResponse, LeaseSummary, LeaseTimeToLive, LeaseTimeToLiveResponse, Leases, LeasesResponse, RenewLease,
+    RevokeLease,
 };
 #[cfg(feature = "metrics")]
 pub use observe::ClientMetrics;
@@ -89,8 +89,8 @@ pub use requests::{
 };
 pub use requests::{Increment, IncrementResponse};
 pub use types::{
-    Consistency, Error, ErrorKind, Header, IntoBytes, KeyRange, KeyValue, Leader, Member, MemberRole, Members,
-    NodeRole, NodeStatus, Outcome, WatchEvent, WatchEvents, WatchUpdate,
+    Consistency, Error, ErrorKind, Header, HoldState, IntoBytes, KeyRange, KeyValue, Leader, LeaseState, LossReason,
+    Member, MemberRole, Members, NodeRole, NodeStatus, Outcome, WatchEvent, WatchEvents, WatchUpdate,
 };
 pub use watch::{
     Cache, CacheCall, CacheChange, CacheChanges, CacheState, CacheView, SnapshotWatch, SnapshotWatchCall, Watch,

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use d_engine_client::{Cache, CancellationToken, Client, Revision, TraceContext};
-use d_engine_proto::v1::{answer, operation};
+use d_engine_client::{Cache, CancellationToken, Client, HoldState, Revision, TraceContext};
+use d_engine_proto::v1::{self, answer, operation};
 
 use crate::backlog::Backlog;
 use crate::codes;
@@ -87,7 +87,7 @@ impl ClientCore {
     ///
     /// First, pending claims of locks and elections are withdrawn, as nobody would hold what they win, and releases in
     /// progress are completed. Calls in flight get what is left of `patience`. Then locks and leaderships that are
-    /// still held are released, unless a call was cut off: it might still be applied. All of this takes `patience`, or 5
+    /// still held are released, unless a write was cut off: it might still be applied. All of this takes `patience`, or 5
     /// seconds if that is shorter.
     pub async fn close_within(&self, patience: Duration) -> bool {
         let begun = Instant::now();
@@ -111,7 +111,20 @@ impl ClientCore {
     /// Whether a lease, a lock or a leadership is still held.
     #[must_use]
     pub fn is_held(&self, handle: u64) -> bool {
-        self.handles.is_held(handle)
+        self.hold_state(handle) == HoldState::Held
+    }
+
+    /// The state of a lease, a lock or a leadership, also after the client was closed. A handle that was forgotten counts
+    /// as released.
+    #[must_use]
+    pub fn hold_state(&self, handle: u64) -> HoldState {
+        self.handles.hold_state(handle)
+    }
+
+    /// The error that ends a block whose lease, lock or leadership was lost. `None` if it is held or was released.
+    #[must_use]
+    pub fn hold_error(&self, handle: u64) -> Option<v1::OperationError> {
+        self.handles.hold_error(handle).as_ref().map(codes::message)
     }
 
     /// The revision up to which nothing is left to deliver of a watch, apart from the last update, which may still be on

@@ -10,9 +10,9 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use d_engine_client::{
-    Bytes, Cache, CancellationToken, Client, ElectionLeader, ElectionObserver, Error, ErrorKind, FencingToken, Header,
-    KeyRange, Leadership, LeaseId, LeaseKeeper, LockGuard, NodeRole, NodeStatus, Revision, SnapshotWatch, WatchEvent,
-    WatchStream, WatchUpdate,
+    Bytes, Cache, CacheChange, CacheChanges, CancellationToken, Client, ElectionLeader, ElectionObserver, Error,
+    ErrorKind, FencingToken, Header, HoldState, KeyRange, Leadership, LeaseId, LeaseKeeper, LockGuard, NodeRole,
+    NodeStatus, Revision, SnapshotWatch, WatchEvent, WatchStream, WatchUpdate,
 };
 use d_engine_proto::v1::{self, answer, operation, watch_event::Kind};
 use futures_util::{FutureExt, Stream, StreamExt, TryStream, TryStreamExt};
@@ -44,7 +44,7 @@ pub(crate) struct Handles {
 #[derive(Clone, Debug)]
 struct Entry {
     resource: Resource,
-    /// Cancelled when the handle is forgotten or a release begins, which ends all waits for the resource.
+    /// Cancelled when the handle is forgotten, which ends all waits for the resource.
     gone: CancellationToken,
 }
 
@@ -62,9 +62,19 @@ enum Resource {
     Lock(Arc<LockGuard>),
     Leadership(Arc<Leadership>),
     Cache(Cache),
+    CacheChanges(Arc<AsyncMutex<CacheChanges>>),
 }
 
 impl Resource {
+    fn hold_state(&self) -> HoldState {
+        match self {
+            Self::Lock(lock) => lock.hold_state(),
+            Self::Leadership(leadership) => leadership.hold_state(),
+            Self::Lease(lease) => lease.hold_state(),
+            Self::Watch(..) | Self::Observer(_) | Self::Cache(_) | Self::CacheChanges(_) => HoldState::Released,
+        }
+    }
+
     /// Whether other claimants may wait for it.
     fn is_claimed(&self) -> bool {
         matches!(self, Self::Lock(_) | Self::Leadership(_))
@@ -210,6 +220,7 @@ impl Handles {
             ClientRequest::Watch(create) => self.watch(client, create, timeout).await,
             ClientRequest::WatchFromSnapshot(create) => self.watch_from_snapshot(&timed_client(), create).await,
             ClientRequest::Cache(range) => self.fill_cache(&timed_client(), range).await,
+            ClientRequest::WatchCache(Handle { handle }) => self.watch_cache(handle),
             ClientRequest::KeepLease(lease) => self.keep_lease(client, &lease, timeout).await,
             ClientRequest::Lock(claim) => self.lock(client, claim, timeout, cancel).await,
             ClientRequest::Campaign(claim) => self.campaign(client, claim, timeout, cancel).await,
@@ -229,8 +240,10 @@ impl Handles {
                 self.forget(handle);
                 Ok(ClientReply::Done(Done {}))
             }
-            // Without a wait, the clock answers: `lost` would open a watch.
-            ClientRequest::Lost(Handle { handle }) if timeout == Some(Duration::ZERO) && self.is_held(handle) => {
+            // A timer would take a millisecond.
+            ClientRequest::Lost(Handle { handle })
+                if timeout == Some(Duration::ZERO) && self.hold_state(handle) == HoldState::Held =>
+            {
                 Err(ResourceError::TimedOut)
             }
             ClientRequest::Lost(Handle { handle }) => wait(timeout, &cancel, self.lost(handle)).await,
@@ -257,20 +270,25 @@ impl Handles {
     /// background, by the runtime that the caller is in.
     pub(crate) fn forget(&self, handle: u64) {
         let Some(Entry { resource, gone }) = self.entries.lock().remove(&handle) else { return };
-        // A second release would make one in progress fail.
-        if !gone.is_cancelled() && resource.is_claimed() {
+        if resource.is_claimed() {
             // Dropping it here might not release it yet: a wait for its loss may refer to it a moment longer.
-            release_in_background(resource, false);
+            release_in_background(resource);
         }
         gone.cancel();
     }
 
-    pub(crate) fn is_held(&self, handle: u64) -> bool {
-        match self.find(handle).map(|entry| entry.resource) {
-            Ok(Resource::Lock(lock)) => lock.is_held(),
-            Ok(Resource::Leadership(leadership)) => leadership.is_leader(),
-            Ok(Resource::Lease(lease)) => lease.is_alive(),
-            _ => false,
+    pub(crate) fn hold_state(&self, handle: u64) -> HoldState {
+        self.find(handle).map_or(HoldState::Released, |entry| entry.resource.hold_state())
+    }
+
+    pub(crate) fn hold_error(&self, handle: u64) -> Option<Error> {
+        let resource = self.find(handle).ok()?.resource;
+        resource.hold_state().loss()?;
+        match resource {
+            Resource::Lock(lock) => lock.check().err(),
+            Resource::Leadership(leadership) => leadership.check().err(),
+            Resource::Lease(lease) => lease.check().err(),
+            Resource::Watch(..) | Resource::Observer(_) | Resource::Cache(_) | Resource::CacheChanges(_) => None,
         }
     }
 
@@ -342,6 +360,13 @@ impl Handles {
     async fn fill_cache(&self, client: &Client, range: v1::KeyRange) -> Result<ClientReply, ResourceError> {
         let cache = client.cache(interval(range)).await?;
         Ok(self.opened(Resource::Cache(cache), Opened::default()))
+    }
+
+    fn watch_cache(&self, handle: u64) -> Result<ClientReply, ResourceError> {
+        let (view, changes) = self.cache(handle).ok_or(ResourceError::UnknownHandle)?.view_and_changes();
+        let kvs = view.iter().cloned().map(key_value).collect();
+        let opened = Opened { revision: view.revision().get(), kvs, ..Opened::default() };
+        Ok(self.opened(Resource::CacheChanges(Arc::new(AsyncMutex::new(changes))), opened))
     }
 
     async fn keep_lease(
@@ -467,14 +492,12 @@ impl Handles {
         cancel: &CancellationToken,
     ) -> Result<ClientReply, ResourceError> {
         // An unknown handle was released before.
-        let Ok(Entry { resource, gone }) = self.find(handle) else { return Ok(ClientReply::Done(Done {})) };
-        let again = gone.is_cancelled();
-        gone.cancel();
+        let Ok(Entry { resource, .. }) = self.find(handle) else { return Ok(ClientReply::Done(Done {})) };
         let mut release = Box::pin(async move {
-            let released = release_resource(resource.clone(), budget, again).await;
+            let released = release_resource(resource.clone(), budget).await;
             if released.is_err() && resource.is_claimed() {
                 // Otherwise other claimants would wait until the host tries again.
-                release_in_background(resource, true);
+                release_in_background(resource);
             }
             released
         });
@@ -501,7 +524,7 @@ impl Handles {
                     Resource::Lock(lock) => lock.lost().await,
                     Resource::Leadership(leadership) => leadership.lost().await,
                     Resource::Lease(lease) => lease.lost().await,
-                    Resource::Watch(..) | Resource::Observer(_) | Resource::Cache(_) => {}
+                    Resource::Watch(..) | Resource::Observer(_) | Resource::Cache(_) | Resource::CacheChanges(_) => {}
                 }
             };
             let _ = gone.run_until_cancelled(lost).await;
@@ -510,9 +533,12 @@ impl Handles {
     }
 
     async fn next_update(&self, handle: u64) -> Result<ClientReply, ResourceError> {
-        let Entry { resource: Resource::Watch(updates, _), gone } = self.find(handle)? else {
-            return Err(ResourceError::UnknownHandle);
-        };
+        let Entry { resource, gone } = self.find(handle)?;
+        if let Resource::CacheChanges(changes) = resource {
+            let change = gone.run_until_cancelled(async { changes.lock().await.next().await }).await.flatten();
+            return change.map(cache_update).ok_or(ResourceError::UnknownHandle);
+        }
+        let Resource::Watch(updates, _) = resource else { return Err(ResourceError::UnknownHandle) };
         let update = gone.run_until_cancelled(updates.next()).await.ok_or(ResourceError::UnknownHandle)??;
         let events = update.events.iter().map(message).collect();
         Ok(ClientReply::Update(Update { revision: update.revision.get(), events }))
@@ -582,27 +608,23 @@ async fn overdue(cancel: &CancellationToken) {
     tokio::time::sleep(CANCELLED).await;
 }
 
-/// Releases a lease, a lock or a leadership. It is no longer held afterwards, even after an error. `again`: a release
-/// was tried before.
-async fn release_resource(resource: Resource, budget: Duration, again: bool) -> Result<(), ResourceError> {
+/// Releases a lease, a lock or a leadership. It is no longer held afterwards, even after an error.
+async fn release_resource(resource: Resource, budget: Duration) -> Result<(), ResourceError> {
     match resource {
         Resource::Lock(lock) => lock.release_within(budget).await?,
         Resource::Leadership(leadership) => leadership.resign_within(budget).await?,
-        Resource::Lease(lease) => match lease.revoke_within(budget).await {
-            Ok(_) => {}
-            // The first attempt revoked it, and only its answer was lost; or it has expired since.
-            Err(error) if again && error.kind() == ErrorKind::LeaseNotFound => {}
-            Err(error) => return Err(error.into()),
-        },
-        Resource::Watch(..) | Resource::Observer(_) | Resource::Cache(_) => return Err(ResourceError::UnknownHandle),
+        Resource::Lease(lease) => lease.revoke_within(budget).await.map(|_| ())?,
+        Resource::Watch(..) | Resource::Observer(_) | Resource::Cache(_) | Resource::CacheChanges(_) => {
+            return Err(ResourceError::UnknownHandle);
+        }
     }
     Ok(())
 }
 
 /// The same in the background. The release begins before this returns, as closing the client waits only for those that
 /// have begun.
-fn release_in_background(resource: Resource, again: bool) {
-    let mut release = Box::pin(release_resource(resource, RELEASE, again));
+fn release_in_background(resource: Resource) {
+    let mut release = Box::pin(release_resource(resource, RELEASE));
     if release.as_mut().now_or_never().is_none() {
         tokio::spawn(release);
     }
@@ -655,6 +677,14 @@ fn status(status: NodeStatus) -> v1::StatusResponse {
         uptime_ms: u64::try_from(status.uptime.as_millis()).unwrap_or(u64::MAX),
         ..v1::StatusResponse::default()
     }
+}
+
+fn cache_update(CacheChange { key, before: previous, after, revision, .. }: CacheChange) -> ClientReply {
+    let event = match after {
+        Some(kv) => WatchEvent::Put { kv, previous },
+        None => WatchEvent::Delete { key, revision, previous },
+    };
+    ClientReply::Update(Update { revision: revision.get(), events: vec![message(&event)] })
 }
 
 fn message(event: &WatchEvent) -> v1::WatchEvent {

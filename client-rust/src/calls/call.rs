@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use d_engine_common::clock::Moment;
-use d_engine_proto::{ErrorCode, LeaseId, limits, v1};
+use d_engine_proto::{ErrorCode, limits};
 use tokio::time::Instant;
 use tracing::Instrument;
 
@@ -94,6 +94,7 @@ impl Shared {
             if let Some(parent) = scope.trace {
                 observed.set_parent(parent);
             }
+            let _write = self.in_flight.count_write(policy.idempotency);
             let mut attempt = self.begin_fast_attempt(request, policy, scope.cancel.as_ref(), &mut observed);
             let mut failure = None;
             if let Some(attempt) = &mut attempt {
@@ -169,17 +170,10 @@ impl Shared {
         let span = observed.span();
         let mut attempts = Attempts::new::<R>(self, &mut request, policy, *deadline);
         let result = attempts.run(&mut request, None, &mut observed).instrument(span).await;
+        let result = result.map_err(|error| if attempts.in_doubt { error.in_doubt() } else { error });
         observed.ends(&result);
         // Always known for internal calls. The default is long past, so nothing would be relied on.
         result.map(|(reply, sent)| (reply, sent.unwrap_or_default()))
-    }
-
-    /// Revokes a lease that is no longer held, even while the client refuses new calls.
-    pub(crate) async fn release_lease(self: &Arc<Self>, lease: LeaseId) -> Result<(), Error> {
-        let request = v1::LeaseRevokeRequest { lease: lease.get(), ..Default::default() };
-        let timeout = self.settings.call_timeout;
-        let policy = CallPolicy { served_by: ServedBy::Leader, idempotency: Idempotency::NotIdempotent, timeout };
-        self.own_call(request, policy, &self.deadline(Instant::now() + timeout)).await.map(drop)
     }
 
     /// Makes a call once it has a permit, or continues one whose attempt on the fast path failed.

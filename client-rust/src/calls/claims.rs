@@ -1,18 +1,27 @@
 //! The leases behind locks and leaderships. Closing a client revokes them, so that others need not wait until they
 //! expire.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
-use d_engine_proto::LeaseId;
+use d_engine_proto::v1;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use super::call::CallPolicy;
+use super::hold::Hold;
+use super::holder_key::KeyState;
+use super::settings::bounded;
 use super::shared::Shared;
+use crate::protocol::Idempotency;
+use crate::topology::ServedBy;
+use crate::types::{Error, ErrorKind, LossReason};
 
 /// How many leases are revoked at the same time.
 const REVOCATIONS_MAX: usize = 64;
@@ -25,20 +34,30 @@ const ENTRANCES: u8 = 64;
 /// The claims of one client that were not given up yet, whether they are first or still wait.
 #[derive(Debug)]
 pub(crate) struct Claims {
-    leases: Mutex<HashSet<LeaseId>>,
-    /// Cancelled before the first lease is revoked. From then on, no claim counts as held.
+    entries: Mutex<HashMap<ClaimId, Arc<Entry>>>,
+    last_id: AtomicU64,
+    /// Cancelled before the first lease is revoked. From then on, nothing counts as held.
     ended: CancellationToken,
     entrances: Vec<Arc<Semaphore>>,
 }
 
-impl Default for Claims {
-    fn default() -> Self {
-        let entrances = (0..ENTRANCES).map(|_| Arc::new(Semaphore::new(JOINING_MAX))).collect();
-        Self { leases: Mutex::default(), ended: CancellationToken::new(), entrances }
-    }
+/// Identifies a claim within its client. Its lease would not, since a rolled-back server issues lease IDs again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct ClaimId(u64);
+
+#[derive(Debug)]
+struct Entry {
+    hold: Arc<Hold>,
+    /// Whether a revocation may have been sent. It is locked during a release, so that releases take turns.
+    revoking: tokio::sync::Mutex<bool>,
 }
 
 impl Claims {
+    pub(super) fn new(closed: &CancellationToken) -> Self {
+        let entrances = (0..ENTRANCES).map(|_| Arc::new(Semaphore::new(JOINING_MAX))).collect();
+        Self { entries: Mutex::default(), last_id: AtomicU64::new(0), ended: closed.child_token(), entrances }
+    }
+
     /// Limits how many claimants join the queue of `name` at the same time.
     pub(crate) fn entrance(&self, name: &[u8]) -> Arc<Semaphore> {
         let mut hasher = DefaultHasher::new();
@@ -47,20 +66,25 @@ impl Claims {
         Arc::clone(&self.entrances[usize::from(byte % ENTRANCES)])
     }
 
-    pub(crate) fn add(&self, lease: LeaseId) {
-        self.leases.lock().insert(lease);
+    pub(crate) fn add(&self, hold: Arc<Hold>) -> ClaimId {
+        let id = ClaimId(self.last_id.fetch_add(1, Ordering::Relaxed));
+        self.entries.lock().insert(id, Arc::new(Entry { hold, revoking: tokio::sync::Mutex::new(false) }));
+        id
     }
 
-    /// Returns false if the claim was removed before.
-    pub(crate) fn remove(&self, lease: LeaseId) -> bool {
-        self.leases.lock().remove(&lease)
+    pub(crate) fn remove(&self, id: ClaimId) {
+        self.entries.lock().remove(&id);
     }
 
-    pub(crate) fn contains(&self, lease: LeaseId) -> bool {
-        self.leases.lock().contains(&lease)
+    pub(crate) fn contains(&self, id: ClaimId) -> bool {
+        self.entries.lock().contains_key(&id)
     }
 
-    /// Cancelled when closing the client ends all claims.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.entries.lock().is_empty()
+    }
+
+    /// Cancelled when closing the client ends all claims and kept leases.
     pub(crate) fn ended(&self) -> &CancellationToken {
         &self.ended
     }
@@ -70,14 +94,52 @@ impl Shared {
     /// Gives up all claims. Those that no node confirms by `deadline` end with their leases.
     pub(crate) async fn end_claims(self: &Arc<Self>, deadline: Instant) {
         self.claims.ended.cancel();
-        let leases: Vec<LeaseId> = self.claims.leases.lock().iter().copied().collect();
-        let revocations = stream::iter(leases).for_each_concurrent(REVOCATIONS_MAX, |lease| async move {
-            if let Err(error) = self.release_lease(lease).await {
-                tracing::debug!(%lease, %error, "could not revoke a lease; it will expire");
-            } else {
-                self.claims.remove(lease);
-            }
-        });
+        let ids: Vec<ClaimId> = self.claims.entries.lock().keys().copied().collect();
+        let revocations = stream::iter(ids).for_each_concurrent(REVOCATIONS_MAX, |id| self.abandon_claim(id));
         let _ = timeout_at(deadline, revocations).await;
+    }
+
+    /// Makes the last attempt to revoke the lease of a claim.
+    pub(crate) async fn abandon_claim(self: &Arc<Self>, id: ClaimId) {
+        if let Err(error) = self.revoke_claim(id, self.settings.call_timeout).await {
+            tracing::debug!(%error, "could not revoke a lease; it will expire");
+            self.claims.remove(id);
+        }
+    }
+
+    /// Revokes the lease of a claim that is no longer held, even while the client refuses new calls. If the claim turns
+    /// out to have been lost, its hold says so afterwards.
+    pub(crate) async fn revoke_claim(self: &Arc<Self>, id: ClaimId, timeout: Duration) -> Result<(), Error> {
+        const OPERATION: &str = "release";
+        let Some(entry) = self.claims.entries.lock().get(&id).cloned() else { return Ok(()) };
+        if self.closed().is_cancelled() {
+            return Err(Error::closed(OPERATION));
+        }
+        let (hold, deadline) = (&entry.hold, self.deadline(Instant::now() + bounded(timeout)));
+        let turn = deadline.wait(entry.revoking.lock()).await;
+        let mut revoking = turn.map_err(|ended| ended.error(OPERATION, || Error::deadline_exceeded(OPERATION)))?;
+        let mut is_gone = !self.claims.contains(id) || hold.state().loss().is_some_and(LossReason::is_lease_gone);
+        // The watch may not have reported a deletion yet, and the lease ID may have passed to another client.
+        if let Some(key) = hold.key.get().filter(|_| !is_gone) {
+            let found = key.verify(self, &deadline).await;
+            let found = found.map_err(|error| error.for_operation(OPERATION, "could not read the holder's key"))?;
+            if let KeyState::Lost(reason) = found {
+                is_gone = reason.is_lease_gone();
+                if !*revoking {
+                    hold.lost_before_release(reason);
+                }
+            }
+        }
+        if !is_gone {
+            *revoking = true;
+            let request = v1::LeaseRevokeRequest { lease: hold.lease.get(), ..Default::default() };
+            let policy = CallPolicy { served_by: ServedBy::Leader, idempotency: Idempotency::NotIdempotent, timeout };
+            match self.own_call(request, policy, &deadline).await {
+                Err(error) if error.kind() != ErrorKind::LeaseNotFound => return Err(error),
+                _ => {}
+            }
+        }
+        self.claims.remove(id);
+        Ok(())
     }
 }

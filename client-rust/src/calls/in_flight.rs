@@ -20,6 +20,7 @@ use tokio::time::Instant;
 
 use super::deadline::{Deadline, WaitError};
 use crate::connection::SUSPECT_AFTER;
+use crate::protocol::Idempotency;
 use crate::types::{Error, ErrorKind, Outcome};
 
 /// How often the head of a queue tries at least. One that has not done so for [`SUSPECT_AFTER`] counts as no longer
@@ -41,6 +42,8 @@ pub(crate) struct InFlight {
     taken: AtomicU64,
     /// Number of [reservations](Reservation), which do not count towards the limits.
     reserved: AtomicU32,
+    /// Number of writes that are in flight or queued.
+    writes: AtomicU32,
     /// Number of calls in the queues. As long as there are any, new calls have to queue, too.
     waiting: AtomicU32,
     /// The queue that new calls join. An older one lasts as long as calls wait in it.
@@ -124,6 +127,15 @@ impl Drop for Reservation {
     }
 }
 
+/// Counts a write, until dropped.
+pub(super) struct CountedWrite<'a>(&'a AtomicU32);
+
+impl Drop for CountedWrite<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
 /// Counts a call as queued, until dropped.
 struct Waiter<'a>(&'a InFlight);
 
@@ -144,6 +156,7 @@ impl InFlight {
             bytes_max,
             taken: AtomicU64::new(0),
             reserved: AtomicU32::new(0),
+            writes: AtomicU32::new(0),
             waiting: AtomicU32::new(0),
             queue: Mutex::new(WaitQueue::new()),
             freed: Notify::new(),
@@ -181,6 +194,19 @@ impl InFlight {
     /// Refuses new calls, and waits up to `patience` for the leases that are being revoked.
     pub(crate) async fn released(&self, patience: Duration) {
         self.shut_until(|| self.is_released(), patience).await;
+    }
+
+    /// Counts a call before it asks for its permit, unless it is a read or is going to be refused.
+    pub(super) fn count_write(&self, idempotency: Idempotency) -> Option<CountedWrite<'_>> {
+        (idempotency != Idempotency::NoSideEffects && !self.is_shut()).then(|| {
+            self.writes.fetch_add(1, Ordering::SeqCst);
+            CountedWrite(&self.writes)
+        })
+    }
+
+    /// Whether a write is under way. If not, none is sent after [`shut`](Self::shut).
+    pub(crate) fn has_writes(&self) -> bool {
+        self.writes.load(Ordering::SeqCst) > 0
     }
 
     /// The bytes of all requests in flight.

@@ -11,7 +11,7 @@
 //!
 //! `retry` decides whether another attempt may follow; `session` numbers a write so that it is applied only once. Calls
 //! know nothing of what a request means. Nothing here outlives a call except the state that all calls of a client share
-//! (`shared`).
+//! (`shared`). That includes what the client holds (`hold`, `holder_key`, `claims`), because closing it releases that.
 
 mod attempt;
 mod call;
@@ -19,6 +19,8 @@ mod choose;
 mod claims;
 mod deadline;
 mod fast_path;
+mod hold;
+mod holder_key;
 mod in_flight;
 mod observed;
 mod refresh;
@@ -30,8 +32,10 @@ mod shared;
 
 pub(crate) use call::CallPolicy;
 pub(crate) use choose::NoRoute;
-pub(crate) use claims::Claims;
+pub(crate) use claims::{ClaimId, Claims};
 pub(crate) use deadline::{Deadline, WaitError};
+pub(crate) use hold::{CHECK_INTERVAL, Hold};
+pub(crate) use holder_key::{HolderKey, KeyState};
 pub(crate) use retry::{Decision, decide};
 pub(crate) use scope::Scope;
 pub(crate) use settings::{Settings, bounded};

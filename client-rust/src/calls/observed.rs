@@ -51,7 +51,7 @@ impl Shared {
             Notice::Session(session) => tracing::debug!(%session, "registered a new session for writes"),
             Notice::WatchResumed => tracing::info!("a watch resumed after an interruption; no event was lost"),
             Notice::LeaseLost(lease) => {
-                tracing::warn!(%lease, "a lease was lost: it could not be renewed in time, or was revoked");
+                tracing::warn!(%lease, "a lease was lost, and with it any lock or leadership");
             }
         }
         self.settings.observers.notice(notice);

@@ -84,6 +84,7 @@ impl Shared {
             move || routes.clear()
         };
         let shared = Arc::new(Self {
+            claims: Claims::new(&tasks.closed),
             network: Arc::new(Network {
                 connections: Connections::new(connect_timeout, security, login, tasks.clone(), on_discard)
                     .with_in_process(settings.in_process.clone()),
@@ -92,7 +93,6 @@ impl Shared {
                 tasks,
             }),
             in_flight: Arc::new(InFlight::new(settings.calls_in_flight_max, settings.bytes_in_flight_max)),
-            claims: Claims::default(),
             sessions: Sessions::default(),
             state: Mutex::new(State { topology, budget: Budget::new(Instant::now()), rng: fastrand::Rng::new() }),
             routes,

@@ -2,6 +2,7 @@
 //! `recipes`.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use d_engine_proto::v1;
@@ -19,6 +20,10 @@ use crate::types::{Error, IntoBytes, Leader};
 
 /// How long [`Client::close_within`] gives the tasks of a closed client to end, even if its `patience` is shorter.
 const LAST_TASKS: Duration = Duration::from_secs(1);
+/// How long [`Client::close`] tries to release locks and leaderships.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long [`Client::close_within`] tries that, even if its `patience` is used up.
+const RELEASE_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 /// A client for a d-engine cluster.
 ///
@@ -38,6 +43,8 @@ pub struct Client {
 /// Stops the background tasks when the last clone is dropped.
 struct Owner {
     shared: Arc<Shared>,
+    /// Whether [`Client::close`] was called.
+    closing: AtomicBool,
 }
 
 impl Drop for Owner {
@@ -54,7 +61,7 @@ impl Client {
 
     pub(crate) fn start(seeds: Vec<Address>, settings: Settings, login: Option<Login>, runtime: &Handle) -> Self {
         let shared = Shared::start(seeds, settings, login, runtime);
-        Self { owner: Arc::new(Owner { shared }), scope: Scope::default() }
+        Self { owner: Arc::new(Owner { shared, closing: AtomicBool::new(false) }), scope: Scope::default() }
     }
 
     /// Returns a client that is confined to the keys under `prefix`. The prefix is added to every key and range of a
@@ -147,18 +154,39 @@ impl Client {
     /// [`ErrorKind::Closed`] and their outcome, and new requests fail at once. Calling it again does nothing. To let
     /// requests finish first, use [`close_within`](Self::close_within).
     ///
+    /// Locks, leaderships and kept leases are [lost](crate::LossReason::ClientClosed) at once. Locks and leaderships are
+    /// then released in the background, for at most 5 seconds, and reads and watches end only after that. Use
+    /// `close_within` if the runtime is about to end. If a write is in flight, nothing is released, since the write may
+    /// still be applied. The keys of a kept lease always stay until its TTL has passed.
+    ///
     /// [`ErrorKind::Closed`]: crate::ErrorKind::Closed
     pub fn close(&self) {
-        self.shared().close();
+        let shared = self.shared();
+        shared.in_flight.shut();
+        if self.owner.closing.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        // If the claims have ended, this interrupts a `close_within` that is releasing them.
+        if shared.claims.is_empty() || shared.in_flight.has_writes() || shared.claims.ended().is_cancelled() {
+            shared.close();
+            return;
+        }
+        shared.claims.ended().cancel();
+        // Dropping the last clone would close the connections.
+        let client = self.clone();
+        shared.network.tasks.spawn(async move {
+            client.shared().end_claims(Instant::now() + RELEASE_TIMEOUT).await;
+            client.shared().close();
+        });
     }
 
     /// Closes the client and all its clones gracefully: new requests fail at once, and requests in flight get up to
-    /// `patience` to finish. If time remains, locks and leaderships that are still held are released, and the session
-    /// is closed on the servers. The client then shuts down as with [`close`](Self::close). Returns once all tasks of
-    /// the client have ended. The result is true if no request was interrupted.
+    /// `patience` to finish. Locks and leaderships that are still held are then lost to their holders and released,
+    /// within the remaining time or one second. If time remains, the session is closed on the servers. The client then
+    /// shuts down as with [`close`](Self::close). Returns once all tasks of the client have ended. The result is true if
+    /// no request was interrupted.
     ///
-    /// If a request was interrupted, locks and leaderships last until their leases expire, since a write may still be
-    /// applied.
+    /// If a write was interrupted, locks and leaderships last until their leases expire, since it may still be applied.
     ///
     /// Watches, caches and lease keepers do not delay this.
     ///
@@ -193,8 +221,8 @@ impl Client {
         let shared = self.shared();
         shared.in_flight.released(for_releases).await;
         let finished = shared.in_flight.end(deadline.saturating_duration_since(Instant::now())).await;
-        if finished && !shared.closed().is_cancelled() {
-            shared.end_claims(deadline.max(begun + for_releases)).await;
+        if (finished || !shared.in_flight.has_writes()) && !shared.closed().is_cancelled() {
+            shared.end_claims(deadline.max(begun + for_releases).max(Instant::now() + RELEASE_TIMEOUT_MIN)).await;
             shared.close_session(deadline).await;
         }
         shared.close();

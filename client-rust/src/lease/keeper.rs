@@ -1,27 +1,13 @@
-//! Keeps one lease alive, and tells for how long it is certain to live.
-//!
-//! Everything depends on one moment: when the last confirmed renewal was *sent*. The server starts to count later, so
-//! the lease lives at least for its time to live from that moment.
-//!
-//! ```text
-//!   sent      1/3            2/3            1
-//!    |---------|--------------|-------------|------> time since the last confirmed renewal was sent
-//!    |  Alive  | renews       | Suspect     | Lost, for good
-//! ```
-//!
-//! Timers are used only for renewals and to wake waiting tasks. The state itself is computed on every query, from a
-//! clock that counts suspended time: a process that was stopped for too long sees `Lost` at once, before any timer
-//! runs.
+//! Keeps one lease alive. Its [`Hold`] tells for how long it is certain to live.
 
 use std::future::IntoFuture;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use d_engine_common::clock::Moment;
 use d_engine_proto::{DetailedStatus, ErrorCode, LeaseId, v1};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, Stream, stream};
-use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
@@ -32,110 +18,16 @@ use tracing::Instrument;
 
 use super::requests::LeaseRevokeResponse;
 use super::{RenewLease, RevokeLease};
-use crate::calls::{CallPolicy, Decision, NoRoute, Shared, WaitError, decide};
+use crate::calls::{CHECK_INTERVAL, CallPolicy, Decision, Hold, KeyState, NoRoute, Shared, WaitError, decide};
 use crate::client::Client;
 use crate::connection::{Address, UserChannel};
 use crate::observe::Notice;
 use crate::protocol::{Cause, Failure, Idempotency};
 use crate::topology::ServedBy;
-use crate::types::{Error, ErrorKind};
+use crate::types::{Error, ErrorKind, Header, HoldState, LeaseState, LossReason};
 
 /// A node has at least this much time to answer a renewal.
 const PATIENCE_MIN: Duration = Duration::from_millis(25);
-/// Timers stop while a machine is suspended, but the time of a lease does not. So the clock is checked at least this
-/// often: that is how late, after the machine has woken up, a lease is renewed or its loss reported. Ten thousand
-/// leases cost 4000 checks a second.
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Whether a lease is alive.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum LeaseState {
-    /// The lease is alive and is being renewed on time.
-    Alive,
-    /// The lease is alive, but its renewal is overdue: two thirds of the TTL have passed since the last confirmed
-    /// renewal.
-    Suspect,
-    /// The lease has ended or may have ended: its TTL has passed without a confirmed renewal, the server does not know
-    /// it, another cluster (such as a restored one) has taken the place of its own, or it is no longer renewed. This
-    /// state is final.
-    Lost,
-}
-
-/// How long the lease is certain to live.
-#[derive(Debug)]
-struct Validity {
-    ttl: Duration,
-    /// When the last confirmed renewal was sent. Invariant: never goes back.
-    confirmed: Moment,
-    /// Invariant: once true, always true.
-    lost: bool,
-}
-
-impl Validity {
-    /// The state at `now`.
-    fn at(&mut self, now: Moment) -> LeaseState {
-        let age = now.since(self.confirmed);
-        self.lost |= age >= self.ttl;
-        match () {
-            () if self.lost => LeaseState::Lost,
-            () if age >= self.ttl * 2 / 3 => LeaseState::Suspect,
-            () => LeaseState::Alive,
-        }
-    }
-
-    /// Records at `now` that a renewal sent at `sent` was confirmed. A confirmation that comes too late changes
-    /// nothing: the loss may have been reported already.
-    fn confirm(&mut self, sent: Moment, ttl: Duration, now: Moment) {
-        if self.at(now) != LeaseState::Lost && sent > self.confirmed {
-            self.confirmed = sent;
-            self.ttl = ttl;
-        }
-    }
-
-    /// Time from `now` until the state changes without a renewal; `None` if it is final.
-    fn until_change(&mut self, now: Moment) -> Option<Duration> {
-        let end = match self.at(now) {
-            LeaseState::Alive => self.ttl * 2 / 3,
-            LeaseState::Suspect => self.ttl,
-            LeaseState::Lost => return None,
-        };
-        Some(end.saturating_sub(now.since(self.confirmed)))
-    }
-}
-
-/// Shares the validity of a lease, and publishes changes of its state.
-#[derive(Debug)]
-struct LeaseMonitor {
-    validity: Mutex<Validity>,
-    states: watch::Sender<LeaseState>,
-}
-
-impl LeaseMonitor {
-    fn new(ttl: Duration, confirmed: Moment) -> Self {
-        let validity = Mutex::new(Validity { ttl, confirmed, lost: false });
-        let monitor = Self { validity, states: watch::Sender::new(LeaseState::Alive) };
-        monitor.read(|_, _| ());
-        monitor
-    }
-
-    /// Reads or changes the validity, and publishes the resulting state.
-    fn read<T>(&self, act: impl FnOnce(&mut Validity, Moment) -> T) -> T {
-        let mut validity = self.validity.lock();
-        let now = Moment::now();
-        let result = act(&mut validity, now);
-        let state = validity.at(now);
-        self.states.send_if_modified(|published| std::mem::replace(published, state) != state);
-        result
-    }
-
-    fn state(&self) -> LeaseState {
-        self.read(|validity, now| validity.at(now))
-    }
-
-    fn lose(&self) {
-        self.read(|validity, _| validity.lost = true);
-    }
-}
 
 /// Keeps a lease alive until it is dropped.
 ///
@@ -144,14 +36,15 @@ impl LeaseMonitor {
 /// whatever they represented.
 ///
 /// Dropping the keeper stops the renewals, and the lease expires; [`revoke`](Self::revoke) ends it at once. The keeper
-/// keeps its client alive. Calling [`close`](Client::close) on the client loses the lease.
+/// keeps its client alive. Calling [`close`](Client::close) on the client loses the lease, but does not revoke it:
+/// its keys stay until the TTL has passed.
 #[derive(Debug)]
 #[must_use = "dropping it stops the renewals, and the lease ends"]
 pub struct LeaseKeeper {
     client: Client,
-    lease: LeaseId,
-    monitor: Arc<LeaseMonitor>,
+    hold: Arc<Hold>,
     renewals: AbortHandle,
+    revoked: OnceLock<LeaseRevokeResponse>,
 }
 
 impl LeaseKeeper {
@@ -172,31 +65,50 @@ impl LeaseKeeper {
 
     /// Keeps a lease whose last confirmed renewal was sent at `confirmed`.
     fn start(client: Client, lease: LeaseId, ttl: Duration, confirmed: Moment) -> Self {
-        let monitor = Arc::new(LeaseMonitor::new(ttl, confirmed));
+        let hold = Arc::new(Hold::new(lease, ttl, confirmed, client.shared().claims.ended().clone()));
         // The lease gets a root span: a span ends only after its children, and the caller's must not last as long as
         // the lease.
         let span = tracing::debug_span!(parent: None, "d_engine_lease", %lease);
-        let work = keep(Arc::clone(client.shared()), lease, LoseOnDrop(Arc::clone(&monitor))).instrument(span);
+        let work = keep(Arc::clone(client.shared()), LoseOnDrop(Arc::clone(&hold))).instrument(span);
         let renewals = client.shared().network.tasks.spawn(work).abort_handle();
-        Self { client, lease, monitor, renewals }
+        Self { client, hold, renewals, revoked: OnceLock::new() }
+    }
+
+    pub(crate) fn hold(&self) -> &Arc<Hold> {
+        &self.hold
     }
 
     /// The ID of the lease.
     #[must_use]
     pub fn id(&self) -> LeaseId {
-        self.lease
+        self.hold.lease
     }
 
     /// Returns the TTL of the lease.
     #[must_use]
     pub fn ttl(&self) -> Duration {
-        self.monitor.validity.lock().ttl
+        self.hold.ttl()
     }
 
     /// The current state, according to the local clock.
     #[must_use]
     pub fn state(&self) -> LeaseState {
-        self.monitor.state()
+        self.hold.lease_state()
+    }
+
+    /// Whether the lease is held, was revoked by this keeper, or is lost and why. It never waits. A revocation by another
+    /// client shows with the next renewal, within a third of the TTL.
+    #[must_use]
+    pub fn hold_state(&self) -> HoldState {
+        self.hold.state()
+    }
+
+    /// Checks that the lease is held, without waiting.
+    ///
+    /// # Errors
+    /// `LeaseNotFound` if it is not. The message gives the reason.
+    pub fn check(&self) -> Result<(), Error> {
+        self.hold.state().check("keep_lease", "lease")
     }
 
     /// Whether the lease is alive now, according to the local clock: `Alive` or `Suspect`.
@@ -208,10 +120,7 @@ impl LeaseKeeper {
     /// Returns the minimum remaining lifetime of the lease if no further renewal is confirmed.
     #[must_use]
     pub fn remaining(&self) -> Duration {
-        self.monitor.read(|validity, now| match validity.at(now) {
-            LeaseState::Lost => Duration::ZERO,
-            LeaseState::Alive | LeaseState::Suspect => validity.ttl.saturating_sub(now.since(validity.confirmed)),
-        })
+        self.hold.remaining()
     }
 
     /// Returns a receiver that holds the current state and is notified of changes. After a process was paused, a change
@@ -219,28 +128,22 @@ impl LeaseKeeper {
     /// [`state`](Self::state) is always current.
     #[must_use]
     pub fn states(&self) -> watch::Receiver<LeaseState> {
-        self.monitor.states.subscribe()
+        self.hold.lease_states()
     }
 
     /// Resolves when the lease is lost. It is safe to drop the future.
     pub async fn lost(&self) {
-        let lost = async {
-            let mut states = self.states();
-            // Also uses a timer of the caller's runtime, since the one that publishes changes may not be running.
-            while let Some(rest) = self.monitor.read(Validity::until_change) {
-                let _ = tokio::time::timeout(rest, states.changed()).await;
-            }
-        };
-        self.client.shared().network.tasks.with_runtime(Box::pin(lost)).await;
+        self.client.shared().network.tasks.with_runtime(Box::pin(self.hold.ended())).await;
     }
 
-    /// Revokes the lease and deletes its keys. The lease is considered lost from this moment, even if the request
-    /// fails.
+    /// Revokes the lease and deletes its keys. The lease is no longer held from this moment, even if the request fails.
+    /// This method is idempotent. If an earlier call failed but took effect, the response is empty.
     ///
     /// # Errors
-    /// The same as for [`Client::revoke_lease`]. After an error, retry or let the lease expire.
+    /// `LeaseNotFound` if the lease had been [lost](Self::hold_state). Otherwise the same as for
+    /// [`Client::revoke_lease`]: then retry, or let the lease expire.
     pub async fn revoke(&self) -> Result<LeaseRevokeResponse, Error> {
-        self.end(self.client.revoke_lease(self.lease)).await
+        self.end(self.client.revoke_lease(self.id())).await
     }
 
     /// Like [`revoke`](Self::revoke), with `budget` as the timeout.
@@ -248,14 +151,33 @@ impl LeaseKeeper {
     /// # Errors
     /// The same as for [`revoke`](Self::revoke).
     pub async fn revoke_within(&self, budget: Duration) -> Result<LeaseRevokeResponse, Error> {
-        self.end(self.client.revoke_lease(self.lease).timeout(budget)).await
+        self.end(self.client.revoke_lease(self.id()).timeout(budget)).await
     }
 
     async fn end(&self, revocation: RevokeLease) -> Result<LeaseRevokeResponse, Error> {
-        self.renewals.abort();
-        self.monitor.lose();
+        if let Some(response) = self.revoked.get() {
+            return Ok(*response);
+        }
+        let is_first = self.hold.end(HoldState::Released);
         let _reservation = self.client.shared().in_flight.reserve();
-        revocation.await
+        let mut result = Ok(LeaseRevokeResponse { header: Header::default(), deleted: 0 });
+        if !self.hold.state().loss().is_some_and(LossReason::is_lease_gone) {
+            match revocation.await {
+                Ok(response) => result = Ok(response),
+                Err(error) => {
+                    if let Some(reason) = LossReason::of(&error).filter(|_| is_first) {
+                        self.hold.lost_before_release(reason);
+                    }
+                    if error.kind() != ErrorKind::LeaseNotFound {
+                        result = Err(error);
+                    }
+                }
+            }
+        }
+        if let Some(reason) = self.hold.state().loss() {
+            return Err(reason.error("revoke", "lease"));
+        }
+        result.map(|response| *self.revoked.get_or_init(|| response))
     }
 }
 
@@ -380,57 +302,49 @@ impl Client {
 }
 
 /// Loses the lease when dropped, so that it is lost however its renewals end.
-struct LoseOnDrop(Arc<LeaseMonitor>);
+struct LoseOnDrop(Arc<Hold>);
 
 impl Drop for LoseOnDrop {
     fn drop(&mut self) {
-        self.0.lose();
+        self.0.lose(LossReason::ClientClosed);
     }
 }
 
-/// Renews the lease until it is lost.
-async fn keep(shared: Arc<Shared>, lease: LeaseId, guard: LoseOnDrop) {
-    let monitor = &guard.0;
+/// Renews the lease as long as it is held.
+async fn keep(shared: Arc<Shared>, guard: LoseOnDrop) {
+    let hold = &guard.0;
     tokio::select! {
-        () = watch_expiry(monitor) => {}
-        () = renew(&shared, lease, monitor) => {}
+        biased;
+        () = hold.ended() => {}
         // A restored cluster may give this lease's locks to other clients at once, long before a renewal is due.
-        () = shared.cluster_replaced.notified() => {}
-        () = shared.closed().cancelled() => {}
+        () = shared.cluster_replaced.notified() => hold.lose(LossReason::ClusterRestored),
+        reason = renew(&shared, hold) => hold.lose(reason),
     }
-    drop(guard);
     // Losing the lease by closing the client is intended, and not reported.
-    if !shared.closed().is_cancelled() && !shared.claims.ended().is_cancelled() {
-        shared.notice(&Notice::LeaseLost(lease));
+    if hold.state().loss().is_some_and(|reason| reason != LossReason::ClientClosed) {
+        shared.notice(&Notice::LeaseLost(hold.lease));
     }
 }
 
-/// Publishes the changes of state that time brings; returns when the lease is lost.
-async fn watch_expiry(monitor: &LeaseMonitor) {
-    while let Some(rest) = monitor.read(Validity::until_change) {
-        tokio::time::sleep(rest.min(CHECK_INTERVAL)).await;
-    }
-}
-
-/// Renews the lease, through the next leader if there is a new one; returns when the lease is [`Gone`].
-async fn renew(shared: &Arc<Shared>, lease: LeaseId, monitor: &LeaseMonitor) {
+/// Renews the lease, through the next leader if there is a new one. Returns when a response shows that it is lost.
+async fn renew(shared: &Arc<Shared>, hold: &Hold) -> LossReason {
     let mut failures = 0;
     loop {
         // This task ends with the lease, so choosing a node needs no real deadline.
         let far = Instant::now() + Duration::from_secs(60);
         let (redirected, at_least) = match shared.choose(ServedBy::Leader, &[], &shared.deadline(far)).await {
-            Err(NoRoute::Ended(WaitError::Closed | WaitError::Cancelled)) => return,
+            Err(NoRoute::Ended(WaitError::Closed | WaitError::Cancelled)) => return LossReason::ClientClosed,
             Err(NoRoute::Ended(WaitError::Deadline) | NoRoute::Refused(_)) => (false, Duration::ZERO),
             // An embedded node forwards the stream, so that renewals never queue behind this client's writes.
             Ok(address) if shared.settings.in_process.is_none() && !shared.state.lock().topology.leads_at(&address) => {
-                match renew_by_call(shared, lease, monitor).await {
-                    Some(Gone) => return,
+                match renew_by_call(shared, hold).await {
+                    Some(reason) => return reason,
                     None => continue,
                 }
             }
             Ok(address) => {
-                let failure = match renew_through(shared, &address, lease, monitor, &mut failures).await {
-                    Ok(Gone) => return,
+                let failure = match renew_through(shared, &address, hold, &mut failures).await {
+                    Ok(reason) => return reason,
                     Err(failure) => failure,
                 };
                 tracing::debug!(%address, cause = failure.message(), "a renewal failed");
@@ -440,50 +354,75 @@ async fn renew(shared: &Arc<Shared>, lease: LeaseId, monitor: &LeaseMonitor) {
                 };
                 let redirected = shared.note_failure(&address, &failure);
                 if matches!(failure, Failure::WrongCluster(_)) || failure.is_refused_as(ErrorCode::WrongCluster) {
-                    return;
+                    return LossReason::ClusterRestored;
                 }
                 (redirected, at_least)
             }
         };
         if !redirected {
             let pause = at_least.max(shared.backoff(failures));
-            tokio::time::sleep(pause.min(monitor.read(|validity, _| validity.ttl) / 8)).await;
+            tokio::time::sleep(pause.min(hold.ttl() / 8)).await;
         }
         failures += 1;
     }
 }
 
-/// The server does not know the lease, or belongs to another cluster.
-struct Gone;
-
 /// Renews the lease once, when that is due, with a call that another node forwards to the leader: streams are not
 /// forwarded. Returns `None` if it has to be renewed again.
-async fn renew_by_call(shared: &Arc<Shared>, lease: LeaseId, monitor: &LeaseMonitor) -> Option<Gone> {
-    let ttl = until_due(monitor).await;
+async fn renew_by_call(shared: &Arc<Shared>, hold: &Hold) -> Option<LossReason> {
+    let ttl = until_due(hold).await;
     let timeout = (ttl / 3).max(PATIENCE_MIN);
     let policy = CallPolicy { served_by: ServedBy::Leader, idempotency: Idempotency::NoSideEffects, timeout };
-    let request = v1::LeaseRenewRequest { lease: lease.get() };
+    let request = v1::LeaseRenewRequest { lease: hold.lease.get() };
     match shared.own_call(request, policy, &shared.deadline(Instant::now() + timeout)).await {
-        Ok((answer, sent)) => {
-            monitor.read(|validity, now| validity.confirm(sent, Duration::from_millis(answer.ttl_ms), now));
-            None
-        }
-        Err(error) if matches!(error.kind(), ErrorKind::LeaseNotFound | ErrorKind::WrongCluster) => Some(Gone),
-        Err(error) => {
-            tracing::debug!(%error, "a renewal failed");
-            tokio::time::sleep(shared.backoff(0)).await;
-            None
-        }
+        Ok((answer, sent)) => confirm(shared, hold, None, sent, Duration::from_millis(answer.ttl_ms)).await,
+        Err(error) => failed(shared, &error).await,
     }
 }
 
+/// Counts a renewal that was sent at `sent`, through the node at `address` if that is known. The lease of a lock may
+/// outlive the holder's key, so its renewal counts only if the key is still there.
+async fn confirm(
+    shared: &Arc<Shared>,
+    hold: &Hold,
+    address: Option<&Address>,
+    sent: Moment,
+    ttl: Duration,
+) -> Option<LossReason> {
+    if let Some(key) = hold.key.get() {
+        let deadline = || shared.deadline(Instant::now() + (ttl / 3).max(PATIENCE_MIN));
+        let is_seen = match address {
+            Some(address) => Box::pin(key.is_seen_at(shared, address, &deadline())).await,
+            None => false,
+        };
+        if !is_seen {
+            match Box::pin(key.verify(shared, &deadline())).await {
+                Ok(KeyState::Present(_)) => {}
+                Ok(KeyState::Lost(reason)) => return Some(reason),
+                Err(error) => return failed(shared, &error).await,
+            }
+        }
+    }
+    hold.confirm(sent, ttl);
+    None
+}
+
+/// Returns the loss that the error of a renewal shows, or pauses before the next attempt.
+async fn failed(shared: &Shared, error: &Error) -> Option<LossReason> {
+    let loss = LossReason::of(error);
+    if loss.is_none() {
+        tracing::debug!(%error, "a renewal failed");
+        tokio::time::sleep(shared.backoff(0)).await;
+    }
+    loss
+}
+
 /// Waits until the lease has to be renewed, and returns its time to live.
-async fn until_due(monitor: &LeaseMonitor) -> Duration {
+async fn until_due(hold: &Hold) -> Duration {
     loop {
-        let (ttl, due) = monitor
-            .read(|validity, now| (validity.ttl, (validity.ttl / 3).saturating_sub(now.since(validity.confirmed))));
+        let due = hold.until_renewal();
         if due.is_zero() {
-            return ttl;
+            return hold.ttl();
         }
         tokio::time::sleep(due.min(CHECK_INTERVAL)).await;
     }
@@ -503,12 +442,11 @@ async fn open(
 
 /// Renews the lease over one stream to one node, until that fails.
 async fn renew_through(
-    shared: &Shared,
+    shared: &Arc<Shared>,
     address: &Address,
-    lease: LeaseId,
-    monitor: &LeaseMonitor,
+    hold: &Hold,
     failures: &mut u32,
-) -> Result<Gone, Failure> {
+) -> Result<LossReason, Failure> {
     let connection = shared.network.connections.get(address).await?;
     // Only one renewal is in flight at a time.
     let (renewals, mut queue) = mpsc::channel(1);
@@ -525,9 +463,9 @@ async fn renew_through(
     let mut opening = std::pin::pin!(open(connection.channel.clone(), requests));
     let mut answers = None;
     loop {
-        let ttl = until_due(monitor).await;
+        let ttl = until_due(hold).await;
         let (received_bytes, sent, started) = (connection.received_bytes(), Moment::now(), Instant::now());
-        renewals.try_send(v1::LeaseRenewRequest { lease: lease.get() }).map_err(|_| ended())?;
+        renewals.try_send(v1::LeaseRenewRequest { lease: hold.lease.get() }).map_err(|_| ended())?;
         let exchange = async {
             // A server may accept the stream only together with its first answer.
             let answers = match &mut answers {
@@ -552,7 +490,10 @@ async fn renew_through(
             Ok(Some(answer)) => answer,
             Ok(None) => return Err(ended()),
             Err(status) => match broken(status) {
-                Failure::ServerError(status) if status.code() == Some(ErrorCode::LeaseNotFound) => return Ok(Gone),
+                Failure::ServerError(status) if status.code() == Some(ErrorCode::LeaseNotFound) => {
+                    return Ok(LossReason::Revoked);
+                }
+                Failure::ServerError(status) if status.is_permission_denied() => return Ok(LossReason::PermissionLost),
                 failure => {
                     shared.mend_connection(address, &connection, received_bytes, &failure).await;
                     return Err(failure);
@@ -561,85 +502,21 @@ async fn renew_through(
         };
         shared.record_answer(address, answer.header.as_ref(), started.elapsed())?;
         if answer.ttl_ms == 0 {
-            return Ok(Gone);
+            return Ok(LossReason::Revoked);
         }
         *failures = 0;
-        monitor.read(|validity, now| validity.confirm(sent, Duration::from_millis(answer.ttl_ms), now));
+        if let Some(reason) = confirm(shared, hold, Some(address), sent, Duration::from_millis(answer.ttl_ms)).await {
+            return Ok(reason);
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use parking_lot::Mutex;
+
     use super::*;
     use crate::observe::Observer;
-
-    const TTL: Duration = Duration::from_millis(900);
-
-    fn validity() -> Validity {
-        Validity { ttl: TTL, confirmed: at(0), lost: false }
-    }
-
-    fn at(ms: u64) -> Moment {
-        Moment::default() + Duration::from_millis(1000 + ms)
-    }
-
-    #[test]
-    fn a_lease_is_suspect_after_two_thirds_and_lost_after_all_of_its_time() {
-        let mut validity = validity();
-        let states = [0, 599, 600, 899, 900].map(|ms| validity.at(at(ms)));
-        use LeaseState::{Alive, Lost, Suspect};
-        assert_eq!(states, [Alive, Alive, Suspect, Suspect, Lost]);
-        assert_eq!(validity.at(at(0)), Lost, "for good");
-    }
-
-    #[test]
-    fn a_renewal_counts_from_its_sending() {
-        let mut validity = validity();
-        validity.confirm(at(300), TTL, at(850));
-        assert_eq!(validity.at(at(899)), LeaseState::Alive);
-        assert_eq!(validity.at(at(900)), LeaseState::Suspect);
-        validity.confirm(at(200), TTL, at(901));
-        assert_eq!(validity.at(at(1199)), LeaseState::Suspect, "an older one does not take time away");
-        assert_eq!(validity.at(at(1200)), LeaseState::Lost);
-    }
-
-    /// The process is stopped after it sent a renewal, and resumes after the lease may have ended. The confirmation
-    /// that is waiting must not revive the lease, as its holder may already have seen the loss.
-    #[test]
-    fn a_confirmation_that_comes_after_the_end_does_not_bring_the_lease_back() {
-        let mut validity = validity();
-        validity.confirm(at(899), TTL, at(900));
-        assert_eq!(validity.at(at(900)), LeaseState::Lost);
-    }
-
-    #[test]
-    fn the_next_change_is_foreseen() {
-        let mut validity = validity();
-        assert_eq!(validity.until_change(at(100)), Some(Duration::from_millis(500)));
-        assert_eq!(validity.until_change(at(700)), Some(Duration::from_millis(200)));
-        assert_eq!(validity.until_change(at(900)), None);
-    }
-
-    #[tokio::test]
-    async fn watchers_see_a_state_that_was_only_asked_for() {
-        let monitor = LeaseMonitor::new(TTL, Moment::now());
-        let states = monitor.states.subscribe();
-        assert_eq!((monitor.state(), *states.borrow()), (LeaseState::Alive, LeaseState::Alive));
-        monitor.validity.lock().confirmed = Moment::default();
-        assert_eq!((monitor.state(), *states.borrow()), (LeaseState::Lost, LeaseState::Lost));
-    }
-
-    /// The lease ends suddenly, while the timer would still run for hours.
-    #[tokio::test(start_paused = true)]
-    async fn a_loss_while_the_machine_was_suspended_is_soon_told() {
-        let monitor = LeaseMonitor::new(Duration::from_secs(24 * 3600), Moment::now());
-        let mut told = std::pin::pin!(watch_expiry(&monitor));
-        assert!(told.as_mut().now_or_never().is_none());
-        monitor.validity.lock().ttl = Duration::ZERO;
-        let awake = Instant::now();
-        told.await;
-        assert!(awake.elapsed() < 2 * CHECK_INTERVAL);
-    }
 
     #[derive(Clone, Default)]
     struct Notices(Arc<Mutex<Vec<Notice>>>);

@@ -6,7 +6,7 @@
 mod keeper;
 mod requests;
 
-pub use keeper::{KeepAlive, KeepLease, LeaseKeeper, LeaseState};
+pub use keeper::{KeepAlive, KeepLease, LeaseKeeper};
 pub use requests::{
     GrantLease, LeaseGrantResponse, LeasePages, LeaseRenewResponse, LeaseRevokeResponse, LeaseSummary, LeaseTimeToLive,
     LeaseTimeToLiveResponse, Leases, LeasesResponse, RenewLease, RevokeLease,

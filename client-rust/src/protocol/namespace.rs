@@ -30,7 +30,7 @@ impl Namespace {
         Self(self.join(prefix))
     }
 
-    fn join(&self, rest: &Bytes) -> Bytes {
+    pub(crate) fn join(&self, rest: &Bytes) -> Bytes {
         if self.0.is_empty() {
             return rest.clone();
         }

@@ -13,10 +13,10 @@ use futures_util::{Stream, StreamExt};
 use super::claimant::value_of;
 use super::fencing::FencingToken;
 use super::lock::CLAIM_TTL;
-use super::queue::{Claim, Queue, Wish, is_zero, lease_ended, within};
+use super::queue::{Claim, Queue, Wish, is_zero, within};
 use crate::client::Client;
 use crate::requests::{Compare, Op, Txn};
-use crate::types::{Error, ErrorKind, IntoBytes, KeyValue};
+use crate::types::{Error, ErrorKind, HoldState, IntoBytes, KeyValue};
 use crate::watch::{Cache, CacheStatus};
 
 /// An election among all candidates that campaign for one name. Its keys in the store begin with `<name>/`.
@@ -120,7 +120,7 @@ impl Election {
 
 /// Leadership of an election.
 ///
-/// Leadership lasts until the leader resigns or cannot renew its lease for a full TTL. Check
+/// Leadership lasts until the leader resigns or [loses](crate::LossReason) it. Check
 /// [`is_leader`](Self::is_leader) before each leader-only step, stop when [`lost`](Self::lost) resolves, and pass the
 /// fencing [`token`](Self::token) to every resource that must reject a deposed leader.
 ///
@@ -139,11 +139,25 @@ impl Leadership {
         self.token
     }
 
-    /// Whether this candidate is still the leader, according to the local clock only. If another client deletes its key
-    /// or revokes its lease manually, only [`lost`](Self::lost) detects that immediately.
+    /// Whether this candidate is still the leader; see [`hold_state`](Self::hold_state).
     #[must_use]
     pub fn is_leader(&self) -> bool {
-        self.claim.is_alive()
+        self.hold_state() == HoldState::Held
+    }
+
+    /// Whether the leadership is held, was released, or is lost and why. It never waits. Expiry shows at once, even after
+    /// the process was paused. What another client did shows as soon as the watch of the holder's key reports it.
+    #[must_use]
+    pub fn hold_state(&self) -> HoldState {
+        self.claim.hold().state()
+    }
+
+    /// Checks that the leadership is held, without waiting.
+    ///
+    /// # Errors
+    /// `LeaseNotFound` if it is not. The message gives the reason.
+    pub fn check(&self) -> Result<(), Error> {
+        self.hold_state().check("leadership", "leadership")
     }
 
     /// Returns a transaction condition that holds while this candidate is the leader, so that the store rejects the
@@ -167,7 +181,7 @@ impl Leadership {
     /// Returns the minimum remaining duration of the leadership if no further renewal succeeds.
     #[must_use]
     pub fn remaining(&self) -> Duration {
-        self.claim.remaining()
+        self.claim.hold().remaining()
     }
 
     /// The lease of the leadership. Keys attached to it are deleted when the leadership ends.
@@ -204,16 +218,22 @@ impl Leadership {
     /// # Errors
     /// The same as for [`proclaim`](Self::proclaim).
     pub async fn proclaim_by(&self, client: &Client, value: impl IntoBytes) -> Result<(), Error> {
+        let check = || self.hold_state().check("proclaim", "leadership");
+        check()?;
         let client = self.claim.client().ending_with(client);
         let value = value_of("proclaim", 1, value.into_bytes())?;
         let proclamation = Op::put(self.claim.key(), value).lease(self.lease());
         let answer = client.txn(Txn::new().when(self.still_leads()).then(proclamation)).await?;
-        if answer.succeeded { Ok(()) } else { Err(lease_ended()) }
+        if answer.succeeded {
+            return Ok(());
+        }
+        self.claim.key_is_gone().await;
+        check()
     }
 
-    /// Resolves when the leadership is lost. It is safe to drop the future.
+    /// Resolves when the leadership is lost or released. It is safe to drop the future.
     pub async fn lost(&self) {
-        self.claim.lost(self.token).await;
+        self.claim.lost().await;
     }
 
     /// Resigns, so that the next candidate becomes the leader. If the future is dropped, the resignation continues in
@@ -223,7 +243,7 @@ impl Leadership {
     /// `LeaseNotFound` if the leadership was already lost. Other errors are the same as for [`Client::put`], and the
     /// resignation is then retried in the background.
     pub async fn resign(self) -> Result<(), Error> {
-        self.claim.give_up(None).await
+        self.claim.release("leadership", None).await
     }
 
     /// Resigns within `budget`. Unlike [`resign`](Self::resign) it only borrows the leadership, so other tasks may
@@ -233,7 +253,7 @@ impl Leadership {
     /// The same as for [`resign`](Self::resign), but a failed attempt is retried only by calling this method again, or
     /// when the leadership is dropped.
     pub async fn resign_within(&self, budget: Duration) -> Result<(), Error> {
-        self.claim.give_up(Some(budget)).await
+        self.claim.release("leadership", Some(budget)).await
     }
 }
 

@@ -10,7 +10,7 @@ use super::fencing::FencingToken;
 use super::queue::{Claim, Queue, Wish, is_zero, within};
 use crate::client::Client;
 use crate::requests::Compare;
-use crate::types::{Error, ErrorKind, IntoBytes};
+use crate::types::{Error, ErrorKind, HoldState, IntoBytes};
 
 /// Default time to live of the lease of a lock or a leadership.
 pub(crate) const CLAIM_TTL: Duration = Duration::from_millis(defaults::CLIENT_LOCK_TTL_MS);
@@ -194,7 +194,7 @@ impl Lock {
 
 /// A lock or a permit of a semaphore that is held.
 ///
-/// The lock is held until it is released or its lease cannot be renewed for a full TTL. Check
+/// The lock is held until it is released or [lost](crate::LossReason). Check
 /// [`is_held`](Self::is_held) before each step that needs the lock, stop when [`lost`](Self::lost) resolves, and pass
 /// the [`token`](Self::token) to the resource that the lock protects: only the token helps if this process is paused
 /// right after the check.
@@ -216,11 +216,25 @@ impl LockGuard {
         self.token
     }
 
-    /// Whether the lock is still held, according to the local clock only. If another client deletes its key or revokes
-    /// its lease manually, only [`lost`](Self::lost) detects that immediately.
+    /// Whether the lock is still held; see [`hold_state`](Self::hold_state).
     #[must_use]
     pub fn is_held(&self) -> bool {
-        self.claim.is_alive()
+        self.hold_state() == HoldState::Held
+    }
+
+    /// Whether the lock is held, was released, or is lost and why. It never waits. Expiry shows at once, even after
+    /// the process was paused. What another client did shows as soon as the watch of the holder's key reports it.
+    #[must_use]
+    pub fn hold_state(&self) -> HoldState {
+        self.claim.hold().state()
+    }
+
+    /// Checks that the lock is held, without waiting.
+    ///
+    /// # Errors
+    /// `LeaseNotFound` if it is not. The message gives the reason.
+    pub fn check(&self) -> Result<(), Error> {
+        self.hold_state().check("lock", "lock")
     }
 
     /// Returns a transaction condition that holds while this guard holds the lock, so that the store rejects the writes
@@ -244,7 +258,7 @@ impl LockGuard {
     /// Returns the minimum time for which the lock stays held if no further renewal succeeds.
     #[must_use]
     pub fn remaining(&self) -> Duration {
-        self.claim.remaining()
+        self.claim.hold().remaining()
     }
 
     /// The lease of the lock. Keys attached to it are deleted when the lock is released or lost.
@@ -259,9 +273,9 @@ impl LockGuard {
         self.claim.key()
     }
 
-    /// Resolves when the lock is lost. It is safe to drop the future.
+    /// Resolves when the lock is lost or released. It is safe to drop the future.
     pub async fn lost(&self) {
-        self.claim.lost(self.token).await;
+        self.claim.lost().await;
     }
 
     /// Releases the lock. If the future is dropped, the lock is released in the background.
@@ -270,7 +284,7 @@ impl LockGuard {
     /// `LeaseNotFound` if the lock was already lost. Other errors are the same as for [`Client::put`], and the release
     /// is then retried in the background.
     pub async fn release(self) -> Result<(), Error> {
-        self.claim.give_up(None).await
+        self.claim.release("lock", None).await
     }
 
     /// Releases the lock within `budget`. Unlike [`release`](Self::release) it only borrows the guard, so other tasks
@@ -280,7 +294,7 @@ impl LockGuard {
     /// The same as for [`release`](Self::release), but a failed release is retried only by calling this method again,
     /// or when the guard is dropped.
     pub async fn release_within(&self, budget: Duration) -> Result<(), Error> {
-        self.claim.give_up(Some(budget)).await
+        self.claim.release("lock", Some(budget)).await
     }
 }
 

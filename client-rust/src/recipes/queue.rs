@@ -14,7 +14,7 @@
 //! Revisions only grow, so no claimant can get ahead of an existing one. A claimant whose turn has come holds the
 //! name until its key is deleted, at the latest when its lease ends. `place` decides whose turn it is.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -23,11 +23,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::fencing::FencingToken;
 use super::place::Place;
-use crate::calls::Claims;
+use crate::calls::{ClaimId, Claims, Hold, HolderKey, KeyState};
 use crate::client::Client;
 use crate::lease::LeaseKeeper;
 use crate::requests::{Compare, Relation};
-use crate::types::{Error, ErrorKind, KeyRange, KeyValue, Outcome, WatchEvent};
+use crate::types::{Error, ErrorKind, HoldState, KeyRange, KeyValue, LossReason, Outcome, WatchEvent};
 
 /// Hexadecimal digits of the lease in a key.
 const LEASE_DIGITS: usize = 16;
@@ -97,8 +97,7 @@ pub(crate) struct Claim {
     keeper: LeaseKeeper,
     /// Cancels the waiting. A claim that was won is not cancelled any more, so `client` is one without cancellation.
     cancel: Option<CancellationToken>,
-    /// Whether giving up the place was attempted.
-    leaving: AtomicBool,
+    id: ClaimId,
 }
 
 impl Claim {
@@ -106,8 +105,8 @@ impl Claim {
     pub(super) async fn try_win(client: &Client, wish: &Wish) -> Result<Option<(Self, FencingToken)>, Error> {
         let (claim, mut place) = Self::join_again(client, wish, &mut None).await?;
         match claim.while_alive(place.blockers()).await? {
-            None => Ok(Some((claim, place.token))),
-            Some(_) => claim.give_up(None).await.map(|()| None),
+            None => Ok(Some(claim.won(wish, place.token))),
+            Some(_) => claim.leave(None).await.map(|()| None),
         }
     }
 
@@ -119,8 +118,10 @@ impl Claim {
         kind: ErrorKind,
     ) -> Result<(Self, FencingToken), Error> {
         let (claim, mut place) = Self::join_again(client, wish, &mut None).await?;
-        let Some(blockers) = claim.while_alive(place.blockers()).await? else { return Ok((claim, place.token)) };
-        claim.give_up(None).await?;
+        let Some(blockers) = claim.while_alive(place.blockers()).await? else {
+            return Ok(claim.won(wish, place.token));
+        };
+        claim.leave(None).await?;
         let cause = if kind == ErrorKind::DeadlineExceeded { ", and the timeout is zero" } else { "" };
         Err(Error::new(wish.operation, kind, Outcome::NotApplied, place.refusal(&blockers).await + cause))
     }
@@ -138,7 +139,7 @@ impl Claim {
         loop {
             let error = match Self::join_again(client, wish, &mut lease).await {
                 Ok((claim, mut place)) => match claim.while_alive(claim.turn(&mut place)).await {
-                    Ok(()) => return Ok((claim, place.token)),
+                    Ok(()) => return Ok(claim.won(wish, place.token)),
                     Err(error) => error,
                 },
                 Err(error) => error,
@@ -172,11 +173,10 @@ impl Claim {
         let claim = Self {
             client: client.uncancelled(),
             queue: wish.queue.clone(),
+            id: client.shared().claims.add(Arc::clone(keeper.hold())),
             keeper,
             cancel: client.scope().cancel.clone(),
-            leaving: AtomicBool::new(false),
         };
-        client.shared().claims.add(claim.lease());
         let place = Place::take(client, wish, claim.lease(), entry).await?;
         Ok((claim, place))
     }
@@ -210,84 +210,76 @@ impl Claim {
         };
         let result = tokio::select! {
             result = work => result,
-            () = self.keeper.lost() => return Err(lease_ended()),
+            () = self.keeper.lost() => return Err(self.place_lost()),
             () = cancelled => return Err(Error::cancelled("claim")),
         };
         match result {
-            Ok(_) if !self.is_alive() => Err(lease_ended()),
+            Ok(_) if !self.keeper.is_alive() => Err(self.place_lost()),
             Err(error) if error.kind() == ErrorKind::FailedPrecondition => {
                 // Otherwise the caller's next attempt, with the right number of permits, could find this one in its
                 // way. If leaving fails, dropping the claim tries again.
-                let _ = self.give_up(None).await;
+                let _ = self.leave(None).await;
                 Err(error)
             }
             result => result,
         }
     }
 
-    /// Waits until the key is deleted at a revision after `seen`.
-    async fn deletion(&self, key: &Bytes, seen: Revision) -> Result<(), Error> {
-        let mut watch = self.client.watch(key).from(seen.next()).deletes_only().keys_only().await?;
-        while let Some(update) = watch.next().await {
-            if update?.events.iter().any(|event| matches!(event, WatchEvent::Delete { .. })) {
-                return Ok(());
-            }
-        }
-        // Not reached: a watch ends only with an error.
-        Err(lease_ended())
-    }
-
-    /// Resolves when the lease is lost, or when the key is deleted by somebody else.
-    pub(crate) async fn lost(&self, token: FencingToken) {
-        tokio::select! {
-            () = self.keeper.lost() => {}
-            () = self.claims().ended().cancelled() => {}
-            () = self.deleted(token) => {}
+    /// The error of a claimant whose lease ended while it waited.
+    fn place_lost(&self) -> Error {
+        match self.hold().state().loss() {
+            Some(LossReason::ClientClosed) => self.client.shared().explain(Error::closed("claim")),
+            Some(reason) => reason.error("claim", "place in the queue"),
+            None => lease_ended(),
         }
     }
 
-    async fn deleted(&self, token: FencingToken) {
-        let mut retries = 0;
-        let mut seen = token.revision;
-        let key = self.key();
-        loop {
-            match self.deletion(&key, seen).await {
-                Ok(()) => return,
-                Err(error) if error.kind() == ErrorKind::Compacted => {
-                    match self.client.get(&key).min_revision(seen).await {
-                        Ok(found) if found.kv.is_some() => seen = found.header.revision,
-                        Ok(_) => return,
-                        Err(_) => pause(&self.client, &mut retries).await,
-                    }
-                }
-                // One address may have passed to another cluster. If all have, the keeper loses the lease.
-                Err(error) if error.kind().is_transient() || error.kind() == ErrorKind::WrongCluster => {
-                    pause(&self.client, &mut retries).await;
-                }
-                // If the key cannot be watched, only the lease tells.
-                Err(_) => std::future::pending().await,
+    /// Makes the claimant a holder: from now on, its hold depends on its key as well as on its lease.
+    fn won(self, wish: &Wish, token: FencingToken) -> (Self, FencingToken) {
+        let (client, hold, key) = (self.client.clone(), Arc::clone(self.hold()), self.key());
+        hold.key.get_or_init(|| HolderKey {
+            key: client.scope().namespace.join(&key),
+            value: wish.value.clone(),
+            created: token.revision,
+            lease: hold.lease,
+        });
+        self.client.shared().network.tasks.spawn(async move {
+            let Some(holder) = hold.key.get() else { return };
+            tokio::select! {
+                biased;
+                () = hold.ended() => {}
+                reason = watch_key(&client, &key, holder) => hold.lose(reason),
             }
+        });
+        (self, token)
+    }
+
+    /// Records that a request has found the holder's key gone.
+    pub(super) async fn key_is_gone(&self) {
+        let (shared, hold) = (self.client.shared(), self.hold());
+        if let Some(key) = hold.key.get() {
+            hold.lose(shared.network.tasks.with_runtime(Box::pin(key.diagnose(shared))).await);
         }
+    }
+
+    /// Resolves when the name is no longer held.
+    pub(crate) async fn lost(&self) {
+        self.keeper.lost().await;
     }
 
     /// Leaves the queue, within `budget` if there is one. May be called again.
-    pub(crate) async fn give_up(&self, budget: Option<Duration>) -> Result<(), Error> {
-        if !self.claims().contains(self.lease()) {
-            return Ok(());
-        }
-        let again = self.leaving.swap(true, Ordering::Relaxed);
-        let revoked = match budget {
-            Some(budget) => self.keeper.revoke_within(budget).await,
-            None => self.keeper.revoke().await,
-        };
-        match revoked {
-            Ok(_) => {}
-            // An earlier attempt succeeded, although its answer was lost.
-            Err(error) if again && error.kind() == ErrorKind::LeaseNotFound => {}
-            Err(error) => return Err(error),
-        }
-        self.claims().remove(self.lease());
-        Ok(())
+    async fn leave(&self, budget: Option<Duration>) -> Result<(), Error> {
+        self.hold().end(HoldState::Released);
+        let shared = self.client.shared();
+        let _reservation = shared.in_flight.reserve();
+        let revocation = shared.revoke_claim(self.id, budget.unwrap_or_else(|| self.client.call_timeout()));
+        shared.network.tasks.with_runtime(Box::pin(revocation)).await.map_err(|error| shared.explain(error))
+    }
+
+    /// The same for a holder, to which a loss matters more than whether its lease could be revoked.
+    pub(super) async fn release(&self, noun: &str, budget: Option<Duration>) -> Result<(), Error> {
+        let left = self.leave(budget).await;
+        self.hold().state().loss().map_or(left, |reason| Err(reason.error("release", noun)))
     }
 
     /// The condition that this claim, which won `token`, still holds the name.
@@ -311,32 +303,57 @@ impl Claim {
         self.keeper.id()
     }
 
-    /// Judged by the clock.
-    pub(crate) fn is_alive(&self) -> bool {
-        self.keeper.is_alive() && !self.claims().ended().is_cancelled()
-    }
-
-    /// Judged by the clock.
-    pub(crate) fn remaining(&self) -> Duration {
-        if self.is_alive() { self.keeper.remaining() } else { Duration::ZERO }
+    pub(super) fn hold(&self) -> &Arc<Hold> {
+        self.keeper.hold()
     }
 }
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        if !self.claims().remove(self.lease()) {
+        self.hold().end(HoldState::Released);
+        if !self.claims().contains(self.id) {
             return;
         }
         // The client may be about to be closed or dropped: the reservation delays the one, the clone the other.
-        let (client, lease) = (self.client.clone(), self.lease());
+        let (client, id) = (self.client.clone(), self.id);
         let reservation = client.shared().in_flight.reserve();
         self.client.shared().network.tasks.spawn(async move {
             let _reservation = reservation;
-            if let Err(error) = client.shared().release_lease(lease).await {
-                tracing::debug!(%error, "could not revoke a lease; it will expire");
-            }
+            client.shared().abandon_claim(id).await;
         });
     }
+}
+
+/// Watches the key of a holder, which is `key` in the client's namespace, until it is lost.
+async fn watch_key(client: &Client, key: &Bytes, holder: &HolderKey) -> LossReason {
+    let (mut seen, mut retries) = (holder.created, 0);
+    while let Err(error) = deletion(client, key, seen).await {
+        tracing::debug!(%error, "the watch of a holder's key has ended");
+        match holder.verify(client.shared(), &client.deadline(client.call_timeout())).await {
+            Ok(KeyState::Present(revision)) => seen = revision,
+            Ok(KeyState::Lost(reason)) => return reason,
+            // The TTL limits how long this is retried: no renewal counts while the key cannot be read.
+            Err(_) => {}
+        }
+        pause(client, &mut retries).await;
+        // Once the client is closed, nothing above waits.
+        if client.shared().closed().is_cancelled() {
+            return LossReason::ClientClosed;
+        }
+    }
+    holder.diagnose(client.shared()).await
+}
+
+/// Waits until the key is deleted at a revision after `seen`.
+async fn deletion(client: &Client, key: &Bytes, seen: Revision) -> Result<(), Error> {
+    let mut watch = client.watch(key).from(seen.next()).deletes_only().keys_only().await?;
+    while let Some(update) = watch.next().await {
+        if update?.events.iter().any(|event| matches!(event, WatchEvent::Delete { .. })) {
+            return Ok(());
+        }
+    }
+    // Not reached: a watch ends only with an error.
+    Err(lease_ended())
 }
 
 /// Waits before the next attempt.

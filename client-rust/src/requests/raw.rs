@@ -92,7 +92,11 @@ fn reads<R: Unary>(client: Client, mut request: R, timeout: Duration, reply: fn(
     let mut consistency = client.settings().consistency;
     if let Some(options) = request.read_options() {
         let options = options.get_or_insert_default();
-        consistency = Consistency::from_wire(options.consistency()).or(consistency);
+        let Ok(asked) = v1::Consistency::try_from(options.consistency) else {
+            let message = format!("{} is not a consistency: use linearizable, lease or eventual", options.consistency);
+            return std::future::ready(Err(Error::invalid(R::OPERATION, message))).boxed();
+        };
+        consistency = Consistency::from_wire(asked).or(consistency);
         options.set_consistency(Consistency::to_wire(consistency));
     }
     let policy = CallPolicy { served_by: served_by(consistency), idempotency: Idempotency::NoSideEffects, timeout };

@@ -7,6 +7,7 @@ mod consistency;
 mod error;
 mod error_kind;
 mod event;
+mod hold;
 mod kv;
 
 pub use cluster::{Header, Leader, Member, MemberRole, Members, NodeRole, NodeStatus};
@@ -14,4 +15,5 @@ pub use consistency::Consistency;
 pub use error::{Error, Outcome};
 pub use error_kind::ErrorKind;
 pub use event::{WatchEvent, WatchEvents, WatchUpdate};
+pub use hold::{HoldState, LeaseState, LossReason};
 pub use kv::{IntoBytes, KeyRange, KeyValue};

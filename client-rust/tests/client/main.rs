@@ -7,6 +7,7 @@ mod cache;
 mod exactly_once;
 mod fake_store;
 mod faults;
+mod holds;
 mod leases;
 mod observe;
 mod pipeline;

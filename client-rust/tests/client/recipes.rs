@@ -30,7 +30,8 @@ async fn a_lock_passes_on_in_the_order_of_asking_and_wakes_one_at_a_time() {
         let client = client(&nodes);
         waiting.push(tokio::spawn(async move { client.lock("l").acquire().await }));
         eventually("it is in the queue", || places(&store).len() == count).await;
-        eventually("it waits", || nodes[0].seen(|script| script.creates.len()) == count - 1).await;
+        // The holder watches its own key.
+        eventually("it waits", || nodes[0].seen(|script| script.creates.len()) == count).await;
     }
     let (mut token, mut held) = (first.token(), first);
     for next in waiting {
@@ -58,13 +59,13 @@ async fn a_waiter_whose_predecessor_gives_up_does_not_overtake_the_holder() {
         tasks.push(tokio::spawn(async move { client.lock("l").acquire().await }));
         eventually("it is in the queue", || places(&store).len() == count).await;
     }
-    eventually("both wait", || nodes[0].seen(|script| script.creates.len()) == 2).await;
+    eventually("both wait", || nodes[0].seen(|script| script.creates.len()) == 3).await;
     let lists = nodes[0].seen(|script| script.lists);
     let last = tasks.pop().unwrap();
     tasks.pop().unwrap().abort();
     eventually("a cancelled claim is withdrawn", || places(&store).len() == 2 && store.leases().len() == 2).await;
     eventually("the last one looks again", || nodes[0].seen(|script| script.lists) > lists).await;
-    eventually("the last one waits again", || nodes[0].seen(|script| script.creates.len()) == 3).await;
+    eventually("the last one waits again", || nodes[0].seen(|script| script.creates.len()) == 4).await;
     assert!(held.is_held() && !last.is_finished());
     held.release().await.unwrap();
     assert!(soon("the last one", last).await.unwrap().unwrap().is_held());
@@ -177,7 +178,7 @@ async fn a_client_that_is_closed_releases_what_it_holds_but_not_what_a_late_writ
     assert_eq!(store.leases(), [kept.id().get()], "the next holder would have to wait for its time to live");
     assert_eq!((held.0.is_held(), held.1.is_leader()), (false, false));
     soon("the loss", held.0.lost()).await;
-    held.0.release().await.unwrap();
+    assert_eq!(held.0.release().await.unwrap_err().kind(), ErrorKind::LeaseNotFound);
 
     let client = fake_store::client(&nodes);
     let held = client.lock("l").acquire().await.unwrap();

@@ -944,6 +944,7 @@ export const requests = {
   status: (w: Writer, m: string): void => w.bytes(115, m, "status"),
   nextNotice: (w: Writer): void => w.bytes(116, EMPTY, "nextNotice"),
   getValues: (w: Writer, m: GetManyRequest): void => w.message(117, m, writeGetManyRequest),
+  watchCache: (w: Writer, m: Handle): void => w.message(118, m, writeHandle),
 };
 
 /** The error of an operation, equivalent to the status of a unary request. */

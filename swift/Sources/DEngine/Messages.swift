@@ -619,6 +619,7 @@ enum OperationField: Int {
     case status = 115
     case nextNotice = 116
     case getValues = 117
+    case watchCache = 118
 }
 
 struct OperationErrorMessage {

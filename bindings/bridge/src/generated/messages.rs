@@ -33,7 +33,7 @@ pub struct Operation {
     /// A request that only a client serves, most of them for resources behind handles.
     #[prost(
         oneof = "operation::ClientRequest",
-        tags = "100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 112, 113, 114, 115, 116, 117"
+        tags = "100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 112, 113, 114, 115, 116, 117, 118"
     )]
     pub client_request: ::core::option::Option<operation::ClientRequest>,
 }
@@ -98,6 +98,10 @@ pub mod operation {
         /// Reads several keys, as the protocol's `GetMany`. The response is `Values`.
         #[prost(message, tag = "117")]
         GetValues(::d_engine_proto::v1::GetManyRequest),
+        /// Follows a cache. The response is `Opened`, with the cache's keys. `NextUpdate` then returns one change at a time,
+        /// and fails with `Closed` once the cache has ended.
+        #[prost(message, tag = "118")]
+        WatchCache(super::Handle),
     }
 }
 /// The watch to be opened: the fields of the protocol's `WatchCreate`, and what only a client knows.

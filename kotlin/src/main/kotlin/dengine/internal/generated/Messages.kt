@@ -684,6 +684,7 @@ internal object OperationField {
     const val STATUS = 115
     const val NEXT_NOTICE = 116
     const val GET_VALUES = 117
+    const val WATCH_CACHE = 118
 }
 
 internal class OperationErrorMessage(reader: Reader) {

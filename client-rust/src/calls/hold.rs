@@ -1,0 +1,267 @@
+//! The one state of a lock, a permit, a leadership or a kept lease. Every way of asking, in every language, reads it.
+//!
+//! Expiry depends on one moment: when the last confirmed renewal was *sent*. The server starts to count later, so
+//! the lease lives at least for its time to live from that moment.
+//!
+//! ```text
+//!   sent      1/3            2/3            1
+//!    |---------|--------------|-------------|------> time since the last confirmed renewal was sent
+//!    |  Alive  | renews       | Suspect     | Lost, for good
+//! ```
+//!
+//! Timers are used only for renewals and to wake waiting tasks. The state itself is computed on every query, from a
+//! clock that counts suspended time: a process that was stopped for too long sees `Lost` at once, before any timer
+//! runs.
+
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use d_engine_common::clock::Moment;
+use d_engine_proto::LeaseId;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::holder_key::HolderKey;
+use crate::types::{HoldState, LeaseState, LossReason};
+
+/// Timers stop while a machine is suspended, but the time of a lease does not. So the clock is checked at least this
+/// often: that is how late, after the machine has woken up, a lease is renewed or its loss reported. Ten thousand
+/// leases cost 4000 checks a second.
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// See the module's description.
+#[derive(Debug)]
+pub(crate) struct Hold {
+    pub(crate) lease: LeaseId,
+    /// Set when a claimant's turn has come. A plain lease has none.
+    pub(crate) key: OnceLock<HolderKey>,
+    validity: Mutex<Validity>,
+    states: watch::Sender<LeaseState>,
+    /// See [`Claims::ended`](super::Claims::ended).
+    closed: CancellationToken,
+}
+
+impl Hold {
+    /// A lease whose last confirmed renewal was sent at `confirmed`.
+    pub(crate) fn new(lease: LeaseId, ttl: Duration, confirmed: Moment, closed: CancellationToken) -> Self {
+        let validity = Mutex::new(Validity { ttl, confirmed, state: HoldState::Held });
+        let hold =
+            Self { lease, key: OnceLock::new(), validity, states: watch::Sender::new(LeaseState::Alive), closed };
+        hold.read(|_, _| ());
+        hold
+    }
+
+    /// Brings the validity up to date, reads or changes it, and publishes the resulting state.
+    fn read<T>(&self, act: impl FnOnce(&mut Validity, Moment) -> T) -> T {
+        let mut validity = self.validity.lock();
+        let now = Moment::now();
+        if validity.at(now) != LeaseState::Lost && self.closed.is_cancelled() {
+            validity.end(HoldState::Lost(LossReason::ClientClosed));
+        }
+        let result = act(&mut validity, now);
+        let state = validity.at(now);
+        self.states.send_if_modified(|published| std::mem::replace(published, state) != state);
+        result
+    }
+
+    pub(crate) fn state(&self) -> HoldState {
+        self.read(|validity, _| validity.state)
+    }
+
+    pub(crate) fn lease_state(&self) -> LeaseState {
+        self.read(Validity::at)
+    }
+
+    pub(crate) fn lease_states(&self) -> watch::Receiver<LeaseState> {
+        self.states.subscribe()
+    }
+
+    pub(crate) fn ttl(&self) -> Duration {
+        self.validity.lock().ttl
+    }
+
+    /// For how long it stays held without a further renewal.
+    pub(crate) fn remaining(&self) -> Duration {
+        self.read(|validity, now| match validity.state {
+            HoldState::Held => validity.ttl.saturating_sub(now.since(validity.confirmed)),
+            HoldState::Released | HoldState::Lost(_) => Duration::ZERO,
+        })
+    }
+
+    /// The time until the next renewal is due.
+    pub(crate) fn until_renewal(&self) -> Duration {
+        self.read(|validity, now| (validity.ttl / 3).saturating_sub(now.since(validity.confirmed)))
+    }
+
+    /// Records that a renewal sent at `sent` was confirmed.
+    pub(crate) fn confirm(&self, sent: Moment, ttl: Duration) {
+        self.read(|validity, now| validity.confirm(sent, ttl, now));
+    }
+
+    /// Ends the hold. Returns false, and changes nothing, if it had ended before.
+    pub(crate) fn end(&self, state: HoldState) -> bool {
+        self.read(|validity, _| validity.end(state))
+    }
+
+    pub(crate) fn lose(&self, reason: LossReason) {
+        self.end(HoldState::Lost(reason));
+    }
+
+    /// Records that a release found the key or the lease gone. Once the TTL has passed, that shows no loss: the release
+    /// began in time, and the lease has expired since.
+    pub(crate) fn lost_before_release(&self, reason: LossReason) {
+        self.read(|validity, now| {
+            if validity.state == HoldState::Released && now.since(validity.confirmed) < validity.ttl {
+                validity.state = HoldState::Lost(reason);
+            }
+        });
+    }
+
+    /// Resolves when it is no longer held. It relies on no other task, as the client's runtime may not be running.
+    pub(crate) async fn ended(&self) {
+        let mut states = self.lease_states();
+        while let Some(rest) = self.read(Validity::until_change) {
+            let changed = self.closed.run_until_cancelled(states.changed());
+            let _ = tokio::time::timeout(rest.min(CHECK_INTERVAL), changed).await;
+        }
+    }
+}
+
+/// How long the lease is certain to live.
+#[derive(Debug)]
+struct Validity {
+    ttl: Duration,
+    /// When the last confirmed renewal was sent. Invariant: never goes back.
+    confirmed: Moment,
+    /// Invariant: never returns to `Held`, and never leaves `Lost`.
+    state: HoldState,
+}
+
+impl Validity {
+    /// The state at `now`.
+    fn at(&mut self, now: Moment) -> LeaseState {
+        let age = now.since(self.confirmed);
+        if age >= self.ttl {
+            self.end(HoldState::Lost(LossReason::Expired));
+        }
+        match () {
+            () if self.state != HoldState::Held => LeaseState::Lost,
+            () if age >= self.ttl * 2 / 3 => LeaseState::Suspect,
+            () => LeaseState::Alive,
+        }
+    }
+
+    /// Leaves `Held` for `state`. Returns false if it had been left before.
+    fn end(&mut self, state: HoldState) -> bool {
+        let was_held = self.state == HoldState::Held;
+        if was_held {
+            self.state = state;
+        }
+        was_held
+    }
+
+    /// Records at `now` that a renewal sent at `sent` was confirmed. A confirmation that comes too late changes
+    /// nothing: the loss may have been reported already.
+    fn confirm(&mut self, sent: Moment, ttl: Duration, now: Moment) {
+        if self.at(now) != LeaseState::Lost && sent > self.confirmed {
+            self.confirmed = sent;
+            self.ttl = ttl;
+        }
+    }
+
+    /// Time from `now` until the state changes without a renewal; `None` if it is final.
+    fn until_change(&mut self, now: Moment) -> Option<Duration> {
+        let end = match self.at(now) {
+            LeaseState::Alive => self.ttl * 2 / 3,
+            LeaseState::Suspect => self.ttl,
+            LeaseState::Lost => return None,
+        };
+        Some(end.saturating_sub(now.since(self.confirmed)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use tokio::time::Instant;
+
+    use super::*;
+
+    const TTL: Duration = Duration::from_millis(900);
+
+    fn validity() -> Validity {
+        Validity { ttl: TTL, confirmed: at(0), state: HoldState::Held }
+    }
+
+    fn at(ms: u64) -> Moment {
+        Moment::default() + Duration::from_millis(1000 + ms)
+    }
+
+    #[test]
+    fn a_lease_is_suspect_after_two_thirds_and_lost_after_all_of_its_time() {
+        let mut validity = validity();
+        let states = [0, 599, 600, 899, 900].map(|ms| validity.at(at(ms)));
+        use LeaseState::{Alive, Lost, Suspect};
+        assert_eq!(states, [Alive, Alive, Suspect, Suspect, Lost]);
+        assert_eq!(validity.at(at(0)), Lost, "for good");
+    }
+
+    #[test]
+    fn a_renewal_counts_from_its_sending() {
+        let mut validity = validity();
+        validity.confirm(at(300), TTL, at(850));
+        assert_eq!(validity.at(at(899)), LeaseState::Alive);
+        assert_eq!(validity.at(at(900)), LeaseState::Suspect);
+        validity.confirm(at(200), TTL, at(901));
+        assert_eq!(validity.at(at(1199)), LeaseState::Suspect, "an older one does not take time away");
+        assert_eq!(validity.at(at(1200)), LeaseState::Lost);
+    }
+
+    /// The process is stopped after it sent a renewal, and resumes after the lease may have ended. The confirmation
+    /// that is waiting must not revive the lease, as its holder may already have seen the loss.
+    #[test]
+    fn a_confirmation_that_comes_after_the_end_does_not_bring_the_lease_back() {
+        let mut validity = validity();
+        validity.confirm(at(899), TTL, at(900));
+        assert_eq!(validity.at(at(900)), LeaseState::Lost);
+    }
+
+    #[test]
+    fn the_next_change_is_foreseen() {
+        let mut validity = validity();
+        assert_eq!(validity.until_change(at(100)), Some(Duration::from_millis(500)));
+        assert_eq!(validity.until_change(at(700)), Some(Duration::from_millis(200)));
+        assert_eq!(validity.until_change(at(900)), None);
+    }
+
+    #[tokio::test]
+    async fn watchers_see_a_state_that_was_only_asked_for() {
+        let hold = Hold::new(LeaseId(1), TTL, Moment::now(), CancellationToken::new());
+        let states = hold.states.subscribe();
+        assert_eq!((hold.lease_state(), *states.borrow()), (LeaseState::Alive, LeaseState::Alive));
+        hold.validity.lock().confirmed = Moment::default();
+        assert_eq!((hold.lease_state(), *states.borrow()), (LeaseState::Lost, LeaseState::Lost));
+    }
+
+    /// The lease ends suddenly, while the timer would still run for hours.
+    #[tokio::test(start_paused = true)]
+    async fn a_loss_while_the_machine_was_suspended_is_soon_told() {
+        let hold = Hold::new(LeaseId(1), Duration::from_secs(24 * 3600), Moment::now(), CancellationToken::new());
+        let mut told = std::pin::pin!(hold.ended());
+        assert!(told.as_mut().now_or_never().is_none());
+        hold.validity.lock().ttl = Duration::ZERO;
+        let awake = Instant::now();
+        told.await;
+        assert!(awake.elapsed() < 2 * CHECK_INTERVAL);
+    }
+
+    #[test]
+    fn a_lease_that_expires_during_its_release_was_not_lost() {
+        let hold = Hold::new(LeaseId(1), Duration::from_secs(3600), Moment::now(), CancellationToken::new());
+        assert!(hold.end(HoldState::Released));
+        hold.validity.lock().ttl = Duration::ZERO;
+        hold.lost_before_release(LossReason::Revoked);
+        assert_eq!(hold.state(), HoldState::Released);
+    }
+}

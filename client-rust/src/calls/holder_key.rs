@@ -1,0 +1,99 @@
+//! Finds out whether the key of a holder is still its own, and if not, why.
+//!
+//! A renewed lease does not prove that. An operator may have deleted the key. And a server that starts from older data
+//! issues the same lease IDs and revisions again, so that another client gets a key of the same name.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use d_engine_proto::{LeaseId, Revision, v1};
+use tokio::time::Instant;
+
+use super::call::CallPolicy;
+use super::deadline::Deadline;
+use super::shared::Shared;
+use crate::connection::Address;
+use crate::protocol::{Idempotency, Unary};
+use crate::topology::ServedBy;
+use crate::types::{Error, ErrorKind, LossReason};
+
+/// How long the search for the reason of a loss may delay the news of it. It normally takes one round trip.
+const DIAGNOSIS_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The key of a holder, as the holder created it.
+#[derive(Debug)]
+pub(crate) struct HolderKey {
+    /// With the prefix of the namespace.
+    pub(crate) key: Bytes,
+    pub(crate) value: Bytes,
+    pub(crate) created: Revision,
+    pub(crate) lease: LeaseId,
+}
+
+/// What a read of the holder's key shows.
+pub(crate) enum KeyState {
+    /// The key was the holder's at this revision.
+    Present(Revision),
+    Lost(LossReason),
+}
+
+impl HolderKey {
+    /// Whether one node has the key. Like a renewal, this waits neither for the log nor in the client's pipeline.
+    /// False proves nothing.
+    pub(crate) async fn is_seen_at(&self, shared: &Shared, address: &Address, deadline: &Deadline<'_>) -> bool {
+        let request = self.request(v1::Consistency::Eventual, Revision(0));
+        shared.ask_node(address, request, deadline, None).await.is_ok_and(|found| self.is_in(&found))
+    }
+
+    /// Reads the key. An error leaves the question open.
+    pub(crate) async fn verify(&self, shared: &Arc<Shared>, deadline: &Deadline<'_>) -> Result<KeyState, Error> {
+        let mut found = read(shared, self.request(v1::Consistency::Linearizable, Revision(0)), deadline).await;
+        // The servers may enforce another consistency.
+        if found.as_ref().is_err_and(|error| error.kind() == ErrorKind::FailedPrecondition) {
+            found = read(shared, self.request(v1::Consistency::Unspecified, Revision(0)), deadline).await;
+        }
+        let found = match found {
+            Ok(found) => found,
+            Err(error) => return LossReason::of(&error).map(KeyState::Lost).ok_or(error),
+        };
+        let revision = Revision(found.header.as_ref().map_or(0, |header| header.revision));
+        Ok(if self.is_in(&found) {
+            KeyState::Present(revision)
+        } else if revision <= self.created {
+            // A deletion would have taken a later revision.
+            KeyState::Lost(LossReason::ClusterRestored)
+        } else {
+            KeyState::Lost(self.diagnose(shared).await)
+        })
+    }
+
+    /// Finds out why the key is gone.
+    pub(crate) async fn diagnose(&self, shared: &Arc<Shared>) -> LossReason {
+        let deadline = shared.deadline(Instant::now() + DIAGNOSIS_TIMEOUT);
+        let creation = read(shared, self.request(v1::Consistency::Unspecified, self.created), &deadline);
+        let lease = v1::LeaseTimeToLiveRequest { lease: self.lease.get(), ..Default::default() };
+        match tokio::join!(creation, read(shared, lease, &deadline)) {
+            (Ok(creation), _) if !self.is_in(&creation) => LossReason::ClusterRestored,
+            (_, Err(error)) if error.kind() == ErrorKind::LeaseNotFound => LossReason::Revoked,
+            _ => LossReason::KeyDeleted,
+        }
+    }
+
+    fn request(&self, consistency: v1::Consistency, revision: Revision) -> v1::GetRequest {
+        let read = v1::ReadOptions { consistency: consistency.into(), min_revision: 0, revision: revision.get() };
+        v1::GetRequest { key: self.key.clone(), read: Some(read) }
+    }
+
+    fn is_in(&self, found: &v1::GetResponse) -> bool {
+        // A leader may have proclaimed another value since.
+        let is_ours = |kv: &v1::KeyValue| kv.version > 1 || kv.value == self.value;
+        found.kv.as_ref().is_some_and(|kv| kv.create_revision == self.created.get() && is_ours(kv))
+    }
+}
+
+async fn read<R: Unary>(shared: &Arc<Shared>, request: R, deadline: &Deadline<'_>) -> Result<R::Reply, Error> {
+    let timeout = deadline.at.saturating_duration_since(Instant::now()).min(shared.settings.call_timeout);
+    let policy = CallPolicy { served_by: ServedBy::Leader, idempotency: Idempotency::NoSideEffects, timeout };
+    Box::pin(shared.own_call(request, policy, deadline)).await.map(|(reply, _)| reply)
+}
