@@ -87,7 +87,7 @@ from d_engine.errors import (
     UsedAfterFork,
     WrongCluster,
 )
-from d_engine.types import Between, Consistency, Data, Duration, LeaseId, Tls
+from d_engine.types import Between, Consistency, Data, Duration, LeaseId, LossReason, Tls
 
 __all__ = [
     "AlreadyAcknowledged",
@@ -132,6 +132,7 @@ __all__ = [
     "LeaseStatus",
     "LockGuard",
     "Locked",
+    "LossReason",
     "Member",
     "Members",
     "Mismatch",

@@ -82,6 +82,13 @@ class Blocks:
         """Whether the thread that runs is in a block."""
         return self._inside is threading.current_thread()
 
+    def try_enter(self) -> bool:
+        """Enters a block if no thread is in one."""
+        if not self._free.acquire(blocking=False):
+            return False
+        self._inside, self.depth = threading.current_thread(), 1
+        return True
+
     def enter(self, timeout: Duration | None) -> Duration | None:
         """Enters a block once no other thread is in one. Returns the time that is left."""
         thread = threading.current_thread()

@@ -347,6 +347,18 @@ class FencingToken(NamedTuple):
     epoch: int
     revision: int
 
+    @classmethod
+    def parse(cls, text: str) -> "FencingToken":
+        """Reads the result of `str(token)`. It raises `ValueError` for any other text.
+
+        >>> FencingToken.parse("1.10") > FencingToken.parse("1.9")
+        True
+        """
+        epoch, _, revision = text.partition(".")
+        if not all(part.isascii() and part.isdigit() and int(part) < 2**64 for part in (epoch, revision)):
+            raise ValueError(f"{text!r} is not a fencing token: expected epoch.revision, such as 1.42")
+        return cls(int(epoch), int(revision))
+
     def __str__(self) -> str:
         """The token in the CLI's format, such as 1.42. Compare tokens directly, never as strings."""
         return f"{self.epoch}.{self.revision}"

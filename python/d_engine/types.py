@@ -35,6 +35,9 @@ Consistency = Literal["linearizable", "lease", "eventual"]
 "eventual" returns a committed value from the nearest node, which may be stale.
 """
 
+LossReason = Literal["expired", "revoked", "key_deleted", "permission_lost", "client_closed", "cluster_restored"]
+"""Why a lock, a leadership or a kept lease is lost. "expired" is by the local clock. Later versions may add reasons."""
+
 
 @dataclass(frozen=True, slots=True)
 class Tls:

@@ -11,7 +11,7 @@ import os
 import sys
 import threading
 from collections.abc import Callable, Coroutine
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, AsyncExitStack, nullcontext
 from inspect import isawaitable
 from typing import Any, TypeAlias
 
@@ -144,6 +144,17 @@ class Driver:
         self.can = can
         self.clients: dict[str, Any] = {}
         self.opened: dict[int, Any] = {}
+        # By guard.
+        self.blocks: dict[Any, AsyncExitStack] = {}
+
+    async def acquire(self, called: Any, args: Json) -> Any:
+        """The guard of a call. With `block`, it is that of a `with` or `async with` block, which `release` ends."""
+        if not args.get("block"):
+            return await done(called)
+        block = AsyncExitStack()
+        guard = await block.enter_async_context(called) if isawaitable(called) else block.enter_context(called)
+        self.blocks[guard] = block
+        return guard
 
     def keep(self, resource: Any) -> int:
         """Keeps an open resource, and gives it a handle."""
@@ -172,11 +183,16 @@ class Driver:
             case "open":
                 tls = d_engine.Tls(**args["tls"]) if "tls" in args else None
                 timeout, sessions = args["call_timeout_ms"] / 1000, not args.get("without_session", False)
-                more = chosen(args, "only_endpoints")
+                more = chosen(args, "only_endpoints", "user", "password")
                 client = self.client(*args["endpoints"], call_timeout=timeout, tls=tls, sessions=sessions, **more)
                 self.clients[line["client"]] = client
             case "close":
                 await done(self.clients[line["client"]].close(timeout=args["within_ms"] / 1000))
+            case "token":
+                return tokens(args)
+            case "state":
+                guard = self.opened[args["handle"]]
+                return {"state": guard.loss_reason if guard.state == "lost" else guard.state, "held": guard.is_held}
             case "idle":
                 # `PyDLL` does not release the GIL, so no other thread runs Python meanwhile.
                 ctypes.PyDLL(None).poll(None, 0, args["ms"])
@@ -261,15 +277,16 @@ class Driver:
                 update = await done(self.opened[args["handle"]].next(**timeout))
                 return {"revision": update.revision, "events": [event(one) for one in update.events]}
             case "keep_lease":
-                kept = await done(client.keep_lease(args["ttl_ms"] / 1000, **timeout))
+                kept = await self.acquire(client.keep_lease(args["ttl_ms"] / 1000, **timeout), args)
                 return {"handle": self.keep(kept), "lease": kept.id, "ttl_ms": round(kept.ttl * 1000)}
             case "lock":
                 lock = client.lock_now if args.get("now") else client.semaphore if "permits" in args else client.lock
                 more = chosen(args, "permits", "label") | seconds(args) | timeout
-                return self.held(await done(lock(data(args["name"]), **more)))
+                return self.held(await self.acquire(lock(data(args["name"]), **more), args))
             case "campaign":
                 election = client.election(data(args["name"]))
-                return self.held(await done(election.campaign(data(args["value"]), **seconds(args), **timeout)))
+                campaign = election.campaign(data(args["value"]), **seconds(args), **timeout)
+                return self.held(await self.acquire(campaign, args))
             case "leader":
                 leader = await done(client.election(data(args["name"])).leader(**timeout))
                 if leader is None:
@@ -281,10 +298,21 @@ class Driver:
             case "lost":
                 await done(self.opened[args["handle"]].lost(**timeout))
             case "release":
-                await done(self.opened[args["handle"]].release(**timeout))
+                guard = self.opened[args["handle"]]
+                block = self.blocks.pop(guard, None)
+                await done(block.aclose() if block else guard.release(**timeout))
             case _:
                 raise d_engine.Unsupported(f"no operation is called {name}", outcome="not applied")
         return {}
+
+
+def tokens(args: Json) -> Json:
+    """Parses, prints and compares fencing tokens."""
+    try:
+        token, other = d_engine.FencingToken.parse(args["text"]), d_engine.FencingToken.parse(args["other"])
+    except ValueError:
+        return {"valid": False, "text": "", "order": 0}
+    return {"valid": True, "text": str(token), "order": (token > other) - (token < other)}
 
 
 def failure(error: d_engine.Error) -> Json:

@@ -76,11 +76,13 @@ def test_password_file_with_a_second_line_is_rejected(tmp_path: Path, monkeypatc
 def test_cache_raises_once_its_permission_is_revoked(app: d_engine.Client, admin: Admin) -> None:
     app.put("a/key", "old")
     cache = app.cache(prefix="a/")
+    assert cache.error is None
     admin("user revoke-role app team")
     admin("kv put a/key new")
     with pytest.raises(d_engine.PermissionDenied):
         cache.wait_for(2**40, timeout=PATIENCE)
     assert cache.state == "ended"
+    assert isinstance(cache.error, d_engine.PermissionDenied)
     reads: list[Callable[[], object]] = [lambda: cache["a/key"], lambda: "a/key" in cache, cache.items, cache.__len__]
     for read in reads:
         with pytest.raises(d_engine.PermissionDenied, match="no longer updated"):

@@ -243,7 +243,6 @@ def test_leases_and_leaderships_can_be_used_in_several_blocks(client: d_engine.C
 def test_a_block_does_not_begin_with_a_lock_that_was_lost(client: d_engine.Client) -> None:
     guard = client.lock("nightly", ttl=6)
     client.revoke_lease(guard.lease)
-    # The next renewal tells.
     wait_until(lambda: not guard.is_held)
     with pytest.raises(d_engine.LeaseNotFound, match="before the block began"), guard:
         pytest.fail("what was done since then was not protected")
@@ -350,10 +349,8 @@ def test_a_block_says_that_others_may_have_had_its_lock(client: d_engine.Client)
     ):
         client.revoke_lease(guard.lease)
     # The error of the block says more.
-    guard = client.lock("nightly")
-    client.revoke_lease(guard.lease)
-    with pytest.raises(KeyError), guard:
-        raise KeyError
+    with pytest.raises(KeyError), client.lock("nightly") as guard:
+        raise KeyError(client.revoke_lease(guard.lease))
 
 
 def test_a_leader_is_seen_by_all(client: d_engine.Client) -> None:

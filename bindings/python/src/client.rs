@@ -137,7 +137,7 @@ impl Client {
     /// several permits.
     fn lock_id(&self, request: &Request) -> PyResult<Option<(usize, Vec<u8>)>> {
         let Inner { core, namespace } = self.inner()?;
-        let exclusive = request.claim().filter(|claim| claim.permits.is_none_or(|permits| permits == 1));
+        let exclusive = request.claim().filter(|_| !request.is_semaphore());
         Ok(exclusive.map(|claim| (Arc::as_ptr(core).addr(), [&namespace[..], &claim.name[..]].concat())))
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use d_engine_bridge::{ClientCore, ForkGuard, codes, enter};
-use d_engine_client::{Cache, CacheState};
+use d_engine_client::{Cache, CacheState, HoldState, LossReason};
 use pyo3::prelude::*;
 use pyo3::types::PyList;
 
@@ -44,9 +44,15 @@ impl Handle {
 
 #[pymethods]
 impl Handle {
-    /// Whether a lease, a lock or a leadership is still held.
-    fn is_held(&self) -> bool {
-        self.core.get().is_ok_and(|core| core.is_held(self.number))
+    /// The state of a lease, a lock or a leadership: "held", "released", or the name of the reason for its loss.
+    fn hold_state(&self) -> &'static str {
+        // A forked child cannot use the client of its parent.
+        self.core.get().map_or(HoldState::Lost(LossReason::ClientClosed), |core| core.hold_state(self.number)).name()
+    }
+
+    /// The error of a lease, a lock or a leadership that is lost. `None` in a forked child: its parent has lost nothing.
+    fn hold_error(&self) -> Option<PyErr> {
+        self.core.get().ok()?.hold_error(self.number).as_ref().map(answers::operation_error)
     }
 
     /// Ends the resource now.
@@ -72,6 +78,11 @@ impl Handle {
             }
         }
         Ok(all)
+    }
+
+    /// The error that has ended the cache.
+    fn cache_error(&self) -> PyResult<Option<PyErr>> {
+        Ok(self.cache()?.as_ref().and_then(codes::cache_failure).as_ref().map(answers::operation_error))
     }
 
     fn cache_len(&self) -> PyResult<usize> {

@@ -34,7 +34,7 @@ fn try_forward(py: Python<'_>, notices: &Notices) -> PyResult<()> {
                 logger.call_method1(py, "info", ("a watch resumed after an interruption; no event was lost",))?;
             }
             NoticeKind::LeaseLost => {
-                let text = "lease %d was lost: it could not be renewed in time, or was revoked";
+                let text = "lease %d was lost: its holder's loss_reason says why";
                 logger.call_method1(py, "warning", (text, noticed.lease))?;
             }
             NoticeKind::Other => {}

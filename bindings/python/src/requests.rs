@@ -44,6 +44,11 @@ impl Request {
 
 #[pymethods]
 impl Request {
+    /// Whether the request acquires one of several permits.
+    pub(crate) fn is_semaphore(&self) -> bool {
+        self.claim().is_some_and(|claim| claim.permits.is_some_and(|permits| permits != 1))
+    }
+
     /// Whether the request waits until a lock or a leadership is free.
     fn waits(&self) -> bool {
         self.claim().is_some_and(|claim| !claim.now)

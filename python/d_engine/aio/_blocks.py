@@ -45,12 +45,22 @@ class AsyncBlocks:
 
     @staticmethod
     def current() -> object:
-        """The task that runs."""
-        return asyncio.current_task()
+        """The task that runs, or `None` outside an event loop."""
+        try:
+            return asyncio.current_task()
+        except RuntimeError:
+            return None
 
     def is_inside(self) -> bool:
         """Whether the task that runs is in a block."""
         return self._inside is not None and self._inside is asyncio.current_task()
+
+    def try_enter(self) -> bool:
+        """Enters a block if no task is in one."""
+        if self._is_taken:
+            return False
+        self._is_taken, self._inside, self.depth = True, asyncio.current_task(), 1
+        return True
 
     async def enter(self, timeout: Duration | None) -> Duration | None:
         """Enters a block once no other task is in one. Returns the time that is left."""

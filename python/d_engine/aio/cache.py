@@ -8,6 +8,7 @@ from d_engine import _native
 from d_engine._calls import Opened
 from d_engine.aio._calls import AsyncCalls
 from d_engine.answers import KeyValue
+from d_engine.errors import Error
 from d_engine.types import Data, Duration
 
 T = TypeVar("T")
@@ -82,6 +83,11 @@ class Cache(Mapping[bytes, bytes]):
     def state(self) -> Literal["fresh", "stale", "ended"]:
         """Whether the cache is receiving changes ("fresh"), is disconnected ("stale"), or has stopped ("ended")."""
         return self._handle.cache_state()
+
+    @property
+    def error(self) -> Error | None:
+        """The error that has ended the cache. There is none during an outage, or after it or its client was closed."""
+        return self._handle.cache_error()
 
     async def wait_for(self, revision: int, *, timeout: Duration | None = None) -> None:
         """Waits until the cache has all changes up to `revision`, such as that of your own write."""

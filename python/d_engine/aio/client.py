@@ -123,10 +123,12 @@ class Client:
     async def close(self, *, timeout: Duration = 5) -> bool:
         """Closes the client, and every other client that shares its connections.
 
-        Requests in flight get `timeout` to finish; then they fail with `Closed` and report their outcome. If all have
-        finished, locks and leaderships that are still held are released. Otherwise they last until their leases expire,
-        since a write may still be applied. Closing takes up to `timeout` or 5 s, whichever is longer. Returns whether
-        all requests in flight finished.
+        Requests in flight get `timeout` to finish; then they fail with `Closed` and report their outcome. Closing
+        takes up to `timeout` or 5 s, whichever is longer. Returns whether all requests in flight finished.
+
+        Everything that the client holds is lost, so a block that still uses it raises `LeaseNotFound`. Locks and
+        leaderships are released, unless a write was interrupted and may still be applied: then they last until their
+        leases expire. The keys of a kept lease stay until its TTL has passed.
         """
         ended = await self._calls.close(timeout)
         forget_lost()
@@ -462,6 +464,8 @@ class Client:
 
         Waiters are served in arrival order. It raises `FailedPrecondition` if the current holders use another number of
         permits. In all else it is like `lock`. To avoid waiting, pass `permits` to `lock_now` or `try_lock`.
+
+        Threads or tasks that share the result, or call a function that it decorates, each get a permit of their own.
         """
         return await LockGuard.open(self._calls, _native.lock(name, None, ttl, False, permits, label), timeout)
 

@@ -50,7 +50,7 @@ class Leadership(LockGuard):
 
     async def proclaim(self, value: Data, *, timeout: Duration | None = None) -> None:
         """Publishes a new value to the observers."""
-        await self._calls.call(_native.proclaim(self._handle, value), timeout)
+        await self._calls.call(_native.proclaim(self._opened.handle, value), timeout)
 
 
 class Observer:

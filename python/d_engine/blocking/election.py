@@ -48,7 +48,7 @@ class Leadership(LockGuard):
 
     def proclaim(self, value: Data, *, timeout: Duration | None = None) -> None:
         """Publishes a new value to the observers."""
-        self._calls.call(_native.proclaim(self._handle, value), timeout)
+        self._calls.call(_native.proclaim(self._opened.handle, value), timeout)
 
 
 class Observer:

@@ -2,19 +2,21 @@
 """Leases that are kept alive, and locks: held until they are released or lost."""
 
 import logging
+from contextlib import suppress
 from types import TracebackType
-from typing import Self
+from typing import Literal, Self
 from weakref import WeakValueDictionary
 
 from d_engine import _native, op
 from d_engine._calls import Opened
+from d_engine._entered import Entered
 from d_engine._blocks import Blocks, Usage
 from d_engine._calls import Calls
 from d_engine.answers import FencingToken
-from d_engine.errors import Closed, Error, LeaseNotFound, UsedAfterFork
-from d_engine.types import Duration
+from d_engine.errors import Closed, Error, LeaseNotFound
+from d_engine.types import Duration, LossReason
 
-_all: set["Held"] = set()
+_all: dict[_native.Handle, "Held"] = {}
 """Everything that is held, even if no variable refers to it."""
 
 _holders: "WeakValueDictionary[tuple[int, bytes], Held]" = WeakValueDictionary()
@@ -23,7 +25,16 @@ _holders: "WeakValueDictionary[tuple[int, bytes], Held]" = WeakValueDictionary()
 
 def forget_lost() -> None:
     """Drops the references to what is no longer held."""
-    _all.difference_update([held for held in _all.copy() if not held.is_held])
+    for handle in _all.copy():
+        if handle.hold_state() != "held":
+            _all.pop(handle, None)
+
+
+def _let_go(handle: _native.Handle) -> None:
+    """Ends what is still held, without waiting. The handle of what is lost stays open, for its reason."""
+    if handle.hold_state() == "held":
+        handle.forget()
+    _all.pop(handle, None)
 
 
 class Held(Usage):
@@ -33,8 +44,9 @@ class Held(Usage):
     the client is closed or the process ends, even if no variable refers to it.
 
     The resource can be reused in several `with` blocks. A block that begins after a release reacquires it with a new
-    lease and the original timeout. Threads or tasks enter one at a time. A nested block in the same thread or task is
-    part of the outer block.
+    lease and the original timeout. A nested block in the same thread or task is part of the outer block. Other threads
+    or tasks enter one at a time, except that each gets its own permit of a semaphore. Inside a block, the properties
+    and methods of a shared semaphore refer to the permit of that block.
 
     If the resource was lost before or during a block, so that another client may have held it, the block raises
     `LeaseNotFound`. If it cannot be released because no node responds, the block still succeeds, and the lease expires
@@ -48,6 +60,8 @@ class Held(Usage):
         self._request = request
         self._timeout = timeout
         self._blocks = Blocks()
+        # The guard of each open block: this one, or that of a further permit.
+        self._entered: Entered[Self] = Entered()
         self._hold(opened)
 
     @classmethod
@@ -63,7 +77,7 @@ class Held(Usage):
         if lock_id is None or timeout is not None or not request.waits():
             return
         holder = _holders.get(lock_id)
-        if holder is None or holder._given_up or not holder.is_held:
+        if holder is None or holder._must_reacquire or not holder.is_held:
             return
         name = lock_id[1].decode(errors="backslashreplace")
         cause = f"this thread or task already holds {name!r}, and locks are not reentrant"
@@ -77,134 +91,165 @@ class Held(Usage):
 
     def _hold(self, opened: Opened) -> None:
         """Holds what was opened."""
-        self._handle = opened.handle
-        self._lease = opened.lease
-        self._given_up = False
+        self._own = opened
+        # Set once the application has asked for a release or was told of a loss. Only the handle knows what is held.
+        self._must_reacquire = False
         self._acquirer = Blocks.current()
         if (lock_id := self._calls.lock_id(self._request)) is not None:
             _holders[lock_id] = self
         # Cleaning up only at sizes of 1, 2, 4, 8 and so on keeps the lost ones few, and looking for them cheap.
         if len(_all).bit_count() == 1:
             forget_lost()
-        _all.add(self)
+        _all[opened.handle] = self
 
     def _abandon(self) -> None:
         if self._blocks.depth == 0:
-            self._given_up = True
-            self._handle.forget()
-            _all.discard(self)
+            self._must_reacquire = True
+            _let_go(self._own.handle)
+
+    def _guard(self) -> Self:
+        """The guard of the block that the caller is in, or else this one."""
+        return self._entered.innermost(Blocks.current()) or self
+
+    @property
+    def _opened(self) -> Opened:
+        return self._guard()._own
 
     def __index__(self) -> int:
         """The lease ID, so that this object can be passed wherever a lease ID is expected."""
-        return self._lease
+        return self._opened.lease
 
     @property
     def is_held(self) -> bool:
-        """Whether the resource is still held, according to the local clock."""
-        return self._handle.is_held()
+        """Whether the resource is still held, as far as this process knows. It sends no request."""
+        return self.state == "held"
+
+    @property
+    def state(self) -> Literal["held", "released", "lost"]:
+        """Whether the resource is held, was released or was lost. It sends no request."""
+        name = self._opened.handle.hold_state()
+        return name if name in ("held", "released") else "lost"
+
+    @property
+    def loss_reason(self) -> LossReason | None:
+        """Why the resource was lost, or `None` if it is held or was released."""
+        name = self._opened.handle.hold_state()
+        return None if name in ("held", "released") else name
 
     def lost(self, *, timeout: Duration | None = None) -> None:
         """Waits until the resource is no longer held, for any reason."""
-        self._calls.call(_native.lost(self._handle), timeout)
+        # A closed client holds nothing.
+        with suppress(Closed):
+            self._calls.call(_native.lost(self._opened.handle), timeout)
 
     def release(self, *, timeout: Duration | None = None) -> None:
         """Releases the resource, and waits until other clients can acquire it.
 
-        Even after an error, the resource is no longer held. Call this method again to retry the release.
+        It raises `LeaseNotFound` if the resource was lost. Even after another error, the resource is no longer held.
+        Call this method again to retry the release.
         """
-        self._given_up = True
+        self._guard()._release(timeout)
+
+    def _release(self, timeout: Duration | None) -> None:
+        handle = self._own.handle
+        was_released = handle.hold_state() == "released"
+        self._must_reacquire = True
         try:
-            self._calls.call(_native.release(self._handle), timeout)
+            self._calls.call(_native.release(handle), timeout)
+        except Error as error:
+            if loss := handle.hold_error():
+                raise loss from None
+            if not (was_released and isinstance(error, Closed)):
+                raise
         finally:
-            if self.is_held:
-                # The library has refused the call.
-                self._handle.forget()
-            _all.discard(self)
+            # The library may have refused the call.
+            _let_go(handle)
 
     def __enter__(self) -> Self:
         # In a forked child this fails. The child would wait forever for the blocks of its parent.
-        _native.lost(self._handle)
-        if self._given_up:
-            self._check_deadlock(self._calls, self._request, self._timeout)
-        left = self._blocks.enter(self._timeout)
+        _native.lost(self._own.handle)
+        guard, left = self._take_turn()
         try:
-            if self._given_up:
-                self._hold(self._calls.call(self._request, left))
-            elif not self.is_held:
-                # This tells of the loss once. The next block acquires it again.
-                self._given_up = True
-                self._handle.forget()
-                raise _lost("before the block began")
+            guard._begin(left)
         except BaseException:
-            self._blocks.leave()
+            guard._blocks.leave()
             raise
-        return self
+        self._entered.add(Blocks.current(), guard)
+        return guard
+
+    def _take_turn(self) -> tuple[Self, Duration | None]:
+        """Enters the blocks of this guard, or of one with a further permit. Returns it, and the time that is left."""
+        guard = self._entered.innermost(Blocks.current())
+        if guard is None and self._request.is_semaphore() and not self._blocks.is_inside():
+            if self._blocks.try_enter():
+                return self, self._timeout
+            guard = self.open(self._calls, self._request, self._timeout)
+        elif self._must_reacquire:
+            self._check_deadlock(self._calls, self._request, self._timeout)
+        guard = guard or self
+        return guard, guard._blocks.enter(self._timeout)
+
+    def _begin(self, timeout: Duration | None) -> None:
+        """Makes sure that it is held at the beginning of a block."""
+        # A loss is reported once, and the next block reacquires. In a nested block, that would hide it from the outer.
+        if self._own.handle.hold_error() and (self._blocks.depth > 1 or not self._must_reacquire):
+            with suppress(Error):
+                self._release(0)
+            self._check_loss("before the block began")
+        if self._must_reacquire:
+            self._hold(self._calls.call(self._request, timeout))
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        guard = self._entered.pop(Blocks.current()) or self
         try:
-            if self._blocks.depth == 1:
-                self._end(error)
-        finally:
-            self._blocks.leave()
-
-    def _end(self, error: BaseException | None) -> None:
-        """Releases it at the end of a block that failed with `error`."""
-        # What the block has released itself was not lost.
-        was_held = self.is_held or self._given_up
-        try:
-            self.release()
-        except (Closed, UsedAfterFork):
-            # This client can release nothing any more.
-            pass
-        except Error as failure:
-            lost = isinstance(failure, LeaseNotFound) or not was_held
+            if guard._blocks.depth == 1:
+                with suppress(Error):
+                    guard._release(None)
             # If the block failed, its own error says more.
-            if lost and error is None:
-                raise _lost("before the block ended") from failure
+            if error is None:
+                guard._check_loss("before the block ended")
         finally:
-            self._handle.forget()
+            guard._blocks.leave()
 
-
-def _lost(when: str) -> LeaseNotFound:
-    return LeaseNotFound(
-        f"the lock, leadership or lease was lost {when}: another client may have held it",
-        remedy="Check what other clients have changed in the meantime.",
-    )
+    def _check_loss(self, when: str) -> None:
+        """Raises a loss as the error of a block. Its outcome is that of the work, which the client cannot know."""
+        handle = self._own.handle
+        if loss := handle.hold_error():
+            raise LeaseNotFound(
+                f"the lock, leadership or lease was lost {when} ({handle.hold_state()}): "
+                "another client may have held it",
+                remedy="Check what other clients have changed in the meantime.",
+            ) from loss
 
 
 class KeptLease(Held):
     """A lease that is kept alive."""
 
-    ttl: float
-    """The TTL in seconds: how long the lease lasts if this process dies."""
-
-    def _hold(self, opened: Opened) -> None:
-        super()._hold(opened)
-        self.ttl = opened.ttl
+    @property
+    def ttl(self) -> float:
+        """The TTL in seconds: how long the lease lasts if this process dies."""
+        return self._opened.ttl
 
     @property
     def id(self) -> int:
         """The lease ID. Pass it as the `lease` option to attach a key to the lease."""
-        return self._lease
+        return self._opened.lease
 
 
 class LockGuard(Held):
     """A lock, or a permit of a semaphore, that is held."""
 
-    token: FencingToken
-    """The fencing token, greater than that of every earlier holder."""
-
-    def _hold(self, opened: Opened) -> None:
-        super()._hold(opened)
-        self.token = opened.token
-        self._key = opened.key
+    @property
+    def token(self) -> FencingToken:
+        """The fencing token, greater than that of every earlier holder."""
+        return self._opened.token
 
     @property
     def lease(self) -> int:
         """The lease behind the lock. Keys attached to it are deleted when the lock ends."""
-        return self._lease
+        return self._opened.lease
 
     @property
     def still_held(self) -> op.Condition:
@@ -212,4 +257,5 @@ class LockGuard(Held):
 
         The store then rejects the writes of a former holder.
         """
-        return op.create_revision(self._key, "==", self.token.revision)
+        opened = self._opened
+        return op.create_revision(opened.key, "==", opened.token.revision)

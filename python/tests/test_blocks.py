@@ -1,0 +1,101 @@
+"""Objects that several blocks share, and blocks that lose what they hold. The conformance suite has each loss."""
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import pytest
+from patience import PATIENCE
+
+import d_engine
+from d_engine import aio
+
+TTL = 600
+"""Nothing may expire on a busy machine."""
+
+
+def test_semaphore_decorator_admits_as_many_threads_as_permits(client: d_engine.Client) -> None:
+    is_full: list[bool] = []
+    together = threading.Barrier(3, lambda: is_full.append(client.try_lock("pool", permits=3) is None), PATIENCE)
+
+    @client.semaphore("pool", 3, ttl=TTL)
+    def work(_: int) -> None:
+        together.wait()
+
+    with ThreadPoolExecutor(6) as threads:
+        list(threads.map(work, range(6)))
+    assert (is_full, client.count()) == ([True, True], 0)
+
+
+def test_shared_semaphore_refers_to_the_permit_of_the_block(client: d_engine.Client) -> None:
+    pool = client.semaphore("pool", 2, ttl=TTL, timeout=PATIENCE)
+
+    def lose(other: d_engine.FencingToken) -> None:
+        with pool as permit:
+            with pool:
+                assert pool.token == permit.token > other
+            client.revoke_lease(pool)
+            pool.lost(timeout=PATIENCE)
+
+    with ThreadPoolExecutor() as threads, pool:
+        with pytest.raises(d_engine.LeaseNotFound):
+            threads.submit(lose, pool.token).result()
+        assert pool.is_held
+    assert client.count() == 0
+
+
+def test_blocks_of_a_semaphore_may_end_in_other_threads(client: d_engine.Client) -> None:
+    pool = client.semaphore("pool", 2, ttl=TTL, timeout=PATIENCE)
+    with ExitStack() as blocks:
+        for _ in range(2):
+            with ThreadPoolExecutor() as thread:
+                thread.submit(blocks.enter_context, pool).result()
+        assert client.count() == 2
+    assert client.count() == 0
+
+
+@pytest.mark.parametrize("is_awaited", [False, True])
+@pytest.mark.parametrize("permits", [1, 3])
+def test_tasks_share_an_asyncio_lock_object(prefix: str, permits: int, is_awaited: bool) -> None:
+    async def work() -> None:
+        async with aio.Client(call_timeout=PATIENCE) as client, asyncio.timeout(PATIENCE):
+            opening = client.lock(prefix, permits=permits, ttl=TTL)
+            shared = await opening if is_awaited else opening
+            together = asyncio.Barrier(permits)
+
+            async def enter() -> d_engine.FencingToken:
+                async with shared as outer, shared as inner:
+                    await together.wait()
+                    assert await client.try_lock(prefix, permits=permits) is None
+                    await together.wait()
+                    assert (inner.token, inner.is_held) == (outer.token, True)
+                    return inner.token
+
+            assert len(set(await asyncio.gather(*[enter() for _ in range(6)]))) == 6
+            assert await client.count(prefix=prefix) == 0
+
+    asyncio.run(work())
+
+
+def test_nested_blocks_do_not_hide_a_loss(client: d_engine.Client) -> None:
+    def work() -> None:
+        with client.lock("job", ttl=TTL) as guard:
+            client.delete_range(prefix="")
+            guard.lost(timeout=PATIENCE)
+            for _ in range(2):
+                with pytest.raises(d_engine.LeaseNotFound), guard:
+                    pytest.fail("the lock is lost")
+
+    with pytest.raises(d_engine.LeaseNotFound, match="before the block ended"):
+        work()
+
+
+def test_closing_the_client_fails_a_block_unless_it_has_released(prefix: str) -> None:
+    client = d_engine.Client(call_timeout=PATIENCE).namespace(prefix)
+    with client.lock("released", ttl=TTL) as released:
+        released.release(timeout=PATIENCE)
+        with pytest.raises(d_engine.LeaseNotFound) as caught, client.lock("held", ttl=TTL) as held:
+            client.close()
+    assert (caught.value.outcome, held.state, held.loss_reason) == ("unknown", "lost", "client_closed")
+    assert (released.state, released.loss_reason) == ("released", None)
