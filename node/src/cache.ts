@@ -1,8 +1,9 @@
 /** Caches: local copies of ranges of keys. */
 
-import { failed, invalid } from "./error.js";
+import { type DEngineError, failed, invalid } from "./error.js";
 import * as pb from "./generated/messages.js";
 import { bounds, type Keys } from "./keys.js";
+import { checked } from "./names.js";
 import type { CacheState } from "./native.js";
 import type { CallOptions } from "./options.js";
 import { done } from "./queue.js";
@@ -46,11 +47,22 @@ export class Cache implements AsyncDisposable {
     return this.#resource.native.cacheState(this.#resource.handle);
   }
 
+  /** The error that has ended the cache. There is none during an outage, or after the cache or its client was closed. */
+  get error(): DEngineError | undefined {
+    const { failure } = this.#read("");
+    return failure && failed(failure);
+  }
+
   /** Waits until the cache has all changes up to `revision`, such as that of a write. It has no default timeout. */
   async waitFor(revision: bigint, options: CallOptions = {}): Promise<void> {
     // It would be encoded as 0, which every cache has reached.
     if (revision === undefined) throw invalid("revision", "a bigint", revision);
-    await this.#resource.scope.call(pb.requests.reach, { handle: this.#resource.handle, revision }, done, options);
+    await this.#resource.scope.call(
+      pb.requests.reach,
+      { handle: this.#resource.handle, revision },
+      done,
+      checked(options),
+    );
   }
 
   /** Ends the cache, which is empty from then on. */

@@ -7,6 +7,7 @@ import { type DEngineError, invalid } from "./error.js";
 import * as pb from "./generated/messages.js";
 import { claim, during, KeptLease, Lock, type LockOptions, type Work } from "./held.js";
 import { bounds, type Keys } from "./keys.js";
+import { checked } from "./names.js";
 import type { Stats } from "./native.js";
 import { logNotices } from "./notices.js";
 import {
@@ -24,9 +25,9 @@ import {
   checkTxn,
   type DeleteOptions,
   type IncrementOptions,
-  Operation,
   type PutOptions,
   type RangeOptions,
+  requestFor,
   shareHeader,
   type Txn,
 } from "./txn.js";
@@ -89,11 +90,13 @@ export class Client implements AsyncDisposable {
 
   /** Writes a key, and returns once the write is durable. */
   async put(key: Bytes, value: Bytes, options: PutOptions & CallOptions = {}): Promise<pb.PutResponse> {
-    return await this.#scope.call(pb.requests.put, Operation.put(key, value, options).put, pb.readPutResponse, options);
+    checked(options, "put");
+    return await this.#scope.call(pb.requests.put, requestFor.put(key, value, options), pb.readPutResponse, options);
   }
 
   /** Reads a key. */
   async get(key: Bytes, options: ReadOptions = {}): Promise<GetResponse> {
+    checked(options, "a read");
     const request = { key, read: options };
     const { header, revision, kv } = await this.#scope.call(pb.requests.get, request, pb.readGetResponse, options);
     return { header, revision, kv, value: kv?.value };
@@ -101,6 +104,7 @@ export class Client implements AsyncDisposable {
 
   /** Reads up to 1024 keys as of one revision. */
   async getMany(keys: readonly Bytes[], options: ReadOptions = {}): Promise<GetManyResponse> {
+    checked(options, "a read");
     const request = { keys, read: options };
     const { header, revision, entries } = await this.#scope.call(
       pb.requests.getValues,
@@ -119,18 +123,19 @@ export class Client implements AsyncDisposable {
     keys: Keys,
     options: RangeOptions & ReadOptions & { readonly throughCompaction?: boolean | undefined } = {},
   ): AsyncGenerator<pb.KeyValue, void, undefined> {
+    checked(options, "range");
     const read = (request: pb.RangeRequest, at: ReadOptions): Promise<pb.RangeResponse> =>
       this.#scope.call(pb.requests.range, { ...request, read: at }, pb.readRangeResponse, options);
     const { start, end } = bounds(keys);
     let left = options.limit || Number.MAX_SAFE_INTEGER;
-    let page = await read(Operation.range(keys, options).range, options);
+    let page = await read(requestFor.range(keys, options), options);
     let { revision } = page;
     for (;;) {
       yield* page.kvs;
       left -= page.kvs.length;
       if (!page.more || left <= 0) return;
       const rest = options.descending ? { start, end: page.next } : { start: page.next, end };
-      const { range } = Operation.range(rest, { ...options, limit: options.limit && left });
+      const range = requestFor.range(rest, { ...options, limit: options.limit && left });
       // The next node may be behind the one that served this page.
       const current = { consistency: options.consistency, minRevision: revision };
       try {
@@ -145,25 +150,29 @@ export class Client implements AsyncDisposable {
 
   /** Reads one page of keys, up to `limit` or about a megabyte, with its revision. If `more` is set, go on at `next`. */
   async rangePage(keys: Keys, options: RangeOptions & ReadOptions = {}): Promise<pb.RangeResponse> {
-    const request = { ...Operation.range(keys, options).range, read: options };
+    checked(options, "rangePage");
+    const request = { ...requestFor.range(keys, options), read: options };
     return await this.#scope.call(pb.requests.range, request, pb.readRangeResponse, options);
   }
 
   /** Counts keys. */
   async count(keys: Keys, options: ReadOptions = {}): Promise<number> {
+    checked(options, "a read");
     const request = { range: bounds(keys), read: options, countOnly: true };
     return (await this.#scope.call(pb.requests.range, request, pb.readRangeResponse, options)).count ?? 0;
   }
 
   /** Deletes a key. */
   async delete(key: Bytes, options: DeleteOptions & CallOptions = {}): Promise<pb.DeleteResponse> {
-    const request = Operation.delete(key, options).delete;
+    checked(options, "a deletion");
+    const request = requestFor.delete(key, options);
     return await this.#scope.call(pb.requests.delete, request, pb.readDeleteResponse, options);
   }
 
   /** Atomically deletes a range of keys. */
   async deleteRange(keys: Keys, options: DeleteOptions & CallOptions = {}): Promise<pb.DeleteRangeResponse> {
-    const request = Operation.deleteRange(keys, options).deleteRange;
+    checked(options, "a deletion");
+    const request = requestFor.deleteRange(keys, options);
     return await this.#scope.call(pb.requests.deleteRange, request, pb.readDeleteRangeResponse, options);
   }
 
@@ -174,6 +183,7 @@ export class Client implements AsyncDisposable {
     value: Bytes,
     options: Pick<PutOptions, "lease"> & CallOptions = {},
   ): Promise<pb.CompareAndSwapResponse> {
+    checked(options, "compareAndSwap");
     const request = { key, expected: expected ?? undefined, value, lease: options.lease };
     return await this.#scope.call(pb.requests.compareAndSwap, request, pb.readCompareAndSwapResponse, options);
   }
@@ -188,12 +198,14 @@ export class Client implements AsyncDisposable {
     delta: bigint | number = 1,
     options: IncrementOptions & CallOptions = {},
   ): Promise<pb.IncrementResponse> {
-    const request = Operation.increment(key, delta, options).increment;
+    checked(options, "increment");
+    const request = requestFor.increment(key, delta, options);
     return await this.#scope.call(pb.requests.increment, request, pb.readIncrementResponse, options);
   }
 
   /** Applies a transaction atomically, at one revision. Only one without writes may have the options of a read. */
   async txn(txn: Txn, options: ReadOptions = {}): Promise<pb.TxnResponse> {
+    checked(options, "txn");
     checkTxn(txn);
     const read = options.consistency || options.minRevision || options.revision ? options : undefined;
     const response = await this.#scope.call(pb.requests.txn, { ...txn, read }, pb.readTxnResponse, options);
@@ -203,12 +215,14 @@ export class Client implements AsyncDisposable {
 
   /** Opens a watch. It delivers every change after this returns, or from `fromRevision` on. */
   async watch(keys: Keys, options: WatchOptions = {}): Promise<Watch> {
+    checked(options, "watch");
     const request = { ...options, range: bounds(keys) };
     return new Watch(...(await this.#scope.open(pb.requests.watch, request, options)), options.signal);
   }
 
   /** Reads keys as of one revision, and watches them from the next revision on. */
   async watchFromSnapshot(keys: Keys, options: SnapshotWatchOptions = {}): Promise<SnapshotWatch> {
+    checked(options, "watchFromSnapshot");
     const request = { ...options, range: bounds(keys) };
     const opened = await this.#scope.open(pb.requests.watchFromSnapshot, request, options);
     return new SnapshotWatch(...opened, options.signal);
@@ -216,22 +230,26 @@ export class Client implements AsyncDisposable {
 
   /** Opens a local copy of keys, and returns once it is loaded. */
   async cache(keys: Keys, options: CallOptions = {}): Promise<Cache> {
+    checked(options, "cache");
     return new Cache((await this.#scope.open(pb.requests.cache, bounds(keys), options))[0]);
   }
 
   /** Grants a lease that expires after `ttlMs`, from 100 ms to one year, unless it is renewed. */
   async grantLease(ttlMs: number, options: LeaseOptions = {}): Promise<pb.LeaseGrantResponse> {
+    checked(options, "a new lease");
     const request = { ttlMs: whole(ttlMs, "ttlMs"), lease: options.id };
     return await this.#scope.call(pb.requests.leaseGrant, request, pb.readLeaseGrantResponse, options);
   }
 
   /** Renews a lease once, for its full TTL. */
   async renewLease(lease: bigint, options: CallOptions = {}): Promise<pb.LeaseRenewResponse> {
+    checked(options);
     return await this.#scope.call(pb.requests.leaseRenew, { lease }, pb.readLeaseRenewResponse, options);
   }
 
   /** Revokes a lease, and atomically deletes its keys. */
   async revokeLease(lease: bigint, options: CallOptions = {}): Promise<pb.LeaseRevokeResponse> {
+    checked(options);
     return await this.#scope.call(pb.requests.leaseRevoke, { lease }, pb.readLeaseRevokeResponse, options);
   }
 
@@ -240,6 +258,7 @@ export class Client implements AsyncDisposable {
     lease: bigint,
     options: CallOptions & { readonly keys?: boolean | undefined } = {},
   ): Promise<pb.LeaseTimeToLiveResponse> {
+    checked(options, "leaseTimeToLive");
     const request = { lease, keys: options.keys };
     return await this.#scope.call(pb.requests.leaseTimeToLive, request, pb.readLeaseTimeToLiveResponse, options);
   }
@@ -248,6 +267,7 @@ export class Client implements AsyncDisposable {
   async *leases(
     options: Pick<ReadOptions, "consistency"> & CallOptions = {},
   ): AsyncGenerator<pb.LeaseSummary, void, undefined> {
+    checked(options, "leases");
     const { consistency } = options;
     for (let request: pb.LeaseListRequest = { read: { consistency } }; ; ) {
       const page = await this.#scope.call(pb.requests.leaseList, request, pb.readLeaseListResponse, options);
@@ -259,6 +279,7 @@ export class Client implements AsyncDisposable {
 
   /** Grants a lease, and keeps it alive until it is released. */
   async keepLease(ttlMs: number, options: LeaseOptions = {}): Promise<KeptLease> {
+    checked(options, "a new lease");
     const request = { ttlMs: whole(ttlMs, "ttlMs"), lease: options.id };
     return new KeptLease(...(await this.#scope.open(pb.requests.keepLease, request, options)));
   }
@@ -270,6 +291,7 @@ export class Client implements AsyncDisposable {
 
   /** Waits for a lock, by default without a timeout. Waiters acquire it in arrival order. It is not reentrant. */
   async lock(name: Bytes, options: LockOptions = {}): Promise<Lock> {
+    checked(options, "a lock");
     return new Lock(...(await this.#scope.open(pb.requests.lock, claim(name, options.value ?? "", options), options)));
   }
 
@@ -286,12 +308,14 @@ export class Client implements AsyncDisposable {
 
   /** Acquires a lock if it is free, and otherwise fails with `Locked` and a message that names the holder. */
   async lockNow(name: Bytes, options: LockOptions = {}): Promise<Lock> {
+    checked(options, "a lock");
     const request = { ...claim(name, options.value ?? "", options), now: true };
     return new Lock(...(await this.#scope.open(pb.requests.lock, request, options)));
   }
 
   /** Acquires a lock if it is free, and returns `undefined` if not. */
   async tryLock(name: Bytes, options: LockOptions = {}): Promise<Lock | undefined> {
+    checked(options, "a lock");
     const request = { ...claim(name, options.value ?? "", options), atOnce: true };
     const [resource, opened] = await this.#scope.open(pb.requests.lock, request, options);
     return opened.handle === 0 ? undefined : new Lock(resource, opened);
@@ -312,11 +336,13 @@ export class Client implements AsyncDisposable {
 
   /** The members of the cluster, as one of its nodes knows them. */
   async members(options: CallOptions = {}): Promise<pb.MembersResponse> {
+    checked(options);
     return await this.#scope.call(pb.requests.members, undefined, pb.readMembersResponse, options);
   }
 
   /** Asks the node at `address`, `host:port`, for its status, whether or not it is a member. It does not retry. */
   async status(address: string, options: CallOptions = {}): Promise<pb.StatusResponse> {
+    checked(options);
     return await this.#scope.call(pb.requests.status, String(address), pb.readStatusResponse, options);
   }
 
@@ -341,9 +367,13 @@ export class Client implements AsyncDisposable {
 
   /**
    * Closes the client. Requests in flight get `timeoutMs` to finish, 5 seconds by default, and later requests fail with
-   * `Closed`. Returns true if no request was interrupted; the locks that are still held are then released.
+   * `Closed`. Returns true if no request was interrupted.
+   *
+   * Everything that the client holds is lost. Its locks and leaderships are released, unless a write was interrupted.
+   * The keys of a kept lease stay until its TTL has passed.
    */
-  async close({ timeoutMs = 5000 }: Pick<CallOptions, "timeoutMs"> = {}): Promise<boolean> {
+  async close(options: Pick<CallOptions, "timeoutMs"> = {}): Promise<boolean> {
+    const { timeoutMs = 5000 } = checked(options, "close");
     return await this.#scope.queue.close(duration(timeoutMs, "timeoutMs"));
   }
 

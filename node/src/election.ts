@@ -3,6 +3,8 @@
 import type { Buffer } from "node:buffer";
 import * as pb from "./generated/messages.js";
 import { type CampaignOptions, claim, during, FencingToken, Lock, type Work } from "./held.js";
+import { stoppable } from "./iteration.js";
+import { checked } from "./names.js";
 import type { CallOptions } from "./options.js";
 import { done, whenAccepted } from "./queue.js";
 import type { Resource, Scope } from "./scope.js";
@@ -30,6 +32,7 @@ export class Election {
 
   /** Waits until this candidate is elected, by default without a timeout. Other clients can then see `value`. */
   async campaign(value: Bytes, options: CampaignOptions = {}): Promise<Leadership> {
+    checked(options, "a campaign");
     return new Leadership(
       ...(await this.#scope.open(pb.requests.campaign, claim(this.#name, value, options), options)),
     );
@@ -42,19 +45,30 @@ export class Election {
 
   /** The current leader, if there is one. */
   async leader(options: CallOptions = {}): Promise<ElectionLeader | undefined> {
-    return await this.#scope.call(pb.requests.askLeader, claim(this.#name, "", {}), readLeader, options);
+    return await this.#scope.call(pb.requests.askLeader, claim(this.#name, "", {}), readLeader, checked(options));
   }
 
   /**
    * Yields the current leader and then each new one, or `undefined` while there is none. A leader that was replaced
    * quickly may be skipped. The timeout applies to the start, and the signal to the whole loop.
    */
-  async *observe(options: CallOptions = {}): AsyncGenerator<ElectionLeader | undefined, void, undefined> {
-    const [observer] = await this.#scope.open(pb.requests.observe, claim(this.#name, "", {}), options);
+  observe(options: CallOptions = {}): AsyncGenerator<ElectionLeader | undefined, void, undefined> {
+    const stop = new AbortController();
+    return stoppable(this.#leaders(options, stop.signal), () => stop.abort());
+  }
+
+  async *#leaders(
+    options: CallOptions,
+    stop: AbortSignal,
+  ): AsyncGenerator<ElectionLeader | undefined, void, undefined> {
+    const [observer] = await this.#scope.open(pb.requests.observe, claim(this.#name, "", {}), checked(options));
+    stop.addEventListener("abort", () => observer.close());
     const next = (): Promise<ElectionLeader | undefined> =>
       this.#scope.call(pb.requests.nextLeader, observer, readLeader, { signal: options.signal });
     try {
-      for (;;) yield await whenAccepted(next);
+      while (!stop.aborted) yield await whenAccepted(next);
+    } catch (error) {
+      if (!stop.aborted) throw error;
     } finally {
       observer.close();
     }
@@ -75,7 +89,12 @@ export class Leadership extends Lock {
 
   /** Publishes a new value to the observers. It fails once the leadership is lost. */
   async proclaim(value: Bytes, options: CallOptions = {}): Promise<void> {
-    await this.#resource.scope.call(pb.requests.proclaim, { handle: this.#resource.handle, value }, done, options);
+    await this.#resource.scope.call(
+      pb.requests.proclaim,
+      { handle: this.#resource.handle, value },
+      done,
+      checked(options),
+    );
   }
 }
 

@@ -29,6 +29,12 @@ export class DEngineError extends Error {
     this.leader = more.leader;
     this.isPermissionDenied = more.permissionDenied ?? false;
   }
+
+  /** The properties and the message, for `JSON.stringify`. The revision and the leader's term become decimal strings. */
+  toJSON(): Record<string, unknown> {
+    const leader = this.leader && { ...this.leader, term: String(this.leader.term) };
+    return { ...(this as object), message: this.message, revision: this.revision?.toString(), leader };
+  }
 }
 
 /** The code with this number. */

@@ -1,12 +1,14 @@
 /** What a process holds until it releases it: a kept lease, a lock or a leadership. */
 
-import { DEngineError } from "./error.js";
+import { DEngineError, failed, invalid } from "./error.js";
 import * as pb from "./generated/messages.js";
+import { checked } from "./names.js";
+import type { HoldState, LossReason } from "./native.js";
 import { type CallOptions, whole } from "./options.js";
 import { done, whenAccepted } from "./queue.js";
 import type { Resource } from "./scope.js";
 import { Condition } from "./txn.js";
-import type { Bytes } from "./wire.js";
+import { type Bytes, Reader } from "./wire.js";
 
 /** The options of a campaign. */
 export interface CampaignOptions extends CallOptions {
@@ -33,6 +35,8 @@ export function claim(name: Bytes, value: Bytes, { ttlMs, permits, label = "" }:
  * Each holder of a lock, or leader of an election, has a greater fencing token than earlier ones. A process cannot be
  * certain that it still holds a lock when its request reaches another system. Send the token along, so that this system
  * can reject smaller tokens than it has seen.
+ *
+ * `<`, `<=`, `>` and `>=` order two tokens. To compare a token with text, `parse` the text first.
  */
 export class FencingToken {
   constructor(
@@ -41,6 +45,27 @@ export class FencingToken {
     /** The revision at which the lock or the leadership was claimed. */
     readonly revision: bigint,
   ) {}
+
+  /** Reads the result of `toString`. It throws `InvalidArgument` for any other text. */
+  static parse(text: string): FencingToken {
+    // As a number, 1.10 would be 1.1.
+    const isValid = typeof text === "string" && /^\d+\.\d+$/.test(text);
+    const [epoch, revision] = isValid ? text.split(".").map(BigInt) : [];
+    if (epoch === undefined || revision === undefined || (epoch | revision) >> 64n !== 0n) {
+      throw invalid("a fencing token", 'a string with an epoch and a revision, such as "1.42"', text);
+    }
+    return new FencingToken(epoch, revision);
+  }
+
+  /** Whether both tokens are of the same holder. `===` compares only the identity of objects. */
+  equals(other: FencingToken): boolean {
+    return this.compare(other) === 0;
+  }
+
+  /** A `bigint` in the order of the tokens for the relational operators, and otherwise the same as `toString`. */
+  [Symbol.toPrimitive](hint: string): bigint | string {
+    return hint === "number" ? (this.epoch << 64n) | this.revision : this.toString();
+  }
 
   /** Negative if this token is older than `other`, 0 if they are equal, and positive if it is newer. */
   compare(other: FencingToken): number {
@@ -65,84 +90,105 @@ export class FencingToken {
 export class Held implements AsyncDisposable {
   readonly #resource: Resource;
   readonly #ended = new AbortController();
-  #isReleased = false;
 
   /** @internal */
   constructor(resource: Resource) {
     this.#resource = resource;
-    // This wait is also what keeps the process alive. While a full queue rejects it, only `isHeld` shows a loss.
-    void whenAccepted(async () => this.isHeld && (await this.#ask(pb.requests.lost, {}))).then(
-      () => this.#end(),
-      () => this.#end(),
-    );
+    // This wait aborts the signal, and keeps the process alive. Without it, the holder would not learn of a loss.
+    whenAccepted(() => this.lost()).catch(() => this.#abandon());
   }
 
   /** Aborts once this is no longer held. Its reason is a `DEngineError`: `LeaseNotFound` if lost, or else `Closed`. */
   get signal(): AbortSignal {
+    this.#refresh();
     return this.#ended.signal;
   }
 
-  /** Whether this is still held, as far as this process knows. Unlike `signal`, it is current in synchronous code. */
+  /** Whether this is still held, as far as this process knows. It is current even in synchronous code. */
   get isHeld(): boolean {
-    return !this.signal.aborted && this.#resource.native.holds(this.#resource.handle);
+    return !this.signal.aborted;
   }
 
-  /** Waits until this is no longer held. */
+  /** Whether this is held, was released or was lost. It is current even in synchronous code. */
+  get state(): HoldState {
+    if (this.isHeld) return "held";
+    return this.lossReason === undefined ? "released" : "lost";
+  }
+
+  /** Why this was lost, or `undefined` if it is held or was released. */
+  get lossReason(): LossReason | undefined {
+    return this.#refresh();
+  }
+
+  /** Waits until this is no longer held, for any reason. */
   async lost(options: CallOptions = {}): Promise<void> {
-    if (!this.signal.aborted) await this.#ask(pb.requests.lost, options);
-    this.#end();
+    try {
+      if (this.isHeld) await this.#ask(pb.requests.lost, options);
+    } catch (error) {
+      if ((error as DEngineError).code !== "Closed") throw error;
+      await this.#resource.scope.queue.closed;
+    }
+    this.#refresh();
   }
 
   /**
-   * Releases a lock, resigns a leadership or revokes a lease, and returns once other clients can take over. The default
-   * timeout is 5 seconds. Even after an error, this is no longer held; call it again to retry.
+   * Releases a lock, resigns a leadership or revokes a lease, and returns once other clients can take over. It fails with
+   * `LeaseNotFound` if this was lost. The default timeout is 5 seconds. Even after another error, this is no longer held;
+   * call it again to retry.
    */
   async release(options: CallOptions = {}): Promise<void> {
-    this.#isReleased = true;
-    this.#end();
+    const { native, handle } = this.#resource;
+    const wasHeld = this.isHeld;
+    // The work must be told to stop before another client can take over.
+    if (wasHeld) this.#ended.abort(endError(undefined));
     try {
       await this.#ask(pb.requests.release, options);
-    } finally {
-      // The request was not even sent.
-      if (this.#resource.native.holds(this.#resource.handle)) this.#resource.close();
+    } catch (error) {
+      this.#abandon();
+      const loss = native.holdError(handle);
+      if (loss !== null) throw failed(pb.readOperationError(new Reader(loss), loss.length));
+      if (wasHeld || (error as DEngineError).code !== "Closed") throw error;
     }
   }
 
   /**
-   * Releases this at the end of an `await using` block. It fails with the reason of `signal` if this ended during the
-   * block, other than by `release`. It does not fail if no node is reachable: the lease then expires.
+   * Releases this at the end of an `await using` block. It fails with `LeaseNotFound` if this was lost. It does not fail
+   * if no node is reachable: the lease then expires.
    */
   async [Symbol.asyncDispose](): Promise<void> {
-    if (this.#isReleased) return;
-    if (!this.isHeld) this.#end();
-    let ended: unknown = this.signal.reason;
-    try {
-      await this.release();
-    } catch (error) {
-      if ((error as DEngineError).code === "LeaseNotFound") ended ??= lostError();
-    }
-    this.#resource.close();
-    if (ended !== undefined) throw ended;
+    if (this.state !== "released") await this.release().catch(() => {});
+    const reason = this.lossReason;
+    // If only the release has found the loss, the signal does not tell of it.
+    if (reason !== undefined) throw this.signal.reason.code === "Closed" ? endError(reason) : this.signal.reason;
   }
 
   #ask(write: typeof pb.requests.lost, options: CallOptions): Promise<void> {
-    return this.#resource.scope.call(write, this.#resource, done, options);
+    return this.#resource.scope.call(write, this.#resource, done, checked(options));
   }
 
-  #end(): void {
-    if (this.signal.aborted) return;
-    const closed = this.#isReleased
-      ? "it was released"
-      : this.#resource.scope.queue.isClosed && "its client was closed";
-    const message = `the lock, leadership or lease is no longer held: ${closed}`;
-    this.#ended.abort(closed ? new DEngineError("Closed", "unknown", message) : lostError());
+  /** Asks the Rust client for the state, and aborts the signal if that is due. Returns the reason of a loss. */
+  #refresh(): LossReason | undefined {
+    const name = this.#resource.native.holdState(this.#resource.handle);
+    if (name === "held") return undefined;
+    const camelCase = name.replace(/_(.)/g, (_, letter: string) => letter.toUpperCase());
+    const reason = name === "released" ? undefined : (camelCase as LossReason);
+    if (!this.#ended.signal.aborted) this.#ended.abort(endError(reason));
+    return reason;
+  }
+
+  /** Ends this after a request that was not even sent. The handle of what is lost stays open, for its reason. */
+  #abandon(): void {
+    if (this.#resource.native.holdState(this.#resource.handle) === "held") this.#resource.close();
+    this.#refresh();
   }
 }
 
-/** The outcome is that of the work under the lock, which the client cannot know. */
-function lostError(): DEngineError {
-  const message = "the lock, leadership or lease was lost: it could not be renewed in time, or was revoked";
-  return new DEngineError("LeaseNotFound", "unknown", message);
+/** The error for the work under a lock that was lost or released. The client cannot know the outcome of that work. */
+function endError(reason: LossReason | undefined): DEngineError {
+  const subject = "the lock, leadership or lease";
+  return reason === undefined
+    ? new DEngineError("Closed", "unknown", `${subject} is no longer held: it was released`)
+    : new DEngineError("LeaseNotFound", "unknown", `${subject} was lost (${reason}): another client may have held it`);
 }
 
 /** Work that runs while something is held. It should stop when the `signal` of its argument aborts. */

@@ -40,7 +40,7 @@ export type {
 } from "./generated/messages.js";
 export { type CampaignOptions, FencingToken, Held, KeptLease, Lock, type LockOptions, type Work } from "./held.js";
 export type { Keys } from "./keys.js";
-export type { CacheState, Stats } from "./native.js";
+export type { CacheState, HoldState, LossReason, Stats } from "./native.js";
 export type { CallOptions, ClientOptions, Logger, ReadOptions } from "./options.js";
 export type { DeleteOptions, IncrementOptions, PutOptions, RangeOptions, Relation, Txn } from "./txn.js";
 export { Condition, Operation } from "./txn.js";

@@ -27,12 +27,19 @@ export interface Stats {
 /** `"fresh"`: changes arrive as they happen. `"stale"`: no node is reachable. `"ended"`: closed, or ended by an error. */
 export type CacheState = "fresh" | "stale" | "ended";
 
+/** The state of a lock, a permit, a leadership or a kept lease. `"lost"` is final. */
+export type HoldState = "held" | "released" | "lost";
+
+/** Why something that was held is lost. `"expired"` is by the local clock. Later versions may add reasons. */
+export type LossReason = "expired" | "revoked" | "keyDeleted" | "permissionLost" | "clientClosed" | "clusterRestored";
+
 export interface NativeClient {
   submit(operations: Uint8Array, size: number): void;
   close(timeoutMs: number): void;
   interrupted(): boolean;
   forget(handle: number): void;
-  holds(handle: number): boolean;
+  holdState(handle: number): string;
+  holdError(handle: number): Buffer | null;
   cursor(handle: number): bigint;
   cached(handle: number, start: Uint8Array, end: Uint8Array): Buffer;
   cacheState(handle: number): CacheState;
@@ -41,22 +48,38 @@ export interface NativeClient {
 }
 
 interface Addon {
-  NativeClient: new (options: ClientOptions, receive: (answers: Buffer | null) => void) => NativeClient;
+  NativeClient: new (
+    options: ClientOptions,
+    environment: Record<string, string>,
+    receive: (answers: Buffer | null) => void,
+  ) => NativeClient;
   version(): string;
 }
+
+/**
+ * The packages with the addon. The file tracers of Next.js and Vercel deploy only what they find without running the
+ * code, so each name is spelled out.
+ */
+const PACKAGES: Readonly<Record<string, readonly (() => Addon)[]>> = {
+  "darwin-arm64": [() => require("d-engine-darwin-arm64")],
+  "darwin-x64": [() => require("d-engine-darwin-x64")],
+  "linux-arm64": [() => require("d-engine-linux-arm64-gnu"), () => require("d-engine-linux-arm64-musl")],
+  "linux-x64": [() => require("d-engine-linux-x64-gnu"), () => require("d-engine-linux-x64-musl")],
+};
 
 /** Looks beside `dist`, where a build from source puts the addon, and then in the package for the platform. */
 function load(): Addon {
   const system = `${process.platform}-${process.arch}`;
   const errors: unknown[] = [];
   // An addon for the other C library does not load.
-  for (const platform of process.platform === "linux" ? [`${system}-gnu`, `${system}-musl`] : [system]) {
-    for (const path of [`../d-engine.${platform}.node`, `d-engine-${platform}`]) {
-      try {
-        return require(path);
-      } catch (error) {
-        errors.push(error);
-      }
+  const platforms = process.platform === "linux" ? [`${system}-gnu`, `${system}-musl`] : [system];
+  // Tracers take a relative path for a pattern, as long as it is written inside `require`.
+  const built = platforms.map((platform) => (): Addon => require(`../d-engine.${platform}.node`));
+  for (const location of [...built, ...(PACKAGES[system] ?? [])]) {
+    try {
+      return location();
+    } catch (error) {
+      errors.push(error);
     }
   }
   const remedy = "install d-engine with its optional dependencies or from source, and do not bundle it";

@@ -13,7 +13,7 @@ export async function logNotices(queue: Queue, logger: Logger): Promise<void> {
       const { kind, node, address, term, lease } = await whenAccepted(next);
       if (kind === "leader") logger.info(`the leader is node ${node} at ${address}, in term ${term}`);
       if (kind === "watchResumed") logger.info("a watch resumed after an interruption; no event was lost");
-      if (kind === "leaseLost") logger.warn(`lease ${lease} was lost: it could not be renewed in time, or was revoked`);
+      if (kind === "leaseLost") logger.warn(`lease ${lease} was lost: its holder's lossReason says why`);
     } catch {
       // The client was closed, or the logger failed. Neither may end the process.
     }

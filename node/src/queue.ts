@@ -1,10 +1,11 @@
 /**
- * Turns the bridge's queue into promises. The requests of one turn of the event loop are submitted together, and their
+ * Turns the bridge's queue into promises. Requests that are made together are submitted together, and their
  * responses arrive in batches. Every request gets exactly one response, even if it is cancelled or the client closes.
  */
 
 import type { Buffer } from "node:buffer";
 import timers from "node:timers";
+import { MessageChannel } from "node:worker_threads";
 import { cancelled, codeOf, DEngineError, failed } from "./error.js";
 import * as pb from "./generated/messages.js";
 import { addon, type NativeClient } from "./native.js";
@@ -13,15 +14,13 @@ import { onAbort } from "./signals.js";
 import { activeSpan } from "./trace.js";
 import { Reader, Writer } from "./wire.js";
 
-// Taken once, so that the fake timers of a test do not affect the client.
-const { nextTick } = process;
-
 /** The queues that keep the process alive. This also keeps them from being collected. */
 const alive = new Set<Queue>();
-/** Referenced while there are such queues. */
-const timer = timers.setInterval(() => alive, 2 ** 30).unref();
+/** Referenced while there are such queues. It is not a timer, because tests replace those with fakes. */
+const keepAlive = new MessageChannel().port1.on("message", () => alive);
+keepAlive.unref();
 
-/** A batch of this size is submitted without waiting for the end of the turn. */
+/** A batch of this size is submitted without waiting for further requests. */
 const BATCH_BYTES = 256 << 10;
 
 /** Writes a request, as one of `pb.requests` does. */
@@ -56,7 +55,7 @@ export class Queue {
 
   constructor(options: ClientOptions) {
     try {
-      this.native = new addon.NativeClient(options, Queue.#receiver(new WeakRef(this)));
+      this.native = new addon.NativeClient(options, environment(), Queue.#receiver(new WeakRef(this)));
     } catch (error) {
       throw rejected(error);
     }
@@ -72,6 +71,11 @@ export class Queue {
 
   get isClosed(): boolean {
     return this.#closed !== undefined;
+  }
+
+  /** Once `close` was called, resolves when the client is closed. */
+  get closed(): Promise<boolean> | undefined {
+    return this.#closed;
   }
 
   /** Sends a request. Unless `keepsAlive` is false, the process stays alive until the response arrives. */
@@ -121,7 +125,7 @@ export class Queue {
 
   /** Adds a reason to keep the process alive. */
   ref(): void {
-    if (this.#reasonsToLive++ === 0 && !this.isClosed && alive.add(this).size === 1) timer.ref();
+    if (this.#reasonsToLive++ === 0 && !this.isClosed && alive.add(this).size === 1) keepAlive.ref();
   }
 
   /** Removes one. */
@@ -141,7 +145,7 @@ export class Queue {
   }
 
   #letExit(): void {
-    if (alive.delete(this) && alive.size === 0) timer.unref();
+    if (alive.delete(this) && alive.size === 0) keepAlive.unref();
   }
 
   #begin(id: number): number {
@@ -162,8 +166,9 @@ export class Queue {
       this.#flush();
     } else if (!this.#isScheduled) {
       this.#isScheduled = true;
-      // Runs after all promise callbacks, which send the requests that follow a batch of responses.
-      nextTick(this.#flush);
+      // Runs after the promise callbacks that are due, which send the requests that follow a batch of responses. Fake
+      // timers replace `nextTick` and `queueMicrotask`, but not promises.
+      void Promise.resolve().then(this.#flush);
     }
   }
 
@@ -207,6 +212,15 @@ export class Queue {
       reader.at = next;
     }
   }
+}
+
+/** The client's variables in `process.env`. Under Jest and in worker threads, that is a copy which Rust cannot see. */
+function environment(): Record<string, string> {
+  const set = Object.entries(process.env).filter(
+    ([name, value]) => name.startsWith("D_ENGINE_") && value !== undefined,
+  );
+  // A test may have replaced `process.env` with a plain object, which does not convert its values.
+  return Object.fromEntries(set.map(([name, value]) => [name, String(value)]));
 }
 
 /** Converts an error of the addon. */

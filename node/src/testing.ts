@@ -10,12 +10,16 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { invalid } from "./error.js";
 import { Client, type ClientOptions } from "./index.js";
+import { checked } from "./names.js";
 
 /** Generous, for busy machines. */
 const TIMEOUT_MS = 60_000;
 
 /** Runs a node until standard input ends, which also happens if the test process is killed. */
 const SUPERVISOR = 'exec 3<&0; "$0" "$@" </dev/null & node=$!; (read _ <&3; kill -9 $node) & wait $node';
+
+/** The npm package with the `d-engine` binary for this machine. */
+const SERVER_PACKAGE = `d-engine-server-${process.platform}-${process.arch}`;
 
 /** The options of a test cluster. */
 export interface TestClusterOptions {
@@ -26,8 +30,9 @@ export interface TestClusterOptions {
 }
 
 /**
- * A local cluster on free ports. It needs the `d-engine` binary, at `D_ENGINE_PROGRAM` or on the `PATH`. Nodes are
- * numbered from 0, like `endpoints`. They do not keep the test process alive, and end with it.
+ * A local cluster on free ports. It needs the `d-engine` binary: at `D_ENGINE_PROGRAM`, in an installed package such as
+ * `d-engine-server-linux-x64`, or on the `PATH`. Nodes are numbered from 0, like `endpoints`. They do not keep the test
+ * process alive, and end with it.
  */
 export class TestCluster implements AsyncDisposable {
   readonly #directory = mkdtempSync(join(tmpdir(), "d-engine-testing-"));
@@ -41,13 +46,16 @@ export class TestCluster implements AsyncDisposable {
   ) {}
 
   /** Starts a cluster, and returns once it is ready. An error contains the logs of the nodes. */
-  static async start({ nodes = 1, serverArguments = [] }: TestClusterOptions = {}): Promise<TestCluster> {
+  static async start(options: TestClusterOptions = {}): Promise<TestCluster> {
+    const { nodes = 1, serverArguments = [] } = checked(options, "a test cluster");
     if (!Number.isInteger(nodes) || nodes < 1 || nodes > 9) throw invalid("nodes", "an integer from 1 to 9", nodes);
     const cluster = new TestCluster(await freeAddresses(nodes), serverArguments);
     for (const node of cluster.endpoints.keys()) cluster.restart(node);
     const exits = [...cluster.#running.values()].map(async ({ exited }) => {
       await exited;
-      throw new Error("a node has exited: is d-engine on the PATH, or named by D_ENGINE_PROGRAM?");
+      throw new Error(
+        `a node has exited: is ${SERVER_PACKAGE} installed, d-engine on the PATH, or D_ENGINE_PROGRAM set?`,
+      );
     });
     try {
       await Promise.race([cluster.leader(), ...exits]);
@@ -89,7 +97,7 @@ export class TestCluster implements AsyncDisposable {
     const address = this.endpoints[node];
     if (address === undefined || this.#running.has(node)) throw invalid("node", "the number of a killed node", node);
     const members = this.endpoints.map((endpoint, other) => `${other + 1}=${endpoint}`).join();
-    const command = [process.env.D_ENGINE_PROGRAM || "d-engine", "server", ...this.serverArguments];
+    const command = [process.env.D_ENGINE_PROGRAM || packagedServer() || "d-engine", "server", ...this.serverArguments];
     command.push("--node-id", `${node + 1}`, "--listen-address", address, "--initial-cluster", members);
     command.push("--data-dir", join(this.#directory, `${node}`));
     const log = openSync(join(this.#directory, `${node}.log`), "a");
@@ -114,6 +122,15 @@ export class TestCluster implements AsyncDisposable {
   /** The same as `close`. */
   async [Symbol.asyncDispose](): Promise<void> {
     await this.close();
+  }
+}
+
+function packagedServer(): string | undefined {
+  try {
+    // A client that is linked from a checkout is outside the project, and would not see the project's packages.
+    return require.resolve(`${SERVER_PACKAGE}/d-engine`, { paths: [process.cwd(), __dirname] });
+  } catch {
+    return undefined;
   }
 }
 

@@ -3,6 +3,7 @@
 import { invalid } from "./error.js";
 import type * as pb from "./generated/messages.js";
 import { bounds, type Keys } from "./keys.js";
+import { checked } from "./names.js";
 import { whole } from "./options.js";
 import type { Bytes } from "./wire.js";
 
@@ -69,33 +70,64 @@ export const Condition = {
   lease: (key: Bytes, relation: Relation, lease: bigint): Condition => ({ key, relation, lease }),
 };
 
+/** The requests that are the same alone and in a transaction. */
+export const requestFor = {
+  put: (key: Bytes, value: Bytes, { lease, ttlMs, returnPrevious }: PutOptions): pb.PutRequest => ({
+    key,
+    value,
+    lease,
+    returnPrevious,
+    ttlMs: whole(ttlMs, "ttlMs"),
+  }),
+  range: (keys: Keys, { limit, descending, keysOnly }: RangeOptions): pb.RangeRequest => ({
+    range: bounds(keys),
+    limit,
+    keysOnly,
+    order: descending ? "descending" : "ascending",
+  }),
+  delete: (key: Bytes, { returnPrevious }: DeleteOptions): pb.DeleteRequest => ({ key, returnPrevious }),
+  deleteRange: (keys: Keys, { returnPrevious }: DeleteOptions): pb.DeleteRangeRequest => ({
+    range: bounds(keys),
+    returnPrevious,
+  }),
+  increment: (key: Bytes, delta: bigint | number, { min, max, ttlMs }: IncrementOptions): pb.IncrementRequest => ({
+    key,
+    delta,
+    min,
+    max,
+    ttlMs: whole(ttlMs, "ttlMs"),
+  }),
+};
+
 /** An operation of a transaction. Its result has a property of the same name. */
 export type Operation = pb.TxnOperation;
 export const Operation = {
   /** Writes a key. */
-  put: (key: Bytes, value: Bytes, { lease, ttlMs, returnPrevious }: PutOptions = {}): { put: pb.PutRequest } => ({
-    put: { key, value, lease, returnPrevious, ttlMs: whole(ttlMs, "ttlMs") },
+  put: (key: Bytes, value: Bytes, options: PutOptions = {}): { put: pb.PutRequest } => ({
+    put: requestFor.put(key, value, checked(options, "a put in a transaction")),
   }),
   /** Reads a key. */
   get: (key: Bytes): Operation => ({ get: { key } }),
   /** Reads one page of keys. */
-  range: (keys: Keys, { limit, descending, keysOnly }: RangeOptions = {}): { range: pb.RangeRequest } => ({
-    range: { range: bounds(keys), limit, keysOnly, order: descending ? "descending" : "ascending" },
+  range: (keys: Keys, options: RangeOptions = {}): { range: pb.RangeRequest } => ({
+    range: requestFor.range(keys, checked(options, "a range in a transaction")),
   }),
   /** Deletes a key. */
-  delete: (key: Bytes, { returnPrevious }: DeleteOptions = {}): { delete: pb.DeleteRequest } => ({
-    delete: { key, returnPrevious },
+  delete: (key: Bytes, options: DeleteOptions = {}): { delete: pb.DeleteRequest } => ({
+    delete: requestFor.delete(key, checked(options, "a deletion in a transaction")),
   }),
   /** Deletes a range of keys. */
-  deleteRange: (keys: Keys, { returnPrevious }: DeleteOptions = {}): { deleteRange: pb.DeleteRangeRequest } => ({
-    deleteRange: { range: bounds(keys), returnPrevious },
+  deleteRange: (keys: Keys, options: DeleteOptions = {}): { deleteRange: pb.DeleteRangeRequest } => ({
+    deleteRange: requestFor.deleteRange(keys, checked(options, "a deletion in a transaction")),
   }),
   /** Adds to a counter, as `Client.increment` does. If the increment fails, the whole transaction fails. */
   increment: (
     key: Bytes,
     delta: bigint | number = 1,
-    { min, max, ttlMs }: IncrementOptions = {},
-  ): { increment: pb.IncrementRequest } => ({ increment: { key, delta, min, max, ttlMs: whole(ttlMs, "ttlMs") } }),
+    options: IncrementOptions = {},
+  ): { increment: pb.IncrementRequest } => ({
+    increment: requestFor.increment(key, delta, checked(options, "an increment in a transaction")),
+  }),
   /** A nested transaction, up to eight levels deep. */
   txn: (txn: Txn): { txn: pb.TxnRequest } => ({ txn }),
 };

@@ -2,6 +2,8 @@
 
 import { cancelled, type DEngineError, type ErrorCode } from "./error.js";
 import * as pb from "./generated/messages.js";
+import { stoppable } from "./iteration.js";
+import { checked } from "./names.js";
 import type { CallOptions } from "./options.js";
 import { whenAccepted } from "./queue.js";
 import type { Resource } from "./scope.js";
@@ -65,6 +67,7 @@ export class Watch implements AsyncIterable<pb.Update>, AsyncDisposable {
    * The watch cannot continue after `Compacted`, `WrongCluster`, `Closed` or a denied permission.
    */
   async next(options: CallOptions = {}): Promise<pb.Update> {
+    checked(options);
     try {
       const update = await this.#resource.scope.call(pb.requests.nextUpdate, this.#resource, pb.readUpdate, options);
       this.#delivered = update.revision;
@@ -75,8 +78,15 @@ export class Watch implements AsyncIterable<pb.Update>, AsyncDisposable {
     }
   }
 
-  /** Yields updates until `close`. Leaving the loop closes the watch. The watch's signal fails it with `Cancelled`. */
-  async *[Symbol.asyncIterator](): AsyncGenerator<pb.Update, void, undefined> {
+  /**
+   * Yields updates until `close`. Leaving the loop closes the watch, and so does the iterator's `return`, even during a
+   * wait. The watch's signal fails the loop with `Cancelled`.
+   */
+  [Symbol.asyncIterator](): AsyncGenerator<pb.Update, void, undefined> {
+    return stoppable(this.#updates(), () => this.close());
+  }
+
+  async *#updates(): AsyncGenerator<pb.Update, void, undefined> {
     try {
       for (;;) yield await whenAccepted(() => this.next());
     } catch (error) {

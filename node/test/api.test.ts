@@ -2,8 +2,9 @@
 
 import assert from "node:assert/strict";
 import { getEventListeners, once } from "node:events";
+import { Readable } from "node:stream";
 import { describe, test } from "node:test";
-import { Client, Condition, DEngineError, ERROR_NUMBERS, Operation, type Txn, version } from "d-engine";
+import { Client, Condition, DEngineError, ERROR_NUMBERS, FencingToken, Operation, type Txn, version } from "d-engine";
 import { TestCluster } from "d-engine/testing";
 import { cli, collect, inTime, sharedCluster } from "./support.js";
 
@@ -41,6 +42,21 @@ test("wrong client options are rejected with their name", () => {
   ] as const) {
     assert.throws(() => new Client(untyped(options)), { name: "DEngineError", code: "InvalidArgument", message });
   }
+});
+
+test("operators order fencing tokens by number, and strings still show their text", () => {
+  const [nine, ten, restored] = [new FencingToken(0n, 9n), new FencingToken(0n, 10n), new FencingToken(1n, 1n)];
+  assert.deepEqual([nine < ten, ten < restored, nine >= ten], [true, true, false]);
+  // biome-ignore lint/style/useTemplate: `+` converts in another way than a template
+  assert.deepEqual([`${ten}`, "token " + ten], ["0.10", "token 0.10"]);
+  assert.ok(FencingToken.parse(JSON.parse(JSON.stringify(ten))).equals(ten));
+  assert.throws(() => FencingToken.parse(untyped(0.1)), { code: "InvalidArgument" });
+});
+
+test("an error with a revision and a leader converts to JSON", () => {
+  const leader = { nodeId: 1, clientAddress: "", applicationAddress: "", term: 2n };
+  const json = JSON.parse(JSON.stringify(new DEngineError("Behind", "notApplied", "why", { revision: 7n, leader })));
+  assert.deepEqual([json.code, json.message, json.revision, json.leader.term], ["Behind", "why", "7", "2"]);
 });
 
 describe("with one node", () => {
@@ -109,6 +125,39 @@ describe("with one node", () => {
       last,
     ]);
     assert.equal(await client.count({ prefix: "" }), 2);
+  });
+
+  test("an unknown option that asks for another result is rejected", async () => {
+    const client = cluster.client();
+    for (const request of [
+      () => client.increment("key", 1, untyped({ max: 1, ttl: 1000 })),
+      () => client.increment("key", 1, untyped({ maximum: 0 })),
+      () => client.put("key", "", untyped({ lease_id: 1n })),
+      () => client.put("key", "", untyped({ NX: true })),
+      () => client.put("key", "", untyped({ ifNotExists: true })),
+      () => client.compareAndSwap("key", null, "", untyped({ ttlMs })),
+      () => client.get("key", untyped({ rev: 1n })),
+      () => client.deleteRange({ prefix: "" }, untyped({ limit: 1 })),
+      () => collect(client.range({ prefix: "" }, untyped({ reverse: true }))),
+      () => client.watch("key", untyped({ startRevision: 1n })),
+      () => client.watchFromSnapshot("key", untyped({ noPuts: true })),
+      () => client.withLock("job", () => {}, untyped({ timeout: 1000 })),
+      () => client.election("job").campaign("", untyped({ permits: 2 })),
+      async () => Operation.put("key", "", untyped({ ttl: 1000 })),
+      async () => Operation.range("key", untyped({ revision: 1n })),
+    ]) {
+      await assert.rejects(request, { code: "InvalidArgument", message: /has no option/ }, `${request}`);
+    }
+    assert.equal(await client.count({ prefix: "" }), 0);
+  });
+
+  test("any other unknown option causes one warning", async (t) => {
+    const client = cluster.client();
+    const { mock } = t.mock.method(process, "emitWarning", () => {});
+    const shared = { consistency: "linearizable", ttl: undefined, timeoutMs } as const;
+    await Promise.all([client.put("a", "", shared), client.put("b", "", shared), client.get("a", shared)]);
+    assert.equal(mock.callCount(), 1);
+    assert.match(`${mock.calls[0]?.arguments[0]}`, /put has no option "consistency"/);
   });
 
   test("the stack of an error leads to the caller", async () => {
@@ -202,6 +251,20 @@ describe("with one node", () => {
     assert.deepEqual((await Promise.all(loops))[0], []);
   });
 
+  test("destroying a stream ends its quiet watch or observer", async () => {
+    const client = cluster.client();
+    for (const error of [undefined, new Error("gone")]) {
+      const [watch, observer] = [await client.watch("key"), client.election("primary").observe()];
+      await observer.next();
+      for (const source of [watch, observer]) {
+        const stream = Readable.from(source).on("error", () => {});
+        stream.read();
+        await inTime("the end of the stream", new Promise((closed) => stream.on("close", closed).destroy(error)));
+      }
+      await assert.rejects(watch.next(), { code: "Closed" });
+    }
+  });
+
   test("a watch that has ended with an error removes its listener", async () => {
     const client = cluster.client();
     const { signal } = new AbortController();
@@ -221,7 +284,7 @@ describe("with one node", () => {
     assert.equal(cache.get("settings/b")?.value.toString(), "2");
     assert.deepEqual([cache.range().length, cache.get("settings/"), cache.revision >= revision], [2, undefined, true]);
     cache.close();
-    assert.deepEqual([cache.state, cache.range()], ["ended", []]);
+    assert.deepEqual([cache.state, cache.range(), cache.error], ["ended", [], undefined]);
   });
 
   test("await using releases a lock, and the next holder has a greater token", async () => {
@@ -258,18 +321,21 @@ describe("with one node", () => {
     await observer.next();
     await using _ = await client.election("primary").campaign("one", { ttlMs });
     const { prototype } = require("../dist/native.js").addon.NativeClient;
-    const { holds, submit } = prototype;
+    const { holdState, submit } = prototype;
     let isFull = false;
     t.mock.method(prototype, "submit", function (this: unknown, ...args: unknown[]): void {
       if (isFull) throw { code: `${ERROR_NUMBERS.QueueFull}` };
       submit.apply(this, args);
     });
-    const { signal } = await client.keepLease(ttlMs);
+    const granted = client.keepLease(ttlMs);
+    // The request is submitted by then, and the wait for the loss is not.
+    await Promise.resolve();
     isFull = true;
+    const { signal } = await granted;
     const elected = observer.next();
     await new Promise(setImmediate);
-    t.mock.method(prototype, "holds", function (this: unknown, handle: number): boolean {
-      return !isFull && holds.call(this, handle);
+    t.mock.method(prototype, "holdState", function (this: unknown, handle: number): string {
+      return isFull ? "expired" : holdState.call(this, handle);
     });
     await inTime("the loss of the lease", once(signal, "abort")).finally(() => {
       isFull = false;
@@ -289,6 +355,19 @@ describe("with one node", () => {
       { ttlMs },
     );
     await assert.rejects(work, { code: "LeaseNotFound", cause: "interrupted" });
+  });
+
+  test("every way of asking shows a loss while the event loop is blocked", async () => {
+    const client = cluster.client();
+    const lock = await client.lock("job", { ttlMs });
+    const { signal } = lock;
+    const deleted = client.delete(lock.stillHeld.key);
+    await new Promise((submitted) => process.nextTick(submitted));
+    for (const deadline = Date.now() + timeoutMs; lock.isHeld; ) assert.ok(Date.now() < deadline, "it stays held");
+    assert.deepEqual([signal.aborted, lock.state, lock.lossReason], [true, "lost", "keyDeleted"]);
+    await deleted;
+    await assert.rejects(lock.release(), { code: "LeaseNotFound" });
+    await assert.rejects(lock[Symbol.asyncDispose](), { code: "LeaseNotFound", outcome: "unknown" });
   });
 
   test("a release with an aborted signal still frees the lock", async () => {
@@ -324,7 +403,7 @@ describe("with one node", () => {
     const lock = await client.lock("job", { ttlMs });
     const [put, aborted] = [client.put("key", ""), inTime("the end of the lock", once(lock.signal, "abort"))];
     await Promise.all([client.close({ timeoutMs: 60_000 }), put, aborted]);
-    assert.equal(lock.signal.reason.code, "Closed");
+    assert.deepEqual([lock.signal.reason.code, lock.lossReason], ["LeaseNotFound", "clientClosed"]);
     await assert.rejects(client.get("key"), { code: "Closed", outcome: "notApplied" });
   });
 
@@ -383,6 +462,7 @@ test("a cache throws once its permission is revoked", async () => {
   cli(cluster, "kv put key new", "root");
   await assert.rejects(cache.waitFor(2n ** 62n, { timeoutMs: 60_000 }));
   assert.throws(() => cache.get("key"), { code: "FailedPrecondition", isPermissionDenied: true });
+  assert.deepEqual([cache.state, cache.error?.isPermissionDenied], ["ended", true]);
 });
 
 test("a cluster that cannot start says why", async () => {

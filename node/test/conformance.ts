@@ -1,5 +1,6 @@
 /** The driver for the conformance suite, which `tests/conformance/README.md` describes. */
 
+import { once } from "node:events";
 import { createInterface } from "node:readline";
 import { context, trace } from "@opentelemetry/api";
 import { AsyncLocalStorageContextManager } from "@opentelemetry/context-async-hooks";
@@ -11,11 +12,14 @@ type Json = any;
 const clients = new Map<string, d.Client>();
 const calls = new Map<number, AbortController>();
 const opened: Json[] = [undefined];
+/** What ends the block of something that is held, and returns the outcome of the block. */
+const blocks = new Map<d.Held, () => Promise<void>>();
 
 const bytes = (text = ""): Buffer => Buffer.from(text, "latin1");
 const big = (number?: number | string): bigint | undefined => (number === undefined ? undefined : BigInt(number));
 const keys = (args: Json): d.Keys => ({ start: bytes(args.start), end: bytes(args.end) });
 const camel = (name: string): Json => name.replace(/_(.)/g, (_, letter: string) => letter.toUpperCase());
+const snake = (name: string): string => name.replace(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`);
 const keep = (resource: unknown): number => opened.push(resource) - 1;
 const held = (lock: d.Lock): Json => ({ handle: keep(lock), ...lock.token, lease: lock.lease });
 
@@ -28,11 +32,53 @@ function inSpan<T>(traceparent: string | undefined, work: () => T): T {
   return context.with(trace.setSpanContext(context.active(), { traceId, spanId, traceFlags: Number(flags) }), work);
 }
 
+/** Starts a block such as `withLock`, and returns what it holds. */
+function enter<H extends d.Held>(block: (work: d.Work<H, void>) => Promise<void>): Promise<H> {
+  return new Promise((entered, failed) => {
+    const outcome = block(
+      (held) =>
+        new Promise((leave) => {
+          blocks.set(held, () => {
+            blocks.delete(held);
+            leave();
+            return outcome;
+          });
+          entered(held);
+        }),
+    );
+    outcome.catch(failed);
+  });
+}
+
+/** Waits for the signal alone, since every question to `held` would bring the signal up to date. */
+async function lost(held: d.Held, call: d.CallOptions): Promise<void> {
+  const { signal } = held;
+  const timeout = call.timeoutMs === undefined ? [] : [AbortSignal.timeout(call.timeoutMs)];
+  const signals = [signal, call.signal ?? signal, ...timeout];
+  if (!signal.aborted) await Promise.race(signals.map((each) => once(each, "abort")));
+  const wasAborted = signal.aborted;
+  await held.lost({ ...call, timeoutMs: 0 });
+  if (!wasAborted) throw new d.DEngineError("DeadlineExceeded", "notApplied", "the signal did not abort");
+}
+
+function tokens(args: Json): Json {
+  try {
+    const [token, other] = [d.FencingToken.parse(args.text), d.FencingToken.parse(args.other)];
+    return { valid: true, text: `${token}`, order: Number(token > other) - Number(token < other) };
+  } catch {
+    return { valid: false, text: "", order: 0 };
+  }
+}
+
+/** The arguments that the client does not take as options. */
+const POSITIONAL = "key keys value start end expected delta name now block traceparent".split(" ");
+
 /** The arguments as options of the client. */
 function optionsOf(args: Json): Json {
   const options = Object.fromEntries(Object.entries(args).map(([name, value]) => [camel(name), value]));
   for (const name of ["lease", "revision", "minRevision", "fromRevision", "min", "max"])
     options[name] = big(options[name]);
+  for (const name of POSITIONAL) delete options[name];
   return { ...options, ttlMs: args.ttl_ms || undefined, consistency: args.consistency || undefined };
 }
 
@@ -110,21 +156,33 @@ async function request(client: d.Client, name: string, args: Json, call: d.CallO
       return { revision, events: events.map((event) => (event.kind === "put" ? event : deleted(event))) };
     },
     keep_lease: async () => {
-      const lease = await client.keepLease(args.ttl_ms, call);
+      const lease = await (args.block
+        ? enter<d.KeptLease>((work) => client.withLease(args.ttl_ms, work, call))
+        : client.keepLease(args.ttl_ms, call));
       return { handle: keep(lease), lease: lease.id, ttlMs: lease.ttlMs };
     },
     lock: async () => {
+      if (args.block) return held(await enter((work) => client.withLock(bytes(args.name), work, options)));
       if (args.permits && !args.now) return held(await client.semaphore(bytes(args.name), args.permits, options));
       return held(await client[args.now ? "lockNow" : "lock"](bytes(args.name), options));
     },
-    campaign: async () => held(await client.election(bytes(args.name)).campaign(value, options)),
+    campaign: async () => {
+      const election = client.election(bytes(args.name));
+      if (args.block) return held(await enter((work) => election.lead(value, work, options)));
+      return held(await election.campaign(value, options));
+    },
     proclaim: () => resource.proclaim(value, call),
     leader: async () => {
       const leader = await client.election(bytes(args.name)).leader(call);
       return { present: leader !== undefined, value: leader?.value ?? "", epoch: 0, revision: 0, ...leader?.token };
     },
-    lost: () => resource.lost(call),
-    release: () => resource.release(call),
+    lost: () => lost(resource, call),
+    state: async () => ({
+      held: !resource.signal.aborted,
+      state: snake(resource.state === "lost" ? resource.lossReason : resource.state),
+    }),
+    token: async () => tokens(args),
+    release: () => blocks.get(resource)?.() ?? resource.release(call),
   };
   const send = requests[name];
   if (send === undefined) throw new Error(`no operation is called ${name}`);
@@ -136,9 +194,9 @@ async function execute({ id, do: name, client: clientName, timeout_ms, with: arg
   if (name === "hello") return { schema: 1, can: ["cancel", "lease_id", "without_session"] };
   if (name === "exit") process.exit(0);
   if (name === "open") {
-    const { endpoints, call_timeout_ms, only_endpoints, without_session, tls } = args;
+    const { endpoints, call_timeout_ms, only_endpoints, without_session, tls, user, password } = args;
     const files = { tlsCaFile: tls?.ca_file, tlsCertFile: tls?.cert_file, tlsKeyFile: tls?.key_file };
-    const options = { endpoints, onlyEndpoints: only_endpoints, sessions: !without_session, ...files };
+    const options = { endpoints, onlyEndpoints: only_endpoints, sessions: !without_session, user, password, ...files };
     clients.set(clientName, new d.Client({ ...options, callTimeoutMs: call_timeout_ms || undefined }));
   } else if (name === "close") {
     await client.close({ timeoutMs: args.within_ms });
@@ -159,7 +217,6 @@ function encode(value: Json): string {
   if (Buffer.isBuffer(value)) return JSON.stringify(value.toString("latin1"));
   if (Array.isArray(value)) return `[${value.map(encode).join()}]`;
   if (typeof value !== "object") return JSON.stringify(value ?? null);
-  const snake = (name: string): string => name.replace(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`);
   return `{${Object.entries(value).map(([name, field]) => `"${snake(name)}":${encode(field)}`)}}`;
 }
 

@@ -1,5 +1,6 @@
 //! A client and its queue.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -34,12 +35,16 @@ struct Shared {
 #[napi]
 impl NativeClient {
     /// Creates a client without waiting for a node. `receive` gets each encoded `AnswerBatch`, and `null` once the
-    /// client is closed and all operations have their responses.
+    /// client is closed and all operations have their responses. `environment` replaces the variables of the process.
     ///
     /// # Errors
     /// Invalid options, or the system has no threads or descriptors left.
     #[napi(constructor)]
-    pub fn new(options: NativeOptions, receive: Function<'_, Option<Buffer>, ()>) -> Result<Self, String> {
+    pub fn new(
+        options: NativeOptions,
+        environment: BTreeMap<String, String>,
+        receive: Function<'_, Option<Buffer>, ()>,
+    ) -> Result<Self, String> {
         let no_runtime = |error: &dyn std::fmt::Display| rejected(&BridgeError::NoRuntime(error.to_string()));
         let receive = receive
             .build_threadsafe_function::<Option<Vec<u8>>>()
@@ -51,7 +56,7 @@ impl NativeClient {
             })
             .map_err(|error| no_runtime(&error))?;
         let notices = Notices::default();
-        let client = options.open(notices.clone()).map_err(|error| match error {
+        let client = options.open(environment, notices.clone()).map_err(|error| match error {
             OpenError::Refused(error) => rejected(&error),
             OpenError::Options(error) => Error::new(error.kind().number().to_string(), error),
         })?;
@@ -115,11 +120,18 @@ impl NativeClient {
         let _ = enter(|| self.shared.core.forget(handle.cast_unsigned()));
     }
 
-    /// Whether a lease, a lock or a leadership is still held.
+    /// The state of a lease, a lock or a leadership: "held", "released", or the name of the reason for its loss.
     #[must_use]
     #[napi]
-    pub fn holds(&self, handle: i64) -> bool {
-        self.shared.core.is_held(handle.cast_unsigned())
+    pub fn hold_state(&self, handle: i64) -> &'static str {
+        self.shared.core.hold_state(handle.cast_unsigned()).name()
+    }
+
+    /// The encoded `OperationError` of a lease, a lock or a leadership that is lost.
+    #[must_use]
+    #[napi]
+    pub fn hold_error(&self, handle: i64) -> Option<Buffer> {
+        self.shared.core.hold_error(handle.cast_unsigned()).map(|error| error.encode_to_vec().into())
     }
 
     /// The revision up to which a watch has no undelivered changes; 0 once the watch has ended.

@@ -1,5 +1,6 @@
 //! The options of a client.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use d_engine_bridge::{Notices, OpenError, Options};
@@ -29,8 +30,8 @@ pub struct NativeOptions {
 }
 
 impl NativeOptions {
-    /// Builds a client that reports to `notices`.
-    pub(crate) fn open(self, notices: Notices) -> Result<Client, OpenError> {
+    /// Builds a client that reports to `notices`, and takes unset options from `environment`.
+    pub(crate) fn open(self, environment: BTreeMap<String, String>, notices: Notices) -> Result<Client, OpenError> {
         let options = Options {
             endpoints: self.endpoints.unwrap_or_default(),
             only_endpoints: self.only_endpoints.unwrap_or_default(),
@@ -45,6 +46,7 @@ impl NativeOptions {
         };
         options.open_with(|builder| {
             let mut builder = builder
+                .environment_from(environment)
                 .observer(notices)
                 .sessions(self.sessions.unwrap_or(true))
                 .monotonic_reads(self.monotonic_reads.unwrap_or_default());

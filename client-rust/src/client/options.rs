@@ -1,10 +1,11 @@
 //! The options of a client.
 
-use std::env;
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{env, fmt};
 
 use d_engine_common::{text, variables};
 use d_engine_proto::{DEFAULT_ADDRESS, defaults};
@@ -54,9 +55,32 @@ pub struct ClientBuilder {
     endpoints: Vec<String>,
     /// `None`: not set.
     only_endpoints: Option<bool>,
-    environment: bool,
+    environment: Option<Environment>,
     runtime: Option<Handle>,
     settings: Settings,
+}
+
+/// Where the environment variables come from.
+#[derive(Clone)]
+enum Environment {
+    Process,
+    Given(BTreeMap<String, String>),
+}
+
+impl Environment {
+    fn get(&self, name: &str) -> Option<OsString> {
+        match self {
+            Self::Process => env::var_os(name),
+            Self::Given(variables) => variables.get(name).map(OsString::from),
+        }
+    }
+}
+
+impl fmt::Debug for Environment {
+    /// Without the variables, which may contain a password.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Environment").finish_non_exhaustive()
+    }
 }
 
 impl ClientBuilder {
@@ -64,7 +88,7 @@ impl ClientBuilder {
         Self {
             endpoints: Vec::new(),
             only_endpoints: None,
-            environment: false,
+            environment: None,
             runtime: None,
             settings: Settings {
                 call_timeout: Duration::from_millis(defaults::CLIENT_CALL_TIMEOUT_MS),
@@ -110,7 +134,15 @@ impl ClientBuilder {
     /// [`user`](Self::user) comes from `D_ENGINE_USER`, and the password from the file `D_ENGINE_PASSWORD_FILE` or from
     /// `D_ENGINE_PASSWORD`, unless the application sets another user. An empty option is treated as unset.
     pub fn environment(mut self) -> Self {
-        self.environment = true;
+        self.environment = Some(Environment::Process);
+        self
+    }
+
+    /// Like [`environment`](Self::environment), with these variables in place of those of the process. A worker thread
+    /// of Node.js, for example, has its own.
+    #[doc(hidden)]
+    pub fn environment_from(mut self, variables: BTreeMap<String, String>) -> Self {
+        self.environment = Some(Environment::Given(variables));
         self
     }
 
@@ -243,8 +275,8 @@ impl ClientBuilder {
     /// options, a user without a password or the reverse, too many observers, or no runtime.
     pub fn build(mut self) -> Result<Client, Error> {
         let invalid = |message: String| Error::invalid("build", message);
-        if self.environment {
-            self.fill_in(env::var_os).map_err(invalid)?;
+        if let Some(environment) = self.environment.take() {
+            self.fill_in(|name| environment.get(name)).map_err(invalid)?;
         }
         if self.endpoints.is_empty() {
             return Err(invalid("no endpoint was given: name at least one, as host:port".to_owned()));
@@ -286,7 +318,7 @@ impl ClientBuilder {
         // Ignoring them would let an application believe that the client is limited to a user's permissions.
         let network_options = [
             (!self.endpoints.is_empty(), "`endpoints`"),
-            (self.environment, "`environment`"),
+            (self.environment.is_some(), "`environment`"),
             (self.settings.security.is_on(), "`tls`"),
             (credentials.user.is_some() || credentials.password.is_some(), "the user and the password"),
         ];
