@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use clap::Subcommand;
 use xshell::cmd;
 
@@ -30,6 +30,8 @@ pub enum Task {
     },
     /// Builds the npm packages. With FOR_REGISTRY=1, they refer to each other by version instead of by file name
     Package { directory: PathBuf, targets: Vec<String> },
+    /// Builds an npm package from each archive of the server that `deploy/package` has put into the directory
+    PackageServer { directory: PathBuf },
 }
 
 impl Task {
@@ -40,6 +42,7 @@ impl Task {
             Self::Check { compile: true, .. } => compile_tests(x),
             Self::Check { .. } => check(x),
             Self::Package { directory, targets } => package(x, &x.create_dir(x.caller.join(directory))?, &targets),
+            Self::PackageServer { directory } => package_server(x, &x.caller.join(directory)),
         }
     }
 }
@@ -167,10 +170,44 @@ fn package(x: &Checkout, to: &Path, targets: &[String]) -> Result<()> {
     Ok(cmd!(main, "npm pack --silent --pack-destination {to}").run()?)
 }
 
+/// Repacks the server's archives as the packages that `TestCluster` looks for.
+fn package_server(x: &Checkout, packages: &Path) -> Result<()> {
+    let (version, mut is_found) = (x.version()?, false);
+    for (platform, os, cpu) in [
+        ("linux-amd64", "linux", "x64"),
+        ("linux-arm64", "linux", "arm64"),
+        ("macos-amd64", "darwin", "x64"),
+        ("macos-arm64", "darwin", "arm64"),
+    ] {
+        let archive = packages.join(format!("d-engine-{version}-{platform}.tar.gz"));
+        if !archive.exists() {
+            continue;
+        }
+        is_found = true;
+        let work = tempfile::tempdir()?;
+        let (x, root) = (x.at(work.path()), work.path().join("package"));
+        cmd!(x, "tar --extract --file {archive}").run()?;
+        x.install("usr/local/bin/d-engine", root.join("d-engine"), 0o755)?;
+        x.at("usr/local/share/doc/d-engine").install_into(&[&LICENCE_FILES[..], &["LICENSE"]].concat(), &root)?;
+        let manifest = serde_json::json!({
+            "name": format!("d-engine-server-{os}-{cpu}"), "version": version,
+            "description": "The `d-engine` binary: the server and its CLI",
+            "license": "Apache-2.0", "bin": { "d-engine": "d-engine" }, "os": [os], "cpu": [cpu],
+        });
+        x.write_file(root.join("package.json"), format!("{manifest:#}\n"))?;
+        cmd!(x, "npm pack --silent --pack-destination {packages} {root}").run()?;
+    }
+    ensure!(is_found, "{} has no archive of the server {version}: run deploy/package first", packages.display());
+    Ok(())
+}
+
 /// Builds the packages, and installs the client in each way that users do.
 pub fn release(x: &Checkout, release: &Release) -> Result<()> {
     let Release { work, packages, version, .. } = release;
     package(x, packages, &release.platforms)?;
+    package_server(x, packages)?;
+    let host = napi_platform(&platform::host(x)?)?[..2].join("-");
+    let server = &packages.join(format!("d-engine-server-{host}-{version}.tgz"));
     let (root, packages) = (x.root.display(), packages.display());
     let offline = &["--offline", "--ignore-scripts"][..];
     for (what, options, source) in [
@@ -186,6 +223,9 @@ pub fn release(x: &Checkout, release: &Release) -> Result<()> {
         let licences =
             x.find("node_modules", "*/LICENSES-linked").or_else(|_| x.find("node_modules", "*/*/LICENSES-linked"));
         super::check_licences(x, &licences?)?;
+        cmd!(x, "npm install --no-audit --no-fund --loglevel=error {offline...} {server}").run()?;
+        let test = "require('d-engine/testing').TestCluster.start().then((cluster) => cluster.close())";
+        cmd!(x, "node --eval {test}").env_remove("D_ENGINE_PROGRAM").run()?;
         println!("Node.js: `npm install` from {what}");
     }
     Ok(())
