@@ -55,6 +55,8 @@ fn decide_refusal(status: &DetailedStatus, idempotency: Idempotency) -> Decision
         RetryWhere::Here if safe && !at_least.is_zero() => {
             Decision::Retry { elsewhere: idempotency == Idempotency::NoSideEffects, at_least }
         }
+        // The registration of a session goes through the log, but can be repeated like a read.
+        _ if idempotency == Idempotency::NoSideEffects && code == ErrorCode::LeadershipLost => elsewhere,
         // The next leader knows the outcome, or applies the write now.
         _ if idempotency == Idempotency::Idempotent && leaves_open(code, status.outcome()) => elsewhere,
         _ => Decision::GiveUp,
@@ -165,7 +167,7 @@ mod tests {
             (refused(Code::DeadlineExceeded, NotApplied, true, 0),      stop,              ELSEWHERE,         ELSEWHERE),
             (refused(Code::ResourceExhausted, NotApplied, true, 50),    here(50, false),  here(50, false),  here(50, true)),
             (refused(Code::ResourceExhausted, NotApplied, true, 0),     stop,              stop,              stop),
-            (refused(Code::LeadershipLost, Unknown, false, 0),          stop,              ELSEWHERE,         stop),
+            (refused(Code::LeadershipLost, Unknown, false, 0),          stop,              ELSEWHERE,         ELSEWHERE),
             (refused(Code::Behind, NotApplied, true, 0),                ELSEWHERE,         ELSEWHERE,         ELSEWHERE),
             (refused(Code::InvalidArgument, NotApplied, true, 0),       stop,              stop,              stop),
             (refused(Code::Compacted, NotApplied, true, 0),             stop,              stop,              stop),

@@ -245,6 +245,17 @@ async fn a_refused_registration_is_a_write_that_was_not_applied() {
 }
 
 #[tokio::test]
+async fn a_first_write_survives_a_leader_change_during_the_registration_of_its_session() {
+    let nodes = cluster(1);
+    nodes[0].script.lock().no_sessions = Some(refusal(ErrorCode::LeadershipLost, v1::Outcome::Unknown, false));
+    let client = client(&[&nodes[0]], PATIENCE);
+    let write = tokio::spawn(client.put("k", "v").into_future());
+    eventually("the registration has failed", || client.stats().retries > 0 || write.is_finished()).await;
+    nodes[0].script.lock().no_sessions = None;
+    write.await.unwrap().unwrap();
+}
+
+#[tokio::test]
 async fn a_client_told_to_uses_no_session() {
     let nodes = cluster(1);
     let client = builder(&[&nodes[0]], PATIENCE).sessions(false).build().unwrap();
