@@ -119,15 +119,26 @@ impl Shared {
         let turn = deadline.wait(entry.revoking.lock()).await;
         let mut revoking = turn.map_err(|ended| ended.error(OPERATION, || Error::deadline_exceeded(OPERATION)))?;
         let mut is_gone = !self.claims.contains(id) || hold.state().loss().is_some_and(LossReason::is_lease_gone);
+        // After an earlier revocation, a missing key or lease shows no loss.
+        let is_first = !*revoking;
+        let found_lost = |reason| {
+            if is_first {
+                hold.lost_before_release(reason);
+            }
+        };
         // The watch may not have reported a deletion yet, and the lease ID may have passed to another client.
         if let Some(key) = hold.key.get().filter(|_| !is_gone) {
-            let found = key.verify(self, &deadline).await;
-            let found = found.map_err(|error| error.for_operation(OPERATION, "could not read the holder's key"))?;
-            if let KeyState::Lost(reason) = found {
-                is_gone = reason.is_lease_gone();
-                if !*revoking {
-                    hold.lost_before_release(reason);
+            match key.verify(self, &deadline).await {
+                Ok(KeyState::Present(_)) => {}
+                Ok(KeyState::Lost(reason)) => {
+                    is_gone = reason.is_lease_gone();
+                    found_lost(reason);
                 }
+                Err(error) if error.kind().is_transient() => {
+                    return Err(error.for_operation(OPERATION, "could not read the holder's key"));
+                }
+                // No retry would help, and others wait for the name.
+                Err(error) => tracing::debug!(%error, "could not read a holder's key before its release"),
             }
         }
         if !is_gone {
@@ -135,8 +146,9 @@ impl Shared {
             let request = v1::LeaseRevokeRequest { lease: hold.lease.get(), ..Default::default() };
             let policy = CallPolicy { served_by: ServedBy::Leader, idempotency: Idempotency::NotIdempotent, timeout };
             match self.own_call(request, policy, &deadline).await {
-                Err(error) if error.kind() != ErrorKind::LeaseNotFound => return Err(error),
-                _ => {}
+                Ok(_) => {}
+                Err(error) if error.kind() == ErrorKind::LeaseNotFound => found_lost(LossReason::Revoked),
+                Err(error) => return Err(error),
             }
         }
         self.claims.remove(id);

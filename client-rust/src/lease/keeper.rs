@@ -390,13 +390,13 @@ async fn confirm(
     ttl: Duration,
 ) -> Option<LossReason> {
     if let Some(key) = hold.key.get() {
-        let deadline = || shared.deadline(Instant::now() + (ttl / 3).max(PATIENCE_MIN));
+        let deadline = |timeout| shared.deadline(Instant::now() + timeout);
         let is_seen = match address {
-            Some(address) => Box::pin(key.is_seen_at(shared, address, &deadline())).await,
+            Some(address) => Box::pin(key.is_seen_at(shared, address, &deadline(ttl / 3))).await,
             None => false,
         };
         if !is_seen {
-            match Box::pin(key.verify(shared, &deadline())).await {
+            match Box::pin(key.verify(shared, &deadline(ttl))).await {
                 Ok(KeyState::Present(_)) => {}
                 Ok(KeyState::Lost(reason)) => return Some(reason),
                 Err(error) => return failed(shared, &error).await,

@@ -34,17 +34,20 @@ async fn assert_lost(guard: LockGuard, reason: LossReason) {
     }
 }
 
+/// A permission was revoked and granted again, or one address has passed to another cluster.
 #[tokio::test]
 async fn a_holder_watches_its_key_again_after_the_watch_was_rejected() {
-    let store = FakeStore::new();
-    let nodes = nodes(1, &store);
-    let rejection = Break { after: 1, how: How::EndWatches(ErrorCode::FailedPrecondition) };
-    nodes[0].set(|script| script.breaks.push_back(rejection));
-    let guard = acquire(&client(&nodes), LONG).await;
-    eventually("the key is watched", || nodes[0].seen(|script| !script.creates.is_empty())).await;
-    delete_key(&store, &guard);
-    assert_lost(guard, LossReason::KeyDeleted).await;
-    assert_eq!(store.leases(), [0; 0]);
+    for code in [ErrorCode::FailedPrecondition, ErrorCode::WrongCluster] {
+        let store = FakeStore::new();
+        let nodes = nodes(1, &store);
+        nodes[0].set(|script| script.breaks.push_back(Break { after: 0, how: How::EndWatches(code) }));
+        let guard = acquire(&client(&nodes), LONG).await;
+        eventually("the key is watched again", || nodes[0].seen(|script| script.creates.len() > 1)).await;
+        assert!(guard.is_held(), "{code:?}");
+        delete_key(&store, &guard);
+        assert_lost(guard, LossReason::KeyDeleted).await;
+        assert_eq!(store.leases(), [0; 0]);
+    }
 }
 
 #[tokio::test]

@@ -279,20 +279,6 @@ async fn a_lock_whose_key_is_deleted_by_hand_is_lost() {
 }
 
 #[tokio::test]
-async fn a_holder_goes_on_watching_its_key_when_one_address_passes_to_another_cluster() {
-    let store = FakeStore::new();
-    let nodes = nodes(2, &store);
-    let held = client(&nodes).lock("l").ttl(Duration::from_secs(3600)).acquire().await.unwrap();
-    let key = String::from_utf8(held.key().to_vec()).unwrap();
-    let lost = tokio::spawn(async move { held.lost().await });
-    let watched = || nodes.iter().find(|node| node.seen(|script| !script.creates.is_empty()));
-    eventually("the key is watched", || watched().is_some()).await;
-    watched().unwrap().set(|script| script.header.cluster_id += 1);
-    store.apply(&[delete(&key)]);
-    soon("the loss", lost).await.unwrap();
-}
-
-#[tokio::test]
 async fn leaders_follow_each_other_and_observers_hear_the_last_word_of_each() {
     let store = FakeStore::new();
     let nodes = nodes(1, &store);

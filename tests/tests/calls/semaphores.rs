@@ -256,7 +256,7 @@ async fn a_release_does_not_wake_the_whole_queue() {
     };
     let waiters: Vec<_> = (0..WAITERS).map(|_| tokio::spawn(work(pool(&client, PERMITS)))).collect();
     let node = cluster.node(1);
-    node.until_metric("d_engine_watches", |watches| watches >= WAITERS as f64).await;
+    node.until_metric("d_engine_watches", |watches| watches >= WAITERS as f64 + f64::from(PERMITS)).await;
     let calls = client.stats().calls;
     drop(held);
     let tenures = tokio::time::timeout(PATIENCE, futures_util::future::try_join_all(waiters)).await.unwrap().unwrap();

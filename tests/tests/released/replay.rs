@@ -24,6 +24,8 @@ use super::schema::{Schema, differences};
 const EXCHANGE: &str = "/d_engine.v1.Pipeline/Exchange";
 const WATCH: &str = "/d_engine.v1.Watch/Watch";
 const APPEND: &str = "/d_engine.v1.Peer/Append";
+/// The kind of the watch that the holder of a lock has on its key. It runs beside the conversation, and gets no answer.
+const HOLDER_WATCH: &str = "a watch of deletions";
 const IN_FLIGHT: usize = 1024;
 
 /// The calls of a conversation that are under way.
@@ -187,6 +189,9 @@ impl StandIn {
 
     fn reply(&self, path: &str, ask: &DynamicMessage) -> Reply {
         let kind = kind(path, ask);
+        if kind == HOLDER_WATCH {
+            return Reply::default();
+        }
         let mut replies = self.replies.lock().unwrap();
         let Some(known) = replies.get_mut(&kind) else {
             let refusal = Some(Status::unimplemented(format!("nobody asked for {kind} when this was recorded")));
@@ -258,6 +263,9 @@ fn kind(path: &str, ask: &DynamicMessage) -> String {
                 |entry| entry.get_field_by_name("id").unwrap().into_owned(),
             );
             format!("{path} {}", id.as_message().unwrap().get_field_by_name("index").unwrap().as_u64().unwrap())
+        }
+        WATCH if ask.get_field_by_name("create").unwrap().as_message().unwrap().has_field_by_name("no_puts") => {
+            HOLDER_WATCH.to_owned()
         }
         _ => path.to_owned(),
     }
