@@ -134,6 +134,33 @@
 // Returns a committed value from the nearest node, which may be stale.
 #define D_ENGINE_EVENTUAL 3
 
+// The lock is held.
+#define D_ENGINE_HELD 1
+
+// The holder has released the lock, or has begun to.
+#define D_ENGINE_RELEASED 2
+
+// The lock is lost: its TTL passed on the local clock without a confirmed renewal.
+#define D_ENGINE_LOST_EXPIRED 3
+
+// The lock is lost: the cluster no longer has its lease.
+#define D_ENGINE_LOST_REVOKED 4
+
+// The lock is lost: the holder's key was deleted.
+#define D_ENGINE_LOST_KEY_DELETED 5
+
+// The lock is lost: the client may no longer renew its lease or read its key.
+#define D_ENGINE_LOST_PERMISSION 6
+
+// The lock is lost: the client was closed.
+#define D_ENGINE_LOST_CLIENT_CLOSED 7
+
+// The lock is lost: the cluster was restored from a backup, rolled back or replaced.
+#define D_ENGINE_LOST_CLUSTER_RESTORED 8
+
+// The size of a buffer that has room for the text of any token, with its terminating zero.
+#define D_ENGINE_TOKEN_TEXT_SIZE 42
+
 // The response to a request, or its error. Free it with d_engine_answer_free.
 typedef struct d_engine_answer d_engine_answer;
 
@@ -362,7 +389,7 @@ typedef struct {
   const char *label;
 } d_engine_lock_options;
 
-// A fencing token, which grows with every holder of a lock: compare the epochs first, then the revisions. Send it
+// A fencing token, which grows with every holder of a lock: compare tokens with d_engine_token_compare. Send it
 // along with writes to the resource that the lock protects, which has to remember the greatest token and to reject
 // smaller ones.
 typedef struct {
@@ -513,10 +540,10 @@ uint64_t d_engine_client_cursor(const d_engine_client *client, uint64_t handle);
 void d_engine_client_forget(const d_engine_client *client, uint64_t handle);
 
 // Closes a client. New requests fail at once; requests in flight get up to timeout_ms to finish and then fail, in
-// which case this returns D_ENGINE_DEADLINE_EXCEEDED. Locks that are still held are then released. But if a request
-// was interrupted, they last until their leases expire, since a write may still be applied. Releases, and leaving
-// the queue for a lock, get up to 5 seconds in any case. Calling it again does nothing. The client must still be
-// freed.
+// which case this returns D_ENGINE_DEADLINE_EXCEEDED. Locks that are still held are then lost to their holders,
+// and released. If a write was interrupted, they last until their leases expire, since it may still be applied.
+// Releases, and leaving the queue for a lock, get up to 5 seconds in any case. Calling it again does nothing. The
+// client must still be freed.
 int32_t d_engine_client_close(const d_engine_client *client, uint64_t timeout_ms);
 
 // Frees a client that no thread uses any more. If it was not closed, requests in flight are abandoned. Passing null
@@ -629,13 +656,25 @@ int32_t d_engine_lock_now(const d_engine_client *client,
 // The fencing token of a lock; all zero if the lock is null.
 d_engine_token d_engine_lock_token(const d_engine_lock *lock);
 
-// Whether a lock is lost: it could not be renewed in time, or was released. Waits up to timeout_ms for that. With 0
-// it checks only the local clock, and does not detect that another client has deleted the lock's key.
+// Gives access to a lock, a leadership or a kept lease that was opened through a queue, also after the client was
+// freed. Its token is all zero. Freeing it ends the handle. Returns null if the client is null or was inherited by a
+// fork.
+d_engine_lock *d_engine_lock_of(const d_engine_client *client, uint64_t handle);
+
+// D_ENGINE_HELD, D_ENGINE_RELEASED, or one of the D_ENGINE_LOST constants, to which later versions may add. It never
+// waits. A lock that is null or was inherited by a fork is D_ENGINE_LOST_CLIENT_CLOSED.
+int32_t d_engine_lock_state(const d_engine_lock *lock);
+
+// Returns D_ENGINE_LEASE_NOT_FOUND if a lock was lost, with the reason in the answer's message, and D_ENGINE_OK if it
+// is held or was released. It never waits. answer may be null; otherwise free it.
+int32_t d_engine_lock_error(const d_engine_lock *lock, d_engine_answer **answer);
+
+// Whether a lock is no longer held: it was lost or released. Waits up to timeout_ms for that, and not at all with 0.
 bool d_engine_lock_lost(const d_engine_lock *lock, uint64_t timeout_ms);
 
-// Releases a lock, and returns once other clients can acquire it. A timeout of 0 means 5 seconds. Even after a
-// failure the lock is no longer held; call this function again to retry the release. answer may be null; otherwise
-// free it.
+// Releases a lock, and returns once other clients can acquire it. A timeout of 0 means 5 seconds. Returns
+// D_ENGINE_LEASE_NOT_FOUND if the lock had been lost. After another failure the lock is no longer held either; call
+// this function again to retry the release. answer may be null; otherwise free it.
 int32_t d_engine_lock_release(const d_engine_lock *lock, uint64_t timeout_ms, d_engine_answer **answer);
 
 // Frees a lock that no thread uses any more. If it was not released, it is released now, without waiting for the
@@ -679,6 +718,17 @@ int32_t d_engine_queue_close(const d_engine_queue *queue);
 
 // Frees a queue that no thread uses any more; operations in flight are abandoned. Passing null has no effect.
 void d_engine_queue_free(d_engine_queue *queue);
+
+// Returns -1 if token is older than other, 1 if it is newer, and 0 if they are equal.
+int32_t d_engine_token_compare(d_engine_token token, d_engine_token other);
+
+// Writes a token as zero-terminated text, such as "1.42", into a buffer of size bytes. Returns false, and writes
+// nothing, if the buffer is null or too small. D_ENGINE_TOKEN_TEXT_SIZE is always enough.
+bool d_engine_token_format(d_engine_token token, char *buffer, size_t size);
+
+// Parses the text of a token. Returns false, and leaves token unchanged, if an argument is null or the text is not two
+// decimal numbers with a dot between them.
+bool d_engine_token_parse(const char *text, d_engine_token *token);
 
 // Makes the following blocking requests of the calling thread, on any client, part of a trace: the spans of the servers
 // become children of the span in traceparent, a W3C Trace Context header such as

@@ -100,7 +100,7 @@ pub unsafe extern "C" fn d_engine_client_new(
         ffi_call(answer, || {
             let client = out_pointer(client)?;
             let notices = Notices::default();
-            let (options, more) = read(self::options(options)?);
+            let (options, more) = read(self::options(options)?)?;
             let opened = options.open_with(|builder| more(builder).observer(notices.clone()))?;
             let core = ClientCore::new(opened, notices);
             *client = Box::into_raw(Box::new(d_engine_client(ForkGuard::new(Arc::new(core)))));
@@ -130,7 +130,9 @@ pub(crate) fn timeout(timeout_ms: u64) -> Option<Duration> {
 
 /// # Safety
 /// Its strings are null or zero-terminated.
-unsafe fn read(given: d_engine_client_options) -> (Options, impl FnOnce(ClientBuilder) -> ClientBuilder) {
+unsafe fn read(
+    given: d_engine_client_options,
+) -> Result<(Options, impl FnOnce(ClientBuilder) -> ClientBuilder), Box<d_engine_answer>> {
     // SAFETY: as the caller promises.
     let read = unsafe {
         let endpoints = text(given.endpoints);
@@ -147,9 +149,10 @@ unsafe fn read(given: d_engine_client_options) -> (Options, impl FnOnce(ClientBu
             password: text(given.password),
         }
     };
+    let consistency = consistency(given.consistency)?;
     let more = move |mut builder: ClientBuilder| {
         builder = builder.sessions(!given.without_session).monotonic_reads(given.monotonic_reads);
-        if let Some(consistency) = consistency(given.consistency) {
+        if let Some(consistency) = consistency {
             builder = builder.default_consistency(consistency);
         }
         if given.calls_in_flight_max != 0 {
@@ -160,7 +163,7 @@ unsafe fn read(given: d_engine_client_options) -> (Options, impl FnOnce(ClientBu
         }
         builder
     };
-    (read, more)
+    Ok((read, more))
 }
 
 /// The counters of a client since it was created.
@@ -240,10 +243,10 @@ pub unsafe extern "C" fn d_engine_client_forget(client: *const d_engine_client, 
 }
 
 /// Closes a client. New requests fail at once; requests in flight get up to timeout_ms to finish and then fail, in
-/// which case this returns D_ENGINE_DEADLINE_EXCEEDED. Locks that are still held are then released. But if a request
-/// was interrupted, they last until their leases expire, since a write may still be applied. Releases, and leaving
-/// the queue for a lock, get up to 5 seconds in any case. Calling it again does nothing. The client must still be
-/// freed.
+/// which case this returns D_ENGINE_DEADLINE_EXCEEDED. Locks that are still held are then lost to their holders,
+/// and released. If a write was interrupted, they last until their leases expire, since it may still be applied.
+/// Releases, and leaving the queue for a lock, get up to 5 seconds in any case. Calling it again does nothing. The
+/// client must still be freed.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_client_close(client: *const d_engine_client, timeout_ms: u64) -> i32 {
     // SAFETY: the client was not freed.

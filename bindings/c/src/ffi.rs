@@ -89,9 +89,12 @@ pub(crate) unsafe fn options<T: Default>(options: *const T) -> Result<T, Box<d_e
 pub(crate) unsafe fn shared_size<T>(of: *const T) -> Result<usize, Box<d_engine_answer>> {
     // SAFETY: the size is there, however short the struct is.
     let size = unsafe { of.cast::<usize>().read() };
-    if size < size_of::<usize>() {
-        // Otherwise everything that the program has set would be ignored.
-        let message = format!("the size field of a struct is {size}: set it, as in {{.size = sizeof options}}");
+    if size <= size_of::<usize>() {
+        // Otherwise everything that the program has set would be ignored. No struct was ever as short as a pointer.
+        let message = format!(
+            "the size field of a struct is {size}: set it to the size of the struct, not of a pointer, as in \
+             {{.size = sizeof options}}"
+        );
         return Err(d_engine_answer::failed(D_ENGINE_INVALID_ARGUMENT, message, D_ENGINE_NOT_APPLIED, 0));
     }
     Ok(size.min(size_of::<T>()))

@@ -8,7 +8,7 @@ use d_engine_proto::v1::{self, operation};
 use crate::answer::{D_ENGINE_NOT_APPLIED, d_engine_answer};
 use crate::bytes::{copy_all, d_engine_bytes, d_engine_keys};
 use crate::client::{ask, d_engine_client, timeout};
-use crate::code::D_ENGINE_MISMATCH;
+use crate::code::{D_ENGINE_INVALID_ARGUMENT, D_ENGINE_MISMATCH};
 use crate::ffi::{deref, ffi_call, options};
 use crate::trace;
 
@@ -200,7 +200,7 @@ pub unsafe extern "C" fn d_engine_range(
             }
             let mut range = client.range(keys.to_range()?).limit(given.limit);
             range = range.revision(Revision(given.revision)).min_revision(Revision(given.min_revision));
-            if let Some(consistency) = consistency(given.consistency) {
+            if let Some(consistency) = consistency(given.consistency)? {
                 range = range.consistency(consistency);
             }
             if given.descending {
@@ -223,13 +223,17 @@ pub unsafe extern "C" fn d_engine_range(
 }
 
 /// `None`: as the server is configured.
-pub(crate) fn consistency(number: i32) -> Option<Consistency> {
-    match number {
+pub(crate) fn consistency(number: i32) -> Result<Option<Consistency>, Box<d_engine_answer>> {
+    Ok(match number {
+        0 => None,
         D_ENGINE_LINEARIZABLE => Some(Consistency::Linearizable),
         D_ENGINE_LEASE => Some(Consistency::Lease),
         D_ENGINE_EVENTUAL => Some(Consistency::Eventual),
-        _ => None,
-    }
+        _ => {
+            let message = format!("{number} is not a consistency: use linearizable, lease or eventual");
+            return Err(d_engine_answer::failed(D_ENGINE_INVALID_ARGUMENT, message, D_ENGINE_NOT_APPLIED, 0));
+        }
+    })
 }
 
 /// Deletes a key; d_engine_answer_deleted says whether it existed. options and answer may be null; free the

@@ -22,6 +22,7 @@ pub mod leases;
 pub mod locks;
 pub mod queue;
 mod resource;
+pub mod tokens;
 pub mod trace;
 pub mod watches;
 

@@ -3,8 +3,9 @@
 use std::ffi::c_char;
 use std::time::Duration;
 
+use ::d_engine_client::{HoldState, LossReason};
 use d_engine_bridge::ForkGuard;
-use d_engine_bridge::messages::{Claim, ClientRequest};
+use d_engine_bridge::messages::{Claim, ClientRequest, Opened};
 
 use crate::answer::d_engine_answer;
 use crate::bytes::d_engine_bytes;
@@ -12,10 +13,40 @@ use crate::client::{d_engine_client, timeout};
 use crate::code::D_ENGINE_DEADLINE_EXCEEDED;
 use crate::ffi::{deref, ffi_call, free, options, out_pointer, text};
 use crate::resource::{Resource, open};
+use crate::tokens::d_engine_token;
 
 /// A lock, or a permit of a semaphore, that is held. It is renewed in the background, however busy the process is.
 #[derive(Debug)]
 pub struct d_engine_lock(ForkGuard<Resource>);
+
+/// The lock is held.
+pub const D_ENGINE_HELD: i32 = 1;
+/// The holder has released the lock, or has begun to.
+pub const D_ENGINE_RELEASED: i32 = 2;
+/// The lock is lost: its TTL passed on the local clock without a confirmed renewal.
+pub const D_ENGINE_LOST_EXPIRED: i32 = 3;
+/// The lock is lost: the cluster no longer has its lease.
+pub const D_ENGINE_LOST_REVOKED: i32 = 4;
+/// The lock is lost: the holder's key was deleted.
+pub const D_ENGINE_LOST_KEY_DELETED: i32 = 5;
+/// The lock is lost: the client may no longer renew its lease or read its key.
+pub const D_ENGINE_LOST_PERMISSION: i32 = 6;
+/// The lock is lost: the client was closed.
+pub const D_ENGINE_LOST_CLIENT_CLOSED: i32 = 7;
+/// The lock is lost: the cluster was restored from a backup, rolled back or replaced.
+pub const D_ENGINE_LOST_CLUSTER_RESTORED: i32 = 8;
+
+// The header needs literals.
+const _: () = {
+    assert!(D_ENGINE_HELD == HoldState::Held.number());
+    assert!(D_ENGINE_RELEASED == HoldState::Released.number());
+    assert!(D_ENGINE_LOST_EXPIRED == HoldState::Lost(LossReason::Expired).number());
+    assert!(D_ENGINE_LOST_REVOKED == HoldState::Lost(LossReason::Revoked).number());
+    assert!(D_ENGINE_LOST_KEY_DELETED == HoldState::Lost(LossReason::KeyDeleted).number());
+    assert!(D_ENGINE_LOST_PERMISSION == HoldState::Lost(LossReason::PermissionLost).number());
+    assert!(D_ENGINE_LOST_CLIENT_CLOSED == HoldState::Lost(LossReason::ClientClosed).number());
+    assert!(D_ENGINE_LOST_CLUSTER_RESTORED == HoldState::Lost(LossReason::ClusterRestored).number());
+};
 
 /// Options of a lock.
 #[repr(C)]
@@ -35,18 +66,6 @@ pub struct d_engine_lock_options {
     pub permits: u64,
     /// Text of up to 256 bytes that other clients see beside this holder's host and process ID, or null for none.
     pub label: *const c_char,
-}
-
-/// A fencing token, which grows with every holder of a lock: compare the epochs first, then the revisions. Send it
-/// along with writes to the resource that the lock protects, which has to remember the greatest token and to reject
-/// smaller ones.
-#[repr(C)]
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct d_engine_token {
-    /// The restore epoch of the cluster.
-    pub epoch: u64,
-    /// The revision at which the holder joined the lock's queue.
-    pub revision: u64,
 }
 
 /// Acquires a lock; waiters acquire it in arrival order. Release it with d_engine_lock_release, then free it with
@@ -107,8 +126,37 @@ pub unsafe extern "C" fn d_engine_lock_token(lock: *const d_engine_lock) -> d_en
     })
 }
 
-/// Whether a lock is lost: it could not be renewed in time, or was released. Waits up to timeout_ms for that. With 0
-/// it checks only the local clock, and does not detect that another client has deleted the lock's key.
+/// Gives access to a lock, a leadership or a kept lease that was opened through a queue, also after the client was
+/// freed. Its token is all zero. Freeing it ends the handle. Returns null if the client is null or was inherited by a
+/// fork.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn d_engine_lock_of(client: *const d_engine_client, handle: u64) -> *mut d_engine_lock {
+    // SAFETY: the client was not freed.
+    let core = unsafe { deref(client) }.ok().and_then(|client| client.0.get().ok());
+    core.map_or(std::ptr::null_mut(), |core| {
+        let resource = Resource::new(core, Opened { handle, ..Opened::default() });
+        Box::into_raw(Box::new(d_engine_lock(ForkGuard::new(resource))))
+    })
+}
+
+/// D_ENGINE_HELD, D_ENGINE_RELEASED, or one of the D_ENGINE_LOST constants, to which later versions may add. It never
+/// waits. A lock that is null or was inherited by a fork is D_ENGINE_LOST_CLIENT_CLOSED.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn d_engine_lock_state(lock: *const d_engine_lock) -> i32 {
+    // SAFETY: the lock was not freed.
+    let resource = unsafe { deref(lock) }.ok().and_then(|lock| lock.0.get().ok());
+    resource.map_or(D_ENGINE_LOST_CLIENT_CLOSED, |resource| resource.hold_state().number())
+}
+
+/// Returns D_ENGINE_LEASE_NOT_FOUND if a lock was lost, with the reason in the answer's message, and D_ENGINE_OK if it
+/// is held or was released. It never waits. answer may be null; otherwise free it.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn d_engine_lock_error(lock: *const d_engine_lock, answer: *mut *mut d_engine_answer) -> i32 {
+    // SAFETY: the lock was not freed, and the answer has room.
+    unsafe { ffi_call(answer, || Ok(deref(lock)?.0.get()?.hold_error().map_or_else(Box::default, Into::into))) }
+}
+
+/// Whether a lock is no longer held: it was lost or released. Waits up to timeout_ms for that, and not at all with 0.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_lock_lost(lock: *const d_engine_lock, timeout_ms: u64) -> bool {
     // After any other error, nobody can say that the lock is held.
@@ -121,9 +169,9 @@ pub unsafe extern "C" fn d_engine_lock_lost(lock: *const d_engine_lock, timeout_
     code != D_ENGINE_DEADLINE_EXCEEDED
 }
 
-/// Releases a lock, and returns once other clients can acquire it. A timeout of 0 means 5 seconds. Even after a
-/// failure the lock is no longer held; call this function again to retry the release. answer may be null; otherwise
-/// free it.
+/// Releases a lock, and returns once other clients can acquire it. A timeout of 0 means 5 seconds. Returns
+/// D_ENGINE_LEASE_NOT_FOUND if the lock had been lost. After another failure the lock is no longer held either; call
+/// this function again to retry the release. answer may be null; otherwise free it.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_lock_release(
     lock: *const d_engine_lock,

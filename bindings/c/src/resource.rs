@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::d_engine_client::{Cache, Revision};
+use ::d_engine_client::{Cache, HoldState, Revision};
 use d_engine_bridge::messages::{ClientReply, ClientRequest, Handle, Opened, Reply};
 use d_engine_bridge::{ClientCore, ForkGuard, Request, enter};
+use d_engine_proto::v1;
 
 use crate::answer::d_engine_answer;
 use crate::client::{ask, d_engine_client};
@@ -26,6 +27,14 @@ impl Resource {
     /// The cache, if it is one.
     pub(crate) fn cache(&self) -> Option<Cache> {
         self.core.cache(self.opened.handle)
+    }
+
+    pub(crate) fn hold_state(&self) -> HoldState {
+        self.core.hold_state(self.opened.handle)
+    }
+
+    pub(crate) fn hold_error(&self) -> Option<v1::OperationError> {
+        self.core.hold_error(self.opened.handle)
     }
 
     /// The revision up to which it has delivered all changes, if it is a watch.

@@ -374,6 +374,8 @@ static void open_client(json_int_t id, const char *name, json_t *with) {
         .tls_ca_file = json_string_value(json_object_get(tls, "ca_file")),
         .tls_cert_file = json_string_value(json_object_get(tls, "cert_file")),
         .tls_key_file = json_string_value(json_object_get(tls, "key_file")),
+        .user = json_string_value(json_object_get(with, "user")),
+        .password = json_string_value(json_object_get(with, "password")),
         .without_session = json_is_true(json_object_get(with, "without_session")),
         .only_endpoints = json_is_true(json_object_get(with, "only_endpoints")),
     };
@@ -455,6 +457,33 @@ static void tell(size_t client) {
     }
 }
 
+static json_t *state(const d_engine_client *client, uint64_t handle) {
+    static const char *const names[] = {
+        [D_ENGINE_HELD] = "held",
+        [D_ENGINE_RELEASED] = "released",
+        [D_ENGINE_LOST_EXPIRED] = "expired",
+        [D_ENGINE_LOST_REVOKED] = "revoked",
+        [D_ENGINE_LOST_KEY_DELETED] = "key_deleted",
+        [D_ENGINE_LOST_PERMISSION] = "permission_lost",
+        [D_ENGINE_LOST_CLIENT_CLOSED] = "client_closed",
+        [D_ENGINE_LOST_CLUSTER_RESTORED] = "cluster_restored",
+    };
+    bool of_queue = handle < ADDRESSES;
+    // Never freed, as that would end the handle.
+    const d_engine_lock *lock = of_queue ? d_engine_lock_of(client, handle) : (const d_engine_lock *)(uintptr_t)handle;
+    bool held = of_queue ? d_engine_client_holds(client, handle) : !d_engine_lock_lost(lock, 0);
+    return json_pack("{s:s, s:b}", "state", names[d_engine_lock_state(lock)], "held", held);
+}
+
+static json_t *token(const json_t *with) {
+    d_engine_token one, other;
+    char text[D_ENGINE_TOKEN_TEXT_SIZE] = "";
+    bool valid = d_engine_token_parse(json_string_value(json_object_get(with, "text")), &one) &&
+                 d_engine_token_parse(json_string_value(json_object_get(with, "other")), &other) &&
+                 d_engine_token_format(one, text, sizeof text);
+    return json_pack("{s:b, s:s, s:i}", "valid", valid, "text", text, "order", valid ? d_engine_token_compare(one, other) : 0);
+}
+
 static void obey(const char *text, size_t len) {
     json_error_t wrong;
     json_t *line = json_loadb(text, len, JSON_ALLOW_NUL, &wrong), *with;
@@ -483,6 +512,10 @@ static void obey(const char *text, size_t len) {
         say_code(id, D_ENGINE_OK);
     } else if (!strcmp(verb, "cancel")) {
         say_code(id, submit(asked[of].client, of, 0, 4, (struct buffer){0}, NULL));
+    } else if (!strcmp(verb, "state")) {
+        say(id, "answer", state(clients[client].client, (uint64_t)json_integer_value(json_object_get(with, "handle"))));
+    } else if (!strcmp(verb, "token")) {
+        say(id, "answer", token(with));
     } else if (!strcmp(verb, "idle")) {
         // This is the only thread, so nobody drains the queue.
         poll(NULL, 0, (int)json_integer_value(json_object_get(with, "ms")));

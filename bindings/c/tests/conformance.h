@@ -3,6 +3,9 @@
 #include <d_engine.h>
 #include <jansson.h>
 
+// The handle of a resource is its address; those of a queue count from 1.
+enum { ADDRESSES = 1 << 16 };
+
 struct buffer {
     uint8_t *data;
     size_t len, room;

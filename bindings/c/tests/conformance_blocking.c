@@ -166,9 +166,6 @@ static int32_t lease_revoke(struct task *task, d_engine_answer **answer, json_t 
     return code;
 }
 
-// The handle of a resource is its address; those of a queue count from 1.
-static const uint64_t ADDRESSES = 1 << 16;
-
 static int32_t watch(struct task *task, d_engine_answer **answer, json_t *said) {
     d_engine_watch_options options = {.size = sizeof options,
                                       .timeout_ms = task->timeout_ms,

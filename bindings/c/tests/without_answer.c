@@ -44,6 +44,29 @@ static void counter(const d_engine_client *client) {
     assert(d_engine_increment(client, d_engine_text("used"), 1, NULL, NULL) == D_ENGINE_OK);
 }
 
+static void unknown_options(const d_engine_client *client) {
+    d_engine_bytes key = d_engine_text("key");
+    d_engine_put_options put = {.size = sizeof &put, .ttl_ms = 1000};
+    assert(d_engine_put(client, key, key, &put, NULL) == D_ENGINE_INVALID_ARGUMENT);
+    d_engine_get_options get = {.size = sizeof get, .consistency = 9};
+    assert(d_engine_get(client, key, &get, NULL) == D_ENGINE_INVALID_ARGUMENT);
+    assert(d_engine_get_many(client, &key, 1, &get, NULL) == D_ENGINE_INVALID_ARGUMENT);
+    d_engine_range_options range = {.size = sizeof range, .consistency = -1};
+    assert(d_engine_range(client, d_engine_prefix(key), &range, NULL) == D_ENGINE_INVALID_ARGUMENT);
+    d_engine_client_options options = {.size = sizeof options, .consistency = 9};
+    d_engine_client *other = NULL;
+    assert(d_engine_client_new(&options, &other, NULL) == D_ENGINE_INVALID_ARGUMENT && !other);
+}
+
+static void longest_token(void) {
+    d_engine_token token = {UINT64_MAX, UINT64_MAX}, parsed;
+    char text[D_ENGINE_TOKEN_TEXT_SIZE];
+    assert(!d_engine_token_format(token, text, sizeof text - 1) && !d_engine_token_format(token, NULL, sizeof text));
+    assert(d_engine_token_format(token, text, sizeof text));
+    assert(!d_engine_token_parse(NULL, &parsed) && !d_engine_token_parse(text, NULL));
+    assert(d_engine_token_parse(text, &parsed) && d_engine_token_compare(token, parsed) == 0);
+}
+
 static void traceparent(void) {
     assert(d_engine_set_traceparent("00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01\r\n") == D_ENGINE_OK);
     assert(d_engine_set_traceparent("4bf92f3577b34da6a3ce929d0e0e4736") == D_ENGINE_INVALID_ARGUMENT);
@@ -57,6 +80,8 @@ int main(void) {
     lock(client);
     semaphore(client);
     counter(client);
+    unknown_options(client);
+    longest_token();
     traceparent();
     d_engine_client_free(client);
     return 0;
