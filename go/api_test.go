@@ -378,7 +378,7 @@ func TestALockIsGivenUpWhileItsClientShutsDown(t *testing.T) {
 		t.Fatal(err)
 	}
 	beginShutdown(t, client)
-	if err := lock.Release(t.Context()); !errors.Is(err, dengine.ErrClosed) {
+	if err := lock.Release(t.Context()); err != nil {
 		t.Errorf("%v", err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

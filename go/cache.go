@@ -15,8 +15,8 @@ import (
 // arrive. Use WaitFor where a read has to include a certain revision, such as that of your own write.
 //
 // An error that its watch cannot recover from, such as a revoked permission, ends the cache permanently. [Cache.Err]
-// then returns that error. Get and Range keep returning the last contents, and the first such read logs the error to
-// [Config.Logger], or to [slog.Default] if there is none.
+// then returns that error, as do TryGet and TryRange. Get and Range keep returning the last contents, and the first
+// such read logs the error to [Config.Logger], or to [slog.Default] if there is none.
 type Cache struct {
 	client *Client
 	handle handle
@@ -85,6 +85,32 @@ func (c *Cache) Range(keys Keys) []*KeyValue {
 	return found
 }
 
+// TryGet is like Get, but fails with [Cache.Err] instead of returning stale contents, and with ErrClosed after Close.
+func (c *Cache) TryGet(key string) (*KeyValue, error) {
+	var found *KeyValue
+	var err error
+	if !c.read(func(copy *localCopy) { found, err = copy.get(key) }) {
+		err = notSent(ErrClosed, "the cache was closed")
+	}
+	if err != nil {
+		return nil, err
+	}
+	return found, nil
+}
+
+// TryRange is like Range, but fails with [Cache.Err] instead of returning stale contents, and with ErrClosed after Close.
+func (c *Cache) TryRange(keys Keys) ([]*KeyValue, error) {
+	var found []*KeyValue
+	var err error
+	if !c.read(func(copy *localCopy) { found, err = copy.getRange(keys) }) {
+		err = notSent(ErrClosed, "the cache was closed")
+	}
+	if err != nil {
+		return nil, err
+	}
+	return found, nil
+}
+
 // Err returns the [*Error] that has ended the cache permanently. To recover, open a new cache. Err returns nil during
 // an outage, and if the cache or its client was closed.
 func (c *Cache) Err() error {
@@ -136,11 +162,12 @@ func (c *Cache) Close() error {
 	return nil
 }
 
-func (c *Cache) read(read func(*localCopy)) {
+func (c *Cache) read(read func(*localCopy)) (isOpen bool) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	if c.copy != nil {
 		read(c.copy)
 	}
 	runtime.KeepAlive(c)
+	return c.copy != nil
 }

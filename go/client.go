@@ -57,9 +57,10 @@ func (c *Client) Namespace(prefix string) *Client {
 }
 
 // Close closes the client at once. Requests in flight fail with ErrClosed and report their outcome; later requests
-// fail, too. Locks and leaderships that are still held are then released. But if a request was interrupted, they last
-// until their leases expire, since a write may still be applied. Close waits for up to five seconds for releases, and
-// for leaving the queue for a lock or a leadership. Close is idempotent. The error is always nil.
+// fail, too. Locks and leaderships that are still held are lost to their holders, and then released. But if a write was
+// interrupted, they last until their leases expire, since it may still be applied. The keys of a [KeptLease] always
+// stay until its TTL has passed. Close waits for up to five seconds for releases, and for leaving the queue for a lock
+// or a leadership. Close is idempotent. The error is always nil.
 func (c *Client) Close() error {
 	_ = c.queue.close(expired)
 	return nil
@@ -106,5 +107,10 @@ func joinEndpoints(endpoints []string) string {
 }
 
 func closeForgotten(q *queue) {
-	go q.close(expired)
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	// The channels of a closed client may belong to a testing/synctest bubble, and cleanups run outside of it.
+	if !q.closed {
+		go q.close(expired)
+	}
 }

@@ -21,6 +21,10 @@ type Config struct {
 	CallTimeout time.Duration
 	// ConnectTimeout is the timeout of one connection attempt. Zero means 1 second.
 	ConnectTimeout time.Duration
+	// Consistency is the consistency level of reads without [WithConsistency]. Zero means the server's default.
+	Consistency Consistency
+	// MonotonicReads keeps reads from returning older state than this client has already seen, whichever node responds.
+	MonotonicReads bool
 	// TLS configures TLS. If any of its fields is set, all connections use TLS.
 	TLS TLS
 	// User is the user to authenticate as when authentication is enabled. Default: D_ENGINE_USER.

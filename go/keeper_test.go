@@ -48,18 +48,14 @@ func (c *endsNext) Err() error {
 	return nil
 }
 
-// A failed attempt must not make the next call report success.
-func TestALeaseThatWasNotRevokedIsRevokedByTheNextCall(t *testing.T) {
+func TestALeaseIsRevokedAlthoughTheContextEndsJustBeforeTheRequest(t *testing.T) {
 	client := open(t, dengine.Config{CallTimeout: time.Minute})
 	lease, err := client.KeepLease(t.Context(), time.Hour)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := lease.Revoke(&endsNext{Context: t.Context()}); !errors.Is(err, context.Canceled) {
-		t.Fatalf("the first call was sent: %v", err)
-	}
 	for range 2 {
-		if err := lease.Revoke(t.Context()); err != nil {
+		if err := lease.Revoke(&endsNext{Context: t.Context()}); err != nil {
 			t.Error(err)
 		}
 	}

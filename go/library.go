@@ -19,6 +19,12 @@ package dengine
 #error "the native d-engine library is missing. Run `make go` in a checkout of d-engine, or install the C library and build with -tags dengine_system."
 #endif
 #include <d_engine.h>
+#include <fcntl.h>
+
+// In one step, or a process that another thread starts could inherit the duplicate.
+static int dengine_duplicate(int fd) {
+	return fcntl(fd, F_DUPFD_CLOEXEC, 0);
+}
 
 static int32_t dengine_submit(const d_engine_queue *queue, const uint8_t *data, size_t len) {
 	d_engine_bytes operations = {data, len};
@@ -79,6 +85,7 @@ static dengine_found dengine_cache_range(const d_engine_cache *cache, const uint
 import "C"
 
 import (
+	"runtime"
 	"sync"
 	"time"
 	"unsafe"
@@ -120,6 +127,8 @@ func openLibrary(config Config) (library, error) {
 		tls_key_file:       text(config.TLS.KeyFile),
 		tls_server_name:    text(config.TLS.ServerName),
 		only_endpoints:     C.bool(config.OnlyEndpoints),
+		consistency:        C.int32_t(config.Consistency),
+		monotonic_reads:    C.bool(config.MonotonicReads),
 		user:               text(config.User),
 		password:           text(config.Password),
 	}
@@ -169,9 +178,13 @@ func (a *answers) free() {
 	C.d_engine_answers_free(&a.drained)
 }
 
-// The descriptor for the poller. The library owns it.
-func (l library) descriptor() int {
-	return int(C.d_engine_queue_descriptor(l.queue))
+// A descriptor for the poller. It is a duplicate, since the library closes its own.
+func (l library) descriptor() (int, error) {
+	fd, err := C.dengine_duplicate(C.int(C.d_engine_queue_descriptor(l.queue)))
+	if fd < 0 {
+		return 0, err
+	}
+	return int(fd), nil
 }
 
 // The local copy behind the handle of a cache.
@@ -214,6 +227,54 @@ func (l library) close(patience time.Duration) {
 func (l library) free() {
 	C.d_engine_queue_free(l.queue)
 	C.d_engine_client_free(l.client)
+}
+
+// A lease, a lock or a leadership in the library. It outlives the client, and the garbage collector ends its handle.
+type nativeHold struct{ lock *C.d_engine_lock }
+
+func (l library) hold(h handle) *nativeHold {
+	native := &nativeHold{C.d_engine_lock_of(l.client, C.uint64_t(h))}
+	runtime.AddCleanup(native, func(lock *C.d_engine_lock) { C.d_engine_lock_free(lock) }, native.lock)
+	return native
+}
+
+var lossReasons = map[C.int32_t]LossReason{
+	C.D_ENGINE_LOST_EXPIRED:          LossExpired,
+	C.D_ENGINE_LOST_REVOKED:          LossRevoked,
+	C.D_ENGINE_LOST_KEY_DELETED:      LossKeyDeleted,
+	C.D_ENGINE_LOST_PERMISSION:       LossPermission,
+	C.D_ENGINE_LOST_CLIENT_CLOSED:    LossClientClosed,
+	C.D_ENGINE_LOST_CLUSTER_RESTORED: LossClusterRestored,
+}
+
+func (n *nativeHold) state() (HoldState, LossReason) {
+	defer runtime.KeepAlive(n)
+	switch state := C.d_engine_lock_state(n.lock); state {
+	case C.D_ENGINE_HELD:
+		return Held, ""
+	case C.D_ENGINE_RELEASED:
+		return Released, ""
+	default:
+		return Lost, lossReasons[state]
+	}
+}
+
+// The error of its loss, if it was lost.
+func (n *nativeHold) err() error {
+	defer runtime.KeepAlive(n)
+	var answer *C.d_engine_answer
+	code := C.d_engine_lock_error(n.lock, &answer)
+	defer C.d_engine_answer_free(answer)
+	return errorOf(code, answer)
+}
+
+// Releases it without the queue, which blocks the thread.
+func (n *nativeHold) release(timeout time.Duration) error {
+	defer runtime.KeepAlive(n)
+	var answer *C.d_engine_answer
+	code := C.d_engine_lock_release(n.lock, C.uint64_t(milliseconds(timeout)), &answer)
+	defer C.d_engine_answer_free(answer)
+	return errorOf(code, answer)
 }
 
 // The contents of a cache in the library, until they are freed. They outlive the client.
@@ -265,12 +326,19 @@ func take(found C.dengine_found) ([]*KeyValue, error) {
 			Lease:          LeaseID(kv.lease),
 		}
 	}
-	if found.code == C.D_ENGINE_OK {
-		return kvs, nil
+	return kvs, errorOf(found.code, found.answer)
+}
+
+func errorOf(code C.int32_t, answer *C.d_engine_answer) error {
+	if code == C.D_ENGINE_OK {
+		return nil
 	}
-	failure := notSent(Code(found.code), "%s", C.GoString(C.d_engine_answer_message(found.answer)))
-	failure.denied = bool(C.d_engine_answer_permission_denied(found.answer))
-	return kvs, failure
+	return &Error{
+		Code:    Code(code),
+		Outcome: Outcome(C.d_engine_answer_outcome(answer)),
+		Message: C.GoString(C.d_engine_answer_message(answer)),
+		denied:  bool(C.d_engine_answer_permission_denied(answer)),
+	}
 }
 
 func view(bytes C.d_engine_bytes) []byte {

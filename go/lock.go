@@ -92,7 +92,11 @@ func (c *Client) lock(ctx context.Context, claim *claim) (*Lock, error) {
 	if err := c.wait(ctx, operationLock, claim, &opened); err != nil || opened.handle == 0 {
 		return nil, err
 	}
-	return &Lock{c.hold(&opened)}, nil
+	held, err := c.hold(&opened)
+	if err != nil {
+		return nil, err
+	}
+	return &Lock{held}, nil
 }
 
 // Token returns the fencing token, which is greater than that of every earlier holder.
@@ -101,9 +105,17 @@ func (l *Lock) Token() Token { return l.held.token }
 // Lease returns the lease behind the lock. Keys attached to it are deleted when the lock ends.
 func (l *Lock) Lease() LeaseID { return l.held.lease }
 
-// Lost returns a channel that is closed when the lock is no longer held: it could not be renewed in time, or was
-// released.
-func (l *Lock) Lost() <-chan struct{} { return l.held.lost }
+// IsHeld reports whether the lock is held. It never waits, and sees an expiry even right after the process was paused.
+func (l *Lock) IsHeld() bool { return l.held.state() == Held }
+
+// State returns whether the lock is held, released or lost. It never waits.
+func (l *Lock) State() HoldState { return l.held.state() }
+
+// LossReason returns why the lock was lost, or "" if it was not.
+func (l *Lock) LossReason() LossReason { return l.held.lossReason() }
+
+// Lost returns a channel that is closed when the lock is lost or released.
+func (l *Lock) Lost() <-chan struct{} { return l.held.done() }
 
 // Context returns a context for work under the lock. It ends with its parent, or when the lock is no longer held; then
 // its [context.Cause] is ErrLeaseNotFound.
@@ -114,7 +126,7 @@ func (l *Lock) Context(parent context.Context) context.Context { return l.held.c
 func (l *Lock) StillHeld() Condition { return l.held.stillHeld() }
 
 // Release releases the lock, and returns once other clients can acquire it. It does so even if the context has ended.
-// After an error, call Release again to retry.
+// It fails with ErrLeaseNotFound if the lock had been lost. After another error, call Release again to retry.
 func (l *Lock) Release(ctx context.Context) error { return l.held.release(ctx) }
 
 // Election is an election, in which at most one candidate leads at a time.
@@ -145,7 +157,11 @@ func (e *Election) Campaign(ctx context.Context, value []byte, options ...ClaimO
 	if err := e.client.wait(ctx, operationCampaign, newClaim(e.name, value, options), &opened); err != nil {
 		return nil, err
 	}
-	return &Leadership{e.client.hold(&opened)}, nil
+	held, err := e.client.hold(&opened)
+	if err != nil {
+		return nil, err
+	}
+	return &Leadership{held}, nil
 }
 
 // Token returns the fencing token, which is greater than that of every earlier leader.
@@ -154,9 +170,17 @@ func (l *Leadership) Token() Token { return l.held.token }
 // Lease returns the lease behind the leadership. Keys attached to it are deleted when the leadership ends.
 func (l *Leadership) Lease() LeaseID { return l.held.lease }
 
-// Lost returns a channel that is closed when this process no longer leads: its lease could not be renewed in time, or
-// it has resigned.
-func (l *Leadership) Lost() <-chan struct{} { return l.held.lost }
+// IsLeader reports whether the leadership is held. It never waits, and sees an expiry even right after the process was paused.
+func (l *Leadership) IsLeader() bool { return l.held.state() == Held }
+
+// State returns whether the leadership is held, released or lost. It never waits.
+func (l *Leadership) State() HoldState { return l.held.state() }
+
+// LossReason returns why the leadership was lost, or "" if it was not.
+func (l *Leadership) LossReason() LossReason { return l.held.lossReason() }
+
+// Lost returns a channel that is closed when the leadership is lost, or this process has resigned.
+func (l *Leadership) Lost() <-chan struct{} { return l.held.done() }
 
 // Context returns a context for the work of the leader. It ends with its parent, or when this process no longer leads;
 // then its [context.Cause] is ErrLeaseNotFound.
@@ -169,11 +193,17 @@ func (l *Leadership) StillLeads() Condition { return l.held.stillHeld() }
 // Proclaim publishes a new value to the observers.
 func (l *Leadership) Proclaim(ctx context.Context, value []byte) error {
 	request := appending(func(b []byte) []byte { return appendProclaim(b, uint64(l.held.handle), value) })
+	defer l.held.ask()
+	// A closed client would not pass the request on.
+	if err := l.held.native.err(); err != nil {
+		return err
+	}
 	return l.held.client.call(ctx, operationProclaim, request, nothing{})
 }
 
 // Resign ends the leadership, and returns once another candidate can be elected. It does so even if the context has
-// ended. After an error, call Resign again to retry.
+// ended. It fails with ErrLeaseNotFound if the leadership had been lost. After another error, call
+// Resign again to retry.
 func (l *Leadership) Resign(ctx context.Context) error { return l.held.release(ctx) }
 
 // Leader returns the current leader, or nil if there is no leader.

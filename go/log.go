@@ -33,7 +33,7 @@ func (q *queue) log(logger *slog.Logger) {
 		case noticeKindWatchResumed:
 			logger.Info("d-engine: a watch resumed after an interruption; no event was lost")
 		case noticeKindLeaseLost:
-			logger.Warn("d-engine: a lease was lost: it could not be renewed in time, or was revoked", "lease", uint64(happened.lease))
+			logger.Warn("d-engine: a lease was lost, and with it any lock or leadership", "lease", uint64(happened.lease))
 		}
 	}
 }

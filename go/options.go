@@ -52,7 +52,8 @@ func (o readOption) onRead(r *readOptions)             { o(r) }
 func (o readOption) onRange(r *rangeRequest)           { o(&r.read) }
 func (o readOption) onTimeToLive(r *timeToLiveRequest) { o(&r.read) }
 
-// WithConsistency sets the consistency level of the read. By default, the server's configuration applies.
+// WithConsistency sets the consistency level of the read. By default, [Config.Consistency] applies. A read with an
+// unknown level fails with ErrInvalidArgument.
 func WithConsistency(consistency Consistency) ReadOption {
 	return readOption(func(r *readOptions) { r.consistency = consistency })
 }

@@ -53,7 +53,10 @@ func TestACacheReportsThatItsPermissionWasRevoked(t *testing.T) {
 
 	admin("user revoke-role app root")
 	admin("kv put a/key new")
-	for _, err := range []error{cache.WaitFor(t.Context(), 1<<40), cache.Err()} {
+	waitErr := cache.WaitFor(t.Context(), 1<<40)
+	_, getErr := cache.TryGet("key")
+	_, rangeErr := cache.TryRange(dengine.AllKeys())
+	for _, err := range []error{waitErr, getErr, rangeErr, cache.Err()} {
 		if !errors.Is(err, dengine.ErrPermissionDenied) || !errors.Is(err, dengine.ErrFailedPrecondition) {
 			t.Errorf("got %v, want a denial", err)
 		}

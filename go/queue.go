@@ -5,7 +5,6 @@ import (
 	"os"
 	"runtime"
 	"sync"
-	"syscall"
 	"time"
 )
 
@@ -25,6 +24,8 @@ type queue struct {
 	events *os.File
 	// Closed when every call has been answered.
 	ended chan struct{}
+	// Calls for reuse. Clients do not share them: a channel that was made inside testing/synctest is fatal outside.
+	pool sync.Pool
 
 	mu      sync.Mutex
 	calls   map[uint64]*call
@@ -72,18 +73,14 @@ type call struct {
 	done   chan struct{}
 }
 
-var calls = sync.Pool{New: func() any { return &call{done: make(chan struct{}, 1)} }}
-
 // Buffers that have grown beyond this size in a burst are dropped.
 const bufferKept = 1 << 20
 
 func openQueue(library library, spanOf func(context.Context) Span) (*queue, error) {
-	// A duplicate, since the library closes its own descriptor.
-	fd, err := syscall.Dup(library.descriptor())
+	fd, err := library.descriptor()
 	if err != nil {
 		return nil, notSent(ErrResourceExhausted, "the client cannot open a file descriptor: %v", err)
 	}
-	syscall.CloseOnExec(fd)
 	q := &queue{
 		library:  library,
 		sequence: processSequence,
@@ -91,6 +88,7 @@ func openQueue(library library, spanOf func(context.Context) Span) (*queue, erro
 		events:   os.NewFile(uintptr(fd), "d-engine"),
 		ended:    make(chan struct{}),
 		idle:     make(chan struct{}),
+		pool:     sync.Pool{New: func() any { return &call{done: make(chan struct{}, 1)} }},
 		calls:    make(map[uint64]*call),
 	}
 	go q.drain()
@@ -114,7 +112,7 @@ func (q *queue) call(ctx context.Context, asked operation, answer message) error
 	if q.spanOf != nil {
 		span = q.spanOf(ctx)
 	}
-	c := calls.Get().(*call)
+	c := q.pool.Get().(*call)
 	c.answer, c.waits = answer, asked.waits()
 	inLibrary := false
 	if !c.waits {
@@ -165,7 +163,7 @@ func (q *queue) call(ctx context.Context, asked operation, answer message) error
 	}
 	err := c.err
 	c.answer, c.err = nil, nil
-	calls.Put(c)
+	q.pool.Put(c)
 	if failed, ok := err.(*Error); ok {
 		return failed.of(ctx)
 	}
@@ -258,6 +256,15 @@ func (q *queue) cache(h handle) (*localCopy, error) {
 		return nil, notSent(ErrClosed, "the client was closed")
 	}
 	return q.library.cache(h), nil
+}
+
+func (q *queue) hold(h handle) (*nativeHold, error) {
+	q.libraryMu.RLock()
+	defer q.libraryMu.RUnlock()
+	if q.freed {
+		return nil, notSent(ErrClosed, "the client was closed")
+	}
+	return q.library.hold(h), nil
 }
 
 func (q *queue) forget(h handle) {

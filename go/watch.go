@@ -54,7 +54,7 @@ type watchRequest struct {
 	keys                        Keys
 	from                        Revision
 	previous, noPuts, noDeletes bool
-	progress                    bool
+	keysOnly, progress          bool
 }
 
 type watchOption func(*watchRequest)
@@ -77,6 +77,11 @@ func PutsOnly() WatchOption {
 // DeletesOnly omits puts.
 func DeletesOnly() WatchOption {
 	return watchOption(func(r *watchRequest) { r.noPuts, r.noDeletes = true, false })
+}
+
+// WithoutValues omits the values from the events.
+func WithoutValues() WatchOption {
+	return watchOption(func(r *watchRequest) { r.keysOnly = true })
 }
 
 // WithProgress enables progress notifications: Next periodically returns an update with a newer revision and no events,
@@ -163,7 +168,7 @@ func (w *Watch) Close() error {
 }
 
 func (r *watchRequest) append(b []byte) []byte {
-	return appendOpenWatch(b, r.keys, uint64(r.from), r.previous, r.noPuts, r.noDeletes, false, r.progress)
+	return appendOpenWatch(b, r.keys, uint64(r.from), r.previous, r.noPuts, r.noDeletes, r.keysOnly, r.progress)
 }
 
 func (u *Update) read(b []byte) error {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
 	"fmt"
@@ -19,10 +20,11 @@ type arguments struct {
 		CertFile string `json:"cert_file"`
 		KeyFile  string `json:"key_file"`
 	}
-	OnlyEndpoints bool  `json:"only_endpoints"`
-	WithinMS      int64 `json:"within_ms"`
-	ID            uint64
-	MS            int64
+	OnlyEndpoints  bool  `json:"only_endpoints"`
+	WithinMS       int64 `json:"within_ms"`
+	User, Password string
+	ID             uint64
+	MS             int64
 
 	Key, Value, Name, Start, End text
 	Expected                     *text
@@ -47,6 +49,7 @@ type arguments struct {
 	Delta                        int64
 	Min, Max                     *int64
 	Permits                      *int
+	Text, Other                  string
 	Label, Traceparent           string
 }
 
@@ -279,6 +282,14 @@ func (d *driver) call(ctx context.Context, client *dengine.Client, operation str
 	}
 }
 
+// A lock, a leadership or a kept lease.
+type hold interface {
+	Lost() <-chan struct{}
+	Context(context.Context) context.Context
+	State() dengine.HoldState
+	LossReason() dengine.LossReason
+}
+
 // Makes a call for resources behind handles.
 func (d *driver) use(ctx context.Context, client *dengine.Client, operation string, with *arguments) (answer, error) {
 	switch operation {
@@ -322,8 +333,22 @@ func (d *driver) use(ctx context.Context, client *dengine.Client, operation stri
 			"present": true, "value": text(leader.Value), "epoch": leader.Token.Epoch, "revision": leader.Token.Revision,
 		}, nil
 	case "lost":
-		<-d.find(with.Handle).(interface{ Lost() <-chan struct{} }).Lost()
+		held := d.find(with.Handle).(hold)
+		lost, cancelled := held.Lost(), held.Context(context.Background()).Done()
+		<-lost
+		<-cancelled
 		return answer{}, nil
+	case "state":
+		held := d.find(with.Handle).(hold)
+		isLive := held.Context(ctx).Err() == nil
+		return answer{"state": cmp.Or(string(held.LossReason()), string(held.State())), "held": isLive}, nil
+	case "token":
+		token, err := dengine.ParseToken(with.Text)
+		other, otherErr := dengine.ParseToken(with.Other)
+		if err != nil || otherErr != nil {
+			return answer{"valid": false, "text": "", "order": 0}, nil
+		}
+		return answer{"valid": true, "text": token.String(), "order": token.Compare(other)}, nil
 	case "release":
 		switch held := d.find(with.Handle).(type) {
 		case *dengine.KeptLease:

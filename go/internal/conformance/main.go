@@ -127,6 +127,8 @@ func (d *driver) execute(ctx context.Context, said *line) (answer, error) {
 		client, err := dengine.New(dengine.Config{
 			Endpoints:     with.Endpoints,
 			OnlyEndpoints: with.OnlyEndpoints,
+			User:          with.User,
+			Password:      with.Password,
 			Span:          spanOf,
 			CallTimeout:   time.Duration(with.CallTimeoutMS) * time.Millisecond,
 			TLS:           dengine.TLS{CAFile: with.TLS.CAFile, CertFile: with.TLS.CertFile, KeyFile: with.TLS.KeyFile},
