@@ -27,7 +27,8 @@ pub fn applies(scenario: &Scenario) -> bool {
         Act::Arrived(methods) => methods.contains_key("Get"),
         _ => false,
     };
-    scenario.cluster != Kind::Tls && !scenario.steps.iter().any(|step| needs_network(&step.act))
+    matches!(scenario.cluster, Kind::Three | Kind::Narrow)
+        && !scenario.steps.iter().any(|step| needs_network(&step.act))
 }
 
 /// The learners of one cluster.

@@ -2,7 +2,8 @@
 //!
 //! An expected object may leave out fields; the ones it names must match. A list must match completely. `$name.field`
 //! is a field of the answer that was kept as `name`, and `$name.revision+1` is one more. `{over: 7}` is any greater
-//! number, `{contains: [a, b]}` any text with these parts, and `{fill: x, bytes: 9}` a text of nine x.
+//! number, `{contains: [a, b]}` any text with these parts, `{one_of: [a, b]}` either text, and
+//! `{fill: x, bytes: 9}` a text of nine x.
 
 use std::collections::HashMap;
 
@@ -101,6 +102,7 @@ fn compare_at(path: &str, expected: &Value, answer: &Value) -> Result<(), String
                 Err(format!("{path} is {}, and does not contain all of {}", short(answer), with["contains"]))
             }
         }
+        (_, Value::String(_)) if expected["one_of"].as_array().is_some_and(|texts| texts.contains(answer)) => Ok(()),
         _ if expected == answer => Ok(()),
         _ => Err(format!("{path} is {}, not {}", short(answer), short(expected))),
     }

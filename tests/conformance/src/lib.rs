@@ -18,3 +18,4 @@ pub mod scenario;
 pub mod stage;
 pub mod suite;
 pub mod text;
+mod users;

@@ -24,12 +24,14 @@ const OPERATIONS: &[Operation] = &[
     ("lease_time_to_live", &["lease"], true),
     ("watch", &["start", "end", "from_revision", "previous", "no_puts", "no_deletes"], false),
     ("next", &["handle"], false),
-    ("keep_lease", &["ttl_ms"], false),
-    ("lock", &["name", "ttl_ms", "now", "permits", "label"], false),
-    ("campaign", &["name", "value", "ttl_ms"], false),
+    ("keep_lease", &["ttl_ms", "block"], false),
+    ("lock", &["name", "ttl_ms", "now", "permits", "label", "block"], false),
+    ("campaign", &["name", "value", "ttl_ms", "block"], false),
     ("proclaim", &["handle", "value"], false),
     ("leader", &["name"], false),
     ("lost", &["handle"], false),
+    ("state", &["handle"], false),
+    ("token", &["text", "other"], false),
     ("release", &["handle"], false),
 ];
 

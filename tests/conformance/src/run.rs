@@ -290,6 +290,8 @@ impl<'a> Run<'a> {
             Act::Depose(_) => self.hold.alone()?.depose().await,
             Act::KillLeader(_) => self.hold.alone()?.kill_leader().await,
             Act::StartAll(_) => self.hold.alone()?.start_all().await,
+            Act::Deny(_) => self.hold.alone()?.deny().await?,
+            Act::Restore(_) => self.hold.alone()?.restore().await?,
             Act::Compact(revision) => {
                 let revision = resolve(revision, &self.kept)?;
                 let revision = revision.as_u64().ok_or_else(|| format!("{revision} is no revision"))?;

@@ -13,7 +13,7 @@ use crate::operations;
 pub const SCHEMA: u32 = 1;
 
 /// The families, in the order of the report. Each is a file in `spec/`.
-pub const FAMILIES: [&str; 16] = [
+pub const FAMILIES: [&str; 17] = [
     "edge_values",
     "kv",
     "consistency",
@@ -24,6 +24,7 @@ pub const FAMILIES: [&str; 16] = [
     "lease",
     "counter",
     "semaphore",
+    "holds",
     "trace",
     "deadlines",
     "errors",
@@ -43,6 +44,8 @@ pub enum Kind {
     Narrow,
     /// One node with TLS, which requires client certificates.
     Tls,
+    /// One node with authentication, which can be restored from a backup.
+    Users,
 }
 
 /// A scenario, ready to run.
@@ -117,6 +120,10 @@ pub enum Act {
     KillLeader(Nothing),
     /// Starts every node that does not run.
     StartAll(Nothing),
+    /// Takes all permissions from the user of the drivers, on a cluster with users.
+    Deny(Nothing),
+    /// Replaces a cluster with users by one that is restored from its backup, at the same address.
+    Restore(Nothing),
     /// Writes keys without the driver.
     Write(BTreeMap<String, String>),
     /// Compacts the history before this revision.
@@ -220,6 +227,8 @@ impl Act {
                 | Self::Depose(_)
                 | Self::KillLeader(_)
                 | Self::StartAll(_)
+                | Self::Deny(_)
+                | Self::Restore(_)
                 | Self::Compact(_)
                 | Self::Arrived(_)
                 | Self::Storm(_)
@@ -294,7 +303,7 @@ pub fn read(family: &str, text: &str) -> Result<Vec<Scenario>, String> {
                 name = format!("{name} ({})", number + 1);
             }
             let steps: Result<Vec<Step>, String> =
-                written.steps.iter().map(|step| self::step(&filled_in(&Value::Object(step.clone()), case))).collect();
+                written.steps.iter().flat_map(|step| repeated(step, case)).map(|step| self::step(&step)).collect();
             let ends = match written.ends.as_ref().map(|ends| filled_in(ends, case)) {
                 None => None,
                 Some(Value::Object(ends)) => Some(ends),
@@ -316,6 +325,19 @@ pub fn read(family: &str, text: &str) -> Result<Vec<Scenario>, String> {
         return Err(format!("two scenarios are called {:?}", twice[0]));
     }
     Ok(scenarios)
+}
+
+/// The step of a case, once for each value in its list `for`, which it names as `$it`.
+fn repeated(step: &Map<String, Value>, case: &Map<String, Value>) -> Vec<Value> {
+    let mut rest = step.clone();
+    match rest.remove("for") {
+        Some(Value::Array(values)) if !values.is_empty() => {
+            let rest = filled_in(&rest.into(), case);
+            values.into_iter().map(|it| filled_in(&rest, &Map::from_iter([("it".to_owned(), it)]))).collect()
+        }
+        // Any other `for` stays, and is rejected as an unknown field.
+        _ => vec![filled_in(&step.clone().into(), case)],
+    }
 }
 
 /// Replaces the names of a case's values by the values.

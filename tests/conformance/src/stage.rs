@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use crate::embedded::Learners;
 use crate::scenario::{self, Kind, Open};
+use crate::users;
 
 /// Timeout of calls that must not run out of time, however busy the machine is.
 const LONG_MS: u64 = 40_000;
@@ -24,12 +25,15 @@ const LEASE: &str = "[raft.read_consistency]\nlease_duration_ms = 1000\n";
 /// See the module's description.
 #[derive(Debug)]
 pub struct Stage {
+    kind: Kind,
     cluster: Cluster,
     certificates: Option<PathBuf>,
     /// `None` unless the drivers embed an engine.
     learners: Option<Learners>,
     /// The runner's own client.
     client: Client,
+    /// Whether the user of the drivers has lost its permissions.
+    denied: bool,
     /// Fault points that may still be armed.
     armed: Vec<String>,
     /// How many calls had arrived at the nodes when the scenario began.
@@ -49,21 +53,28 @@ impl Stage {
             Kind::Narrow => (1, format!("{LEASE}{narrow}")),
             // Its configuration is written once the certificates exist.
             Kind::Tls => (1, String::new()),
+            Kind::Users => (1, LEASE.to_owned()),
         };
-        let shape = Shape { nodes, extra, proxied: kind != Kind::Tls, faulty: true, ..Shape::default() };
+        let proxied = matches!(kind, Kind::Three | Kind::Narrow);
+        let shape = Shape { nodes, extra, proxied, faulty: true, ..Shape::default() };
         let mut cluster = Cluster::prepare(shape).await;
         let certificates = if kind == Kind::Tls { Some(certify(&cluster)?) } else { None };
         cluster.start_all().await;
-        let mut client =
-            Client::builder().endpoints(cluster.addresses()).default_consistency(Consistency::Linearizable);
-        if let Some(certificates) = &certificates {
-            let file = |name| certificates.join(name);
-            let tls = TlsOptions::new().ca_file(file("peer-ca.pem"));
-            client = client.tls(tls.identity_files(file("client.pem"), file("client.key")));
+        let client = connect(kind, &cluster, certificates.as_deref())?;
+        if kind == Kind::Users {
+            users::enable(&client).await?;
         }
-        let client = client.call_timeout(Duration::from_millis(LONG_MS)).build().map_err(|error| error.to_string())?;
         let learners = embedded.then(Learners::default);
-        Ok(Self { cluster, certificates, learners, client, armed: Vec::new(), arrived: BTreeMap::new() })
+        Ok(Self {
+            kind,
+            cluster,
+            certificates,
+            learners,
+            client,
+            denied: false,
+            armed: Vec::new(),
+            arrived: BTreeMap::new(),
+        })
     }
 
     /// The options with which a driver opens a client.
@@ -83,6 +94,10 @@ impl Stage {
             "endpoints": endpoints.collect::<Vec<_>>(),
             "call_timeout_ms": if open.call_timeout_ms == 0 { LONG_MS } else { open.call_timeout_ms },
         });
+        if self.kind == Kind::Users {
+            with["user"] = users::DRIVER.into();
+            with["password"] = users::DRIVER.into();
+        }
         if open.only_endpoints {
             with["only_endpoints"] = true.into();
         }
@@ -119,7 +134,7 @@ impl Stage {
 
     /// The current leader and its term.
     pub async fn reign(&self) -> Reign {
-        if self.certificates.is_some() {
+        if matches!(self.kind, Kind::Tls | Kind::Users) {
             return Reign { leader: self.cluster.leader(&[]).await, term: 0 };
         }
         self.cluster.reign().await
@@ -214,6 +229,25 @@ impl Stage {
     pub async fn start_all(&mut self) {
         self.cluster.accept_exits();
         self.cluster.start_all().await;
+    }
+
+    /// Takes all permissions from the user of the drivers, until the scenario ends.
+    ///
+    /// # Errors
+    /// That of the client.
+    pub async fn deny(&mut self) -> Result<(), String> {
+        self.denied = true;
+        users::deny(&self.client).await
+    }
+
+    /// Restores the cluster from a new backup.
+    ///
+    /// # Errors
+    /// The output of the command that failed.
+    pub async fn restore(&mut self) -> Result<(), String> {
+        users::restore(&mut self.cluster).await?;
+        self.client = connect(self.kind, &self.cluster, None)?;
+        Ok(())
     }
 
     /// Writes keys without the proxies, one after the other.
@@ -311,8 +345,23 @@ impl Stage {
             }
         }
         self.start_all().await;
+        self.denied = self.denied && users::permit(&self.client).await.is_err();
         self.reign().await;
     }
+}
+
+/// Builds the runner's own client.
+fn connect(kind: Kind, cluster: &Cluster, certificates: Option<&Path>) -> Result<Client, String> {
+    let mut client = Client::builder().endpoints(cluster.addresses()).default_consistency(Consistency::Linearizable);
+    if let Some(certificates) = certificates {
+        let file = |name| certificates.join(name);
+        let tls = TlsOptions::new().ca_file(file("peer-ca.pem"));
+        client = client.tls(tls.identity_files(file("client.pem"), file("client.key")));
+    }
+    if kind == Kind::Users {
+        client = client.user(users::ROOT).password(users::ROOT);
+    }
+    client.call_timeout(Duration::from_millis(LONG_MS)).build().map_err(|error| error.to_string())
 }
 
 /// Creates certificates of an authority, in a directory of their own.

@@ -50,6 +50,17 @@ async fn broken_drivers_fail_where_they_are_broken() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_driver_that_hides_a_loss_fails() {
+    let scenarios = named(&["closing the client loses", "deleting the holder's key loses"]);
+    let failures = failures(&[driver("hides-a-loss")], &scenarios).await;
+    assert_eq!(
+        failures.iter().filter(|one| one.contains(".error is missing")).count(),
+        scenarios.len(),
+        "{failures:#?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wrong_scenarios_fail() {
     let text = std::fs::read_to_string(here("tests/wrong/expectations.yaml")).unwrap();
     let wrong = scenario::read("errors", &text).unwrap();
@@ -83,6 +94,7 @@ fn malformed_scenarios_are_refused() {
         "{cut: {what: all}}",
         "{fault: {at: received/Get}}",
         "{gives: {}}",
+        "{get: {key: $it}, for: []}",
     ] {
         steps(wrong).unwrap_err();
     }

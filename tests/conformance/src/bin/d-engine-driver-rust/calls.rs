@@ -212,22 +212,36 @@ pub(crate) async fn call(
             _ => json!({ "malformed": "it is no watch" }),
         },
         Call::Lost(of) => {
-            match driver.find(of.handle) {
-                Some(Resource::Lease(lease)) => lease.lost().await,
-                Some(Resource::Lock(lock)) => lock.lost().await,
-                Some(Resource::Leadership(leads)) => leads.lost().await,
-                // Requests run concurrently, so a later `release` may have overtaken this one.
-                Some(Resource::Watch(_)) | None => {}
+            match driver.resource(of.handle) {
+                Resource::Lease(lease) => lease.lost().await,
+                Resource::Lock(lock) => lock.lost().await,
+                Resource::Leadership(leads) => leads.lost().await,
+                Resource::Watch(_) => {}
             }
             json!({})
         }
+        Call::State(of) => match driver.resource(of.handle) {
+            Resource::Lease(lease) => json!({ "state": lease.hold_state().name(), "held": lease.is_alive() }),
+            Resource::Lock(lock) => json!({ "state": lock.hold_state().name(), "held": lock.is_held() }),
+            Resource::Leadership(leads) => json!({ "state": leads.hold_state().name(), "held": leads.is_leader() }),
+            Resource::Watch(_) => json!({ "malformed": "it is a watch" }),
+        },
+        Call::Token { text, other } => match (text.parse::<FencingToken>(), other.parse()) {
+            (Ok(token), Ok(other)) => {
+                json!({ "valid": true, "text": token.to_string(), "order": token.cmp(&other) as i8 })
+            }
+            _ => json!({ "valid": false, "text": "", "order": 0 }),
+        },
         Call::Release(of) => {
             let budget = timeout.unwrap_or(Duration::from_secs(5));
-            match driver.take(of.handle) {
-                Resource::Lease(lease) => drop(lease.revoke_within(budget).await?),
-                Resource::Lock(lock) => lock.release_within(budget).await?,
-                Resource::Leadership(leads) => leads.resign_within(budget).await?,
-                Resource::Watch(_) => {}
+            let released = match driver.resource(of.handle) {
+                Resource::Lease(lease) => lease.revoke_within(budget).await.map(|_| ()),
+                Resource::Lock(lock) => lock.release_within(budget).await,
+                Resource::Leadership(leads) => leads.resign_within(budget).await,
+                Resource::Watch(_) => Ok(()),
+            };
+            if driver.flaw != Flaw::HidesALoss {
+                released?;
             }
             json!({})
         }

@@ -67,6 +67,8 @@ pub(crate) enum Call {
     Proclaim(Proclaim),
     Leader(Claim),
     Lost(Handle),
+    State(Handle),
+    Token { text: String, other: String },
     Release(Handle),
 }
 
@@ -80,6 +82,8 @@ pub(crate) struct Open {
     #[serde(default)]
     without_session: bool,
     tls: Option<Tls>,
+    user: Option<String>,
+    password: Option<String>,
     /// The configuration file of an embedded engine, to use instead of the endpoints.
     engine: Option<String>,
 }
@@ -101,6 +105,9 @@ impl Open {
             return engine.get_or_init(|| join(config)).await.connect_with(client).await;
         }
         client = client.endpoints(self.endpoints).only_endpoints(self.only_endpoints);
+        if let Some((user, password)) = self.user.zip(self.password) {
+            client = client.user(user).password(password);
+        }
         if let Some(tls) = self.tls {
             let mut options = TlsOptions::new().ca_file(tls.ca_file);
             if !tls.cert_file.is_empty() {
@@ -334,6 +341,9 @@ impl From<Transaction> for Txn {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Grant {
+    /// Rust has guards instead of blocks.
+    #[serde(default, rename = "block")]
+    _block: bool,
     pub(crate) ttl_ms: u64,
     #[serde(default)]
     pub(crate) lease: u64,
@@ -374,6 +384,9 @@ pub(crate) struct Handle {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Claim {
+    /// Rust has guards instead of blocks.
+    #[serde(default, rename = "block")]
+    _block: bool,
     pub(crate) name: Text,
     #[serde(default)]
     pub(crate) value: Text,

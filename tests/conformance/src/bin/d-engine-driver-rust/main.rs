@@ -1,5 +1,6 @@
-//! The driver of the Rust client, and two broken ones: `retries-writes` sends a write again without being asked, and
-//! `loses-an-event` drops one. They show that the suite can fail.
+//! The driver of the Rust client, and three broken ones: `retries-writes` sends a write again without being asked,
+//! `loses-an-event` drops one, and `hides-a-loss` reports every release as a success. They
+//! show that the suite can fail.
 #![expect(clippy::print_stdout, reason = "it speaks by standard output")]
 
 mod calls;
@@ -24,6 +25,7 @@ enum Flaw {
     None,
     RetriesWrites,
     LosesAnEvent,
+    HidesALoss,
 }
 
 #[derive(Debug)]
@@ -44,6 +46,7 @@ async fn main() {
     let flaw = match std::env::args().nth(1).as_deref() {
         Some("retries-writes") => Flaw::RetriesWrites,
         Some("loses-an-event") => Flaw::LosesAnEvent,
+        Some("hides-a-loss") => Flaw::HidesALoss,
         _ => Flaw::None,
     };
     let driver = Arc::new(Driver {
@@ -138,19 +141,9 @@ impl Driver {
         handle
     }
 
-    fn find(&self, handle: u64) -> Option<Resource> {
-        lock(&self.resources).get(&handle).cloned()
-    }
-
     #[expect(clippy::panic, reason = "the runner uses the handles it was given")]
     fn resource(&self, handle: u64) -> Resource {
-        self.find(handle).unwrap_or_else(|| panic!("nothing has the handle {handle}"))
-    }
-
-    fn take(&self, handle: u64) -> Resource {
-        let resource = self.resource(handle);
-        lock(&self.resources).remove(&handle);
-        resource
+        lock(&self.resources).get(&handle).cloned().unwrap_or_else(|| panic!("nothing has the handle {handle}"))
     }
 
     /// Counts an event, and returns whether it is the one to lose.

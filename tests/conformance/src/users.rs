@@ -1,0 +1,62 @@
+//! The cluster with authentication: one node, on which each user's password is its name.
+
+use std::process::Command;
+
+use d_engine_client::Client;
+use d_engine_proto::v1::access_change::Change;
+use d_engine_proto::v1::{self, AccessMode, password::Form};
+use d_engine_tests::cluster::Cluster;
+use d_engine_tests::cluster::process::d_engine;
+
+/// The runner's user, and the role that may do everything.
+pub(crate) const ROOT: &str = "root";
+/// The drivers' user.
+pub(crate) const DRIVER: &str = "driver";
+
+/// Adds both users, and enables authentication.
+pub(crate) async fn enable(client: &Client) -> Result<(), String> {
+    for user in [ROOT, DRIVER] {
+        let password = Some(v1::Password { form: Some(Form::Text(user.to_owned())) });
+        change(client, Change::AddUser(v1::UserPassword { user: user.to_owned(), password, keep_old: false })).await?;
+        change(client, Change::GiveRole(role_of(user))).await?;
+    }
+    change(client, Change::SetMode(AccessMode::On.into())).await
+}
+
+pub(crate) async fn deny(client: &Client) -> Result<(), String> {
+    change(client, Change::TakeRole(role_of(DRIVER))).await
+}
+
+pub(crate) async fn permit(client: &Client) -> Result<(), String> {
+    change(client, Change::GiveRole(role_of(DRIVER))).await
+}
+
+/// Saves a backup, and starts the node from it.
+pub(crate) async fn restore(cluster: &mut Cluster) -> Result<(), String> {
+    let backup = cluster.directory().join("backup").display().to_string();
+    let (address, data) = (cluster.addresses().join(","), cluster.node(1).data().display().to_string());
+    run(&["--endpoints", &address, "--timeout", "60s", "snapshot", "save", &backup]).await?;
+    cluster.node_mut(1).kill();
+    cluster.node(1).lose_data();
+    run(&["snapshot", "restore", &backup, "--data-dir", &data, "--node-id", "1", "--address", &address]).await?;
+    cluster.start_all().await;
+    std::fs::remove_file(backup).map_err(|error| error.to_string())
+}
+
+fn role_of(user: &str) -> v1::UserRole {
+    v1::UserRole { user: user.to_owned(), role: ROOT.to_owned() }
+}
+
+async fn change(client: &Client, change: Change) -> Result<(), String> {
+    client.change_access(change).await.map(|_| ()).map_err(|error| error.to_string())
+}
+
+async fn run(arguments: &[&str]) -> Result<(), String> {
+    let mut command = Command::new(d_engine());
+    command.args(arguments).env("D_ENGINE_USER", ROOT).env("D_ENGINE_PASSWORD", ROOT);
+    // The proxies of other stages run on this runtime.
+    match tokio::task::spawn_blocking(move || command.output()).await {
+        Ok(Ok(output)) if output.status.success() => Ok(()),
+        failed => Err(format!("d-engine {arguments:?}: {failed:?}")),
+    }
+}
