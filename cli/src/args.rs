@@ -8,6 +8,7 @@ use clap::builder::{OsStringValueParser, PossibleValue, TypedValueParser};
 use clap::{Arg, Args, Parser, Subcommand, ValueEnum, value_parser};
 use d_engine_cli_common::credentials::{self, UserArg};
 use d_engine_cli_common::encoding::Encoding;
+use d_engine_cli_common::supervisor::SuperviseArgs;
 use d_engine_client::{Client, ClientBuilder, Consistency, Revision, TlsOptions};
 use d_engine_common::text::parse_duration;
 use d_engine_common::{text, variables};
@@ -30,7 +31,6 @@ use crate::member::MemberCommand;
 use crate::password;
 use crate::server::ServerArgs;
 use crate::snapshot::SnapshotCommand;
-use crate::supervise::SuperviseArgs;
 use crate::watch::WatchArgs;
 
 const ABOUT_BYTES: &str = "\

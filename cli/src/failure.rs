@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use d_engine_cli_common::encoding::DecodeError;
+use d_engine_cli_common::supervisor::SuperviseError;
 use d_engine_client::{Error, ErrorKind, Outcome};
 use d_engine_common::program_log::last_message;
 use d_engine_common::text::visible;
@@ -136,6 +137,15 @@ pub(crate) enum Failure {
         /// Its fencing token.
         token: String,
     },
+}
+
+impl From<SuperviseError> for Failure {
+    fn from(error: SuperviseError) -> Self {
+        match error {
+            SuperviseError::Command { program, source } => Self::Command { program, source },
+            SuperviseError::Io { what, source } => Self::io(what)(source),
+        }
+    }
 }
 
 impl Failure {

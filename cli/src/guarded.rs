@@ -1,27 +1,24 @@
 //! Runs a command only while a lock or a leadership is held.
 //!
 //! The command ends, with everything that it has started, when the lock is lost, when this program is asked to end, and
-//! when this program is killed or paused beyond the lock's deadline: see [`supervise`](crate::supervise), which runs
-//! it.
+//! when this program is killed or paused beyond the lock's deadline: see [`supervisor`], which runs it.
 
 use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::pin::pin;
-use std::process::{Child, Command, ExitCode, ExitStatus};
+use std::process::{Child, ExitCode, ExitStatus};
 use std::time::Duration;
 
 use clap::Args;
-use d_engine_cli_common::units::format_duration;
+use d_engine_cli_common::supervisor::{self, adopt_orphans, deadline, end, kill_descendants};
 use d_engine_client::FencingToken;
 use d_engine_common::text::parse_duration;
 use rustix::process::{Pid, Signal, getpid, kill_process, kill_process_group};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::failure::Failure;
-use crate::lock_deadline;
 use crate::signals::{EndSignals, KEYBOARD_SIGNALS};
-use crate::supervise::{adopt_orphans, kill_descendants};
 
 /// The end of `--help` for commands that run another one.
 pub(crate) const EXIT_CODES: &str = "\
@@ -74,9 +71,10 @@ impl WorkArgs {
         let pause = SignalKind::from_raw(Signal::TSTP.as_raw());
         let pauses = (!shares_group).then(|| signal(pause)).transpose();
         let mut pauses = pauses.map_err(Failure::io("cannot listen for signals"))?;
-        let mut supervisor = self.supervisor().map_err(Failure::io("cannot find the d-engine binary"))?;
-        let (mut deadline, channel) =
-            lock_deadline::Sender::open(&remaining).map_err(Failure::io("cannot pass the lock's deadline on"))?;
+        let mut supervisor = supervisor::command("d-engine", self.grace, &self.command)
+            .map_err(Failure::io("cannot find the d-engine binary"))?;
+        let (mut deadline, channel) = deadline::Sender::open(std::io::stdin(), &remaining)
+            .map_err(Failure::io("cannot pass the lock's deadline on"))?;
         supervisor.env("D_ENGINE_FENCING_TOKEN", token.to_string()).env(variable, name).stdin(channel);
         if !shares_group {
             supervisor.process_group(0);
@@ -113,19 +111,6 @@ impl WorkArgs {
         is_lost |= deadline.has_passed() || remaining().is_zero();
         Ok(if is_lost { End::Lost } else { End::Finished(exit_code(status)) })
     }
-
-    fn supervisor(&self) -> std::io::Result<Command> {
-        // On Linux this path stays valid if the program's file is replaced while it runs.
-        let program = if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { std::env::current_exe()? };
-        let mut command = Command::new(program);
-        command
-            .arg0("d-engine")
-            .args(["supervise", "--holder", &std::process::id().to_string()])
-            .args(["--grace", &format_duration(self.grace)])
-            .arg("--")
-            .args(&self.command);
-        Ok(command)
-    }
 }
 
 /// The exit code that a shell gives to this status.
@@ -149,13 +134,4 @@ fn pause_with(supervisor: &Child) {
     let _ = kill_process(group, Signal::CONT);
     let _ = kill_process(getpid(), Signal::STOP);
     let _ = kill_process_group(group, Signal::CONT);
-}
-
-/// Asks the supervisor to end the command; asked again, it does so at once. It has not been reaped yet, so its process
-/// id is still its own.
-fn end(supervisor: &Child) {
-    // It may have been stopped.
-    for signal in [Signal::TERM, Signal::CONT] {
-        let _ = kill_process(Pid::from_child(supervisor), signal);
-    }
 }

@@ -272,8 +272,12 @@ impl<H: Held> Holding<'_, H> {
                 End::Finished(code) => code,
             }
         };
-        // The command held its lock to the end. Releasing it only saves others from waiting until it expires.
+        let lost = self.lost();
         if let Err(error) = self.held.release().await {
+            if error.kind() == ErrorKind::LeaseNotFound {
+                return Err(lost);
+            }
+            // The command held its lock to the end. Releasing it only saves others from waiting until it expires.
             let name = self.name;
             output::message(&format!(
                 "d-engine: {name} could not be released, and stays held until its lease expires: {error}"

@@ -13,7 +13,6 @@ mod check;
 mod compact;
 mod completion;
 mod console;
-mod descendants;
 mod etcd;
 mod failure;
 mod guarded;
@@ -23,7 +22,6 @@ mod kubernetes;
 mod kv;
 mod lease;
 mod lock;
-mod lock_deadline;
 mod logging;
 mod manual;
 mod member;
@@ -35,7 +33,6 @@ mod settings;
 mod signals;
 mod snapshot;
 mod status;
-mod supervise;
 mod systemd;
 mod table;
 mod top;
@@ -50,6 +47,7 @@ use clap::Parser;
 use clap::error::ErrorKind;
 
 use args::{Cli, ClientArgs, Command, OutputFormat};
+use d_engine_cli_common::supervisor;
 use d_engine_common::secret::hidden;
 use d_engine_common::text::visible;
 use failure::Failure;
@@ -102,7 +100,7 @@ fn run(command: Command, args: &ClientArgs) -> Result<ExitCode, Failure> {
         Command::Lease(command) => block_on(lease::run(command, args)),
         Command::Lock(lock) => return block_on(lock::lock(lock, args)),
         Command::Elect(elect) => return block_on(lock::elect(elect, args)),
-        Command::Supervise(work) => return block_on(supervise::run(work)),
+        Command::Supervise(work) => return block_on(async { Ok(supervisor::run(work).await?) }),
         Command::Compact(compact) => block_on(compact::run(compact, args)).map_err(Failure::after_write),
         Command::Check => block_on(check::run(args)),
         Command::Bench(bench) => block_on(bench::run(bench, args)),

@@ -3,11 +3,10 @@
 //! A signal that was ignored when the program started, as `nohup` arranges, stays ignored.
 
 use std::task::Poll;
-use std::time::Duration;
 
+pub(crate) use d_engine_cli_common::signals::{STOP_REQUEST_WINDOW, StopRequest};
 use d_engine_cli_common::signals::{has_terminal, is_ignored};
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::time::Instant;
 
 use crate::failure::Failure;
 
@@ -23,23 +22,6 @@ const KINDS: [(SignalKind, u8); 4] = [
     (SignalKind::quit(), KEYBOARD_SIGNALS[1]),
     (SignalKind::terminate(), TERMINATE),
 ];
-
-/// Signals within this time are one request: `timeout` sends one to a process and another to its group, and systemd
-/// sends one to each process of a service.
-pub(crate) const STOP_REQUEST_WINDOW: Duration = Duration::from_millis(500);
-
-/// One request to stop, which may arrive as several signals.
-#[derive(Debug, Default)]
-pub(crate) struct StopRequest {
-    first: Option<Instant>,
-}
-
-impl StopRequest {
-    /// To be called at each signal. Returns true if it is a second request, which means: stop at once.
-    pub(crate) fn is_repeated(&mut self, now: Instant) -> bool {
-        now >= *self.first.get_or_insert(now) + STOP_REQUEST_WINDOW
-    }
-}
 
 /// Receives the signals that ask for an end. From then on they no longer end the program by themselves.
 #[derive(Debug)]
@@ -116,19 +98,6 @@ impl Hangup {
                 signal.recv().await;
             }
             Self::Nothing | Self::End(_) => std::future::pending().await,
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn signals_that_come_together_are_one_request() {
-        let (mut stop_request, begun) = (StopRequest::default(), Instant::now());
-        for (after_ms, is_repeated) in [(0, false), (0, false), (499, false), (500, true), (60_000, true)] {
-            assert_eq!(stop_request.is_repeated(begun + Duration::from_millis(after_ms)), is_repeated, "{after_ms} ms");
         }
     }
 }

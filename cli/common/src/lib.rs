@@ -1,9 +1,10 @@
 //! What the command line shares with the console: how they learn the state of a cluster, and the words and notations in
-//! which both show it. With `d-engine-lead`, it shares [`credentials`] and [`signals`].
+//! which both show it. With `d-engine-lead`, it shares [`credentials`], [`signals`] and the [`supervisor`].
 
 pub mod credentials;
 pub mod encoding;
 pub mod history;
 pub mod members;
 pub mod signals;
+pub mod supervisor;
 pub mod units;

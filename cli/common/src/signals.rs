@@ -1,9 +1,29 @@
-//! How the program was started: which signals it was told to ignore, and whether it has a terminal.
+//! How to read signals: which ones the program was told to ignore, whether it has a terminal, and which ones are one
+//! request.
 
 use std::fs::File;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use tokio::signal::unix::SignalKind;
+use tokio::time::Instant;
+
+/// Signals within this time are one request: `timeout` sends one to a process and another to its group, and systemd
+/// sends one to each process of a service.
+pub const STOP_REQUEST_WINDOW: Duration = Duration::from_millis(500);
+
+/// One request to stop, which may arrive as several signals.
+#[derive(Debug, Default)]
+pub struct StopRequest {
+    first: Option<Instant>,
+}
+
+impl StopRequest {
+    /// To be called at each signal. Returns true if it is a second request, which means: stop at once.
+    pub fn is_repeated(&mut self, now: Instant) -> bool {
+        now >= *self.first.get_or_insert(now) + STOP_REQUEST_WINDOW
+    }
+}
 
 /// Whether this process ignores the signal, as `nohup` arranges for SIGHUP. It no longer does once it listens for it.
 ///
@@ -37,6 +57,14 @@ fn is_ignored_by(mut shell: Command, signal: i32) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn signals_that_come_together_are_one_request() {
+        let (mut stop_request, begun) = (StopRequest::default(), Instant::now());
+        for (after_ms, is_repeated) in [(0, false), (0, false), (499, false), (500, true), (60_000, true)] {
+            assert_eq!(stop_request.is_repeated(begun + Duration::from_millis(after_ms)), is_repeated, "{after_ms} ms");
+        }
+    }
 
     #[test]
     fn a_shell_tells_which_signals_are_ignored() {

@@ -1,10 +1,10 @@
-//! Tells the [supervisor](crate::supervise) of a command until when its lock is certainly held.
+//! Tells the [supervisor](super) of a command until when its lock is certainly held.
 //!
 //! The holder sends the deadline again after each renewal. It is a [`Moment`], whose clock all processes share, so a
 //! message that is sent or read late extends nothing.
 //!
 //! The channel is a datagram socket. It is the supervisor's standard input, because safe Rust can adopt no other
-//! inherited descriptor. The holder's own standard input travels with the first message, and the command gets that.
+//! inherited descriptor. The command's standard input travels with the first message.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -27,18 +27,21 @@ type Message = [u8; 16];
 
 /// The holder's end.
 #[derive(Debug)]
-pub(crate) struct Sender {
+pub struct Sender {
     socket: UnixDatagram,
     /// The deadline that the supervisor has. Invariant: once it has passed, it stays.
     sent: Moment,
 }
 
 impl Sender {
-    /// Returns this end, and the standard input for the supervisor.
-    pub(crate) fn open(remaining: impl Fn() -> Duration) -> io::Result<(Self, OwnedFd)> {
+    /// Returns this end, and the standard input for the supervisor. The command reads from `input`.
+    ///
+    /// # Errors
+    /// If the system provides no socket.
+    pub fn open(input: impl AsFd, remaining: impl Fn() -> Duration) -> io::Result<(Self, OwnedFd)> {
         let (socket, other_end) = UnixDatagram::pair()?;
         socket.set_nonblocking(true)?;
-        let (sent, input) = (deadline(remaining), io::stdin());
+        let sent = deadline(remaining);
         let descriptors = [input.as_fd()];
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut control = SendAncillaryBuffer::new(&mut space);
@@ -48,13 +51,13 @@ impl Sender {
     }
 
     /// Whether the supervisor may have seen the deadline pass.
-    pub(crate) fn has_passed(&self) -> bool {
+    pub fn has_passed(&self) -> bool {
         Moment::now() >= self.sent
     }
 
     /// Sends the deadline whenever a renewal has moved it, until it [has passed](Self::has_passed). It is safe to drop
     /// the future.
-    pub(crate) async fn keep_current(&mut self, remaining: impl Fn() -> Duration) {
+    pub async fn keep_current(&mut self, remaining: impl Fn() -> Duration) {
         loop {
             let renewed = deadline(&remaining);
             // The clock is read after sending: if it is still in time, the supervisor cannot have missed the message.

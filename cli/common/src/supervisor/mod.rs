@@ -1,19 +1,24 @@
-//! The hidden command `d-engine supervise`: the parent of a command that runs under a lock.
+//! The hidden command `supervise`: the parent of a command that must not outlive a lock or a leadership.
 //!
 //! ```text
-//! d-engine lock ── d-engine supervise ── the command ── what it starts
+//! the holder: d-engine lock, d-engine-lead agent ── supervise ── the command ── what it starts
 //! ```
 //!
-//! It gets SIGTERM from `lock` when the command must end, and also when `lock` is gone, whatever ended it. Then this
-//! process ends all its descendants: by SIGTERM, and by SIGKILL once the grace period is over. On Linux, orphans of the
-//! command become children of this process, so none escapes, and if this process is killed, `lock` takes its place.
+//! It gets SIGTERM from the holder when the command must end, and also when the holder is gone, whatever ended it. Then
+//! this process ends all its descendants: by SIGTERM, and by SIGKILL once the grace period is over. On Linux, orphans
+//! of the command become children of this process, so none escapes.
 //!
-//! A `lock` that is stopped sends no signal. So this process also ends the command when the lock's
-//! [deadline](crate::lock_deadline) passes, and job control does not stop it.
+//! A holder that is stopped sends no signal. So this process also ends the command when the lock's [`deadline`] passes,
+//! and job control does not stop it.
 
-use std::ffi::OsString;
+pub mod deadline;
+mod descendants;
+
+use std::ffi::{OsStr, OsString};
+use std::io;
 use std::os::fd::OwnedFd;
-use std::process::{Command, ExitCode};
+use std::os::unix::process::CommandExt;
+use std::process::{Child, Command, ExitCode};
 use std::time::Duration;
 
 use clap::Args;
@@ -23,16 +28,19 @@ use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getppid, kill_proces
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::descendants::descendants;
-use crate::failure::Failure;
-use crate::lock_deadline::{self, CLOCK_CHECK_INTERVAL};
-use crate::signals::{EndSignals, StopRequest, TERMINATE};
+use crate::signals::{StopRequest, is_ignored};
+use crate::units::format_duration;
+use deadline::CLOCK_CHECK_INTERVAL;
+use descendants::descendants;
 
+/// The exit code if the command had to end before it started: that of a command which SIGTERM ended.
+const TERMINATED: u8 = 128 + 15;
 /// How often to look again at what no signal reports, such as a process that was started while others were killed.
 const PACE: Duration = Duration::from_millis(20);
 
+/// The arguments that [`command`] passes.
 #[derive(Debug, Args)]
-pub(crate) struct SuperviseArgs {
+pub struct SuperviseArgs {
     /// The process that holds what the command needs
     #[arg(long)]
     holder: i32,
@@ -44,29 +52,92 @@ pub(crate) struct SuperviseArgs {
     command: Vec<OsString>,
 }
 
+/// Why a command could not be supervised.
+#[derive(Debug, thiserror::Error)]
+pub enum SuperviseError {
+    /// The command did not start.
+    #[error("cannot run {program}: {source}")]
+    Command {
+        /// The program.
+        program: String,
+        /// What the operating system says.
+        source: io::Error,
+    },
+    /// Another operation of the operating system failed.
+    #[error("{what}: {source}")]
+    Io {
+        /// What was tried.
+        what: &'static str,
+        /// What the operating system says.
+        source: io::Error,
+    },
+}
+
+impl SuperviseError {
+    fn io(what: &'static str) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self::Io { what, source }
+    }
+}
+
+/// For the holder: this binary, called `name`, as the supervisor of the command `words`.
+///
+/// The binary must pass its subcommand `supervise` to [`run`]. Set the standard input from [`deadline::Sender::open`],
+/// and start it on a thread that outlives it: Linux reports the end of that thread as the end of the holder.
+///
+/// # Errors
+/// If the path of this binary is unknown.
+pub fn command(name: &str, grace: Duration, words: &[impl AsRef<OsStr>]) -> io::Result<Command> {
+    // On Linux this path stays valid if the program's file is replaced while it runs.
+    let program = if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { std::env::current_exe()? };
+    let mut command = Command::new(program);
+    command
+        .arg0(name)
+        .args(["supervise", "--holder", &std::process::id().to_string()])
+        .args(["--grace", &format_duration(grace.max(Duration::from_millis(1)))])
+        .arg("--")
+        .args(words);
+    Ok(command)
+}
+
+/// For the holder: asks the supervisor to end the command; asked again, it does so at once. It must not have been
+/// reaped yet, so that its process id is still its own.
+pub fn end(supervisor: &Child) {
+    // It may have been stopped.
+    for signal in [Signal::TERM, Signal::CONT] {
+        let _ = kill_process(Pid::from_child(supervisor), signal);
+    }
+}
+
 /// Runs the command, and ends with its exit code.
-pub(crate) async fn run(args: SuperviseArgs) -> Result<ExitCode, Failure> {
-    // From here on only SIGTERM ends this process: what Ctrl-C means is decided by the command and `lock`.
-    EndSignals::listen()?;
-    let mut terminate = signal(SignalKind::terminate()).map_err(Failure::io("cannot listen for signals"))?;
-    let mut changes = signal(SignalKind::child()).map_err(Failure::io("cannot listen for signals"))?;
+///
+/// # Errors
+/// If the command cannot be started, or could not be supervised.
+pub async fn run(args: SuperviseArgs) -> Result<ExitCode, SuperviseError> {
+    // From here on only SIGTERM ends this process: what Ctrl-C means is decided by the command and the holder.
+    for kind in [SignalKind::hangup(), SignalKind::interrupt(), SignalKind::quit()] {
+        if !is_ignored(kind) {
+            drop(signal(kind).map_err(SuperviseError::io("cannot listen for signals"))?);
+        }
+    }
+    let mut terminate = signal(SignalKind::terminate()).map_err(SuperviseError::io("cannot listen for signals"))?;
+    let mut changes = signal(SignalKind::child()).map_err(SuperviseError::io("cannot listen for signals"))?;
     adopt_orphans()?;
     end_with_parent()?;
     let is_orphan = || getppid() != Pid::from_raw(args.holder);
     if is_orphan() {
-        return Err(Failure::Interrupted { signal: TERMINATE });
+        return Ok(ExitCode::from(TERMINATED));
     }
     let (mut deadline, input) =
-        lock_deadline::Receiver::open().map_err(Failure::io("cannot receive the lock's deadline"))?;
+        deadline::Receiver::open().map_err(SuperviseError::io("cannot receive the lock's deadline"))?;
     if deadline.remaining().is_zero() {
-        return Err(Failure::Interrupted { signal: TERMINATE });
+        return Ok(ExitCode::from(TERMINATED));
     }
     let command = start(&args.command, input)?;
     // Only now, so that the command inherits these signals as they were. The handlers outlast the streams.
     for stop in [Signal::TSTP, Signal::TTIN, Signal::TTOU] {
         if let Err(error) = signal(SignalKind::from_raw(stop.as_raw())) {
             kill_descendants().await?;
-            return Err(Failure::io("cannot listen for signals")(error));
+            return Err(SuperviseError::io("cannot listen for signals")(error));
         }
     }
     // Nobody renews the lock of an orphan, whose command must be gone before another client can have it.
@@ -122,12 +193,13 @@ pub(crate) async fn run(args: SuperviseArgs) -> Result<ExitCode, Failure> {
     }
 }
 
-fn start(words: &[OsString], input: OwnedFd) -> Result<Pid, Failure> {
-    let (program, arguments) =
-        words.split_first().ok_or_else(|| Failure::Usage("a command is missing after --".to_owned()))?;
+fn start(words: &[OsString], input: OwnedFd) -> Result<Pid, SuperviseError> {
+    let (program, arguments) = words
+        .split_first()
+        .ok_or_else(|| SuperviseError::io("a command is missing after --")(io::ErrorKind::InvalidInput.into()))?;
     let started = Command::new(program).args(arguments).stdin(input).spawn();
-    let child =
-        started.map_err(|source| Failure::Command { program: program.to_string_lossy().into_owned(), source })?;
+    let child = started
+        .map_err(|source| SuperviseError::Command { program: program.to_string_lossy().into_owned(), source })?;
     Ok(Pid::from_child(&child))
 }
 
@@ -138,8 +210,11 @@ fn exit_code(status: WaitStatus) -> u8 {
 }
 
 /// Ends everything below this process at once, and waits until it is gone.
-pub(crate) async fn kill_descendants() -> Result<(), Failure> {
-    let mut changes = signal(SignalKind::child()).map_err(Failure::io("cannot listen for signals"))?;
+///
+/// # Errors
+/// If this process cannot listen for signals.
+pub async fn kill_descendants() -> Result<(), SuperviseError> {
+    let mut changes = signal(SignalKind::child()).map_err(SuperviseError::io("cannot listen for signals"))?;
     while !reap(|_, _| {}) {
         signal_descendants(Signal::KILL, None);
         // A process that was started meanwhile may be missing from the list.
@@ -170,23 +245,26 @@ fn signal_descendants(signal: Signal, command: Option<Pid>) {
 }
 
 /// On Linux, makes this process the parent of all orphans among its descendants.
-pub(crate) fn adopt_orphans() -> Result<(), Failure> {
+///
+/// # Errors
+/// If the kernel rejects that.
+pub fn adopt_orphans() -> Result<(), SuperviseError> {
     #[cfg(target_os = "linux")]
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))
-        .map_err(|error| Failure::io("cannot become the parent of orphaned processes")(error.into()))?;
+        .map_err(|error| SuperviseError::io("cannot become the parent of orphaned processes")(error.into()))?;
     Ok(())
 }
 
 /// Has the kernel send SIGTERM to this process when its parent is gone.
 #[cfg(target_os = "linux")]
-fn end_with_parent() -> Result<(), Failure> {
+fn end_with_parent() -> Result<(), SuperviseError> {
     rustix::process::set_parent_process_death_signal(Some(Signal::TERM))
-        .map_err(|error| Failure::io("cannot ask for a signal at the end of the parent process")(error.into()))
+        .map_err(|error| SuperviseError::io("cannot ask for a signal at the end of the parent process")(error.into()))
 }
 
 /// Sends SIGTERM to this process when its parent is gone.
 #[cfg(not(target_os = "linux"))]
-fn end_with_parent() -> Result<(), Failure> {
+fn end_with_parent() -> Result<(), SuperviseError> {
     let parent = getppid();
     tokio::spawn(async move {
         while getppid() == parent {
