@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"net"
 	"os"
 	"os/exec"
@@ -129,30 +130,97 @@ func TestAnswersFollowTheStoreAndGoOnWithoutIt(t *testing.T) {
 	}
 }
 
-func TestTheZoneIsReadAgainOnceTheStoreIsBack(t *testing.T) {
-	cluster := denginetest.Start(t)
-	if _, err := cluster.Client(t).Put(t.Context(), "dns/www.example.test/A", []byte("60 192.0.2.1")); err != nil {
-		t.Fatal(err)
-	}
-	client, err := dengine.New(dengine.Config{Endpoints: cluster.Endpoints, CallTimeout: 200 * time.Millisecond})
+// Writes keys with their values.
+func store(t *testing.T, endpoints []string, values map[string]string) {
+	t.Helper()
+	client, err := dengine.New(dengine.Config{Endpoints: endpoints, CallTimeout: time.Minute})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer client.Close()
-
-	cluster.Kill(0)
-	zone := NewZone("example.test")
-	loaded := make(chan error)
-	go func() {
-		_, err := zone.Reload(t.Context(), client)
-		loaded <- err
-	}()
-	for client.Stats().Failures == 0 {
-		<-time.After(10 * time.Millisecond)
+	for key, value := range values {
+		if _, err := client.Put(t.Context(), key, []byte(value)); err != nil {
+			t.Fatal(err)
+		}
 	}
-	cluster.Restart(t, 0)
-	if err := <-loaded; err != nil || len(zone.sets) != 1 {
-		t.Errorf("%v, %v", err, zone.sets)
+}
+
+func TestTheZoneOfAReplacedClusterIsServed(t *testing.T) {
+	cluster := denginetest.Start(t)
+	store(t, cluster.Endpoints, map[string]string{"dns/old.example.test/A": "60 192.0.2.1"})
+	server := start(t, cluster)
+	server.says(t, "old.example.test A", "192.0.2.1")
+	cluster.Kill(0)
+
+	next := exec.CommandContext(t.Context(), cmp.Or(os.Getenv("D_ENGINE_PROGRAM"), "d-engine"),
+		"server", "--dev", "--listen-address", cluster.Endpoints[0])
+	next.Env = append(os.Environ(), "TMPDIR="+t.TempDir())
+	if err := next.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = next.Wait() })
+	store(t, cluster.Endpoints, map[string]string{"dns/new.example.test/A": "60 192.0.2.2"})
+	server.says(t, "new.example.test A", "192.0.2.2")
+	server.says(t, "old.example.test A")
+}
+
+func TestWildcardsAndLargeSetsAreServed(t *testing.T) {
+	addresses := func(count int) string {
+		var lines strings.Builder
+		for i := range count {
+			fmt.Fprintf(&lines, "60 10.0.%d.%d\n", i/250, i%250)
+		}
+		return lines.String()
+	}
+	cluster := denginetest.Start(t)
+	store(t, cluster.Endpoints, map[string]string{
+		"dns/*.apps.example.test/A":      "60 192.0.2.1",
+		"dns/a.own.apps.example.test/A":  "60 192.0.2.2",
+		"dns/*.alias.example.test/CNAME": "60 shop.apps.example.test.",
+		"dns/large.example.test/A":       addresses(3000),
+		"dns/huge.example.test/A":        addresses(5000),
+	})
+	server := start(t, cluster)
+	server.says(t, "+tcp x.alias.example.test A", "192.0.2.1", "shop.apps.example.test.")
+	for question, expected := range map[string]string{
+		"+noall +answer a.b.apps.example.test A": "a.b.apps.example.test.",
+		"shop.apps.example.test AAAA":            "status: NOERROR",
+		"own.apps.example.test A":                "ANSWER: 0",
+		"b.own.apps.example.test A":              "status: NXDOMAIN",
+		"large.example.test A":                   "ANSWER: 3000",
+		"+tcp huge.example.test A":               "status: SERVFAIL",
+	} {
+		if said := server.dig(t, strings.Fields(question)...); !strings.Contains(said, expected) {
+			t.Errorf("%s: not %q:\n%.1000s", question, expected, said)
+		}
+	}
+}
+
+func TestDeletingOneSpellingKeepsTheOther(t *testing.T) {
+	keys := []string{"dns/WWW.example.test./a", "dns/www.example.test/A"}
+	for deleted := range keys {
+		zone := NewZone("example.test")
+		for i, key := range keys {
+			zone.set(key, fmt.Appendf(nil, "60 192.0.2.%d", i))
+		}
+		zone.set(keys[deleted], nil)
+		records := zone.sets[recordSet{"www.example.test.", dns.TypeA}]
+		if len(records) != 1 || dns.Field(records[0], 1) != fmt.Sprintf("192.0.2.%d", 1-deleted) {
+			t.Errorf("without %s: %v", keys[deleted], records)
+		}
+	}
+}
+
+func TestARecordNeedsData(t *testing.T) {
+	for _, kind := range []uint16{dns.TypeTXT, dns.TypeMX, dns.TypeCNAME} {
+		for _, value := range []string{"60 ", "60 ; comment", "60 ( )"} {
+			if records, err := parse(recordSet{"www.example.test.", kind}, value); err == nil {
+				t.Errorf("%q: %v", value, records)
+			}
+		}
+	}
+	if _, err := parse(recordSet{"www.example.test.", dns.TypeTXT}, `60 ""`); err != nil {
+		t.Errorf("an empty string is data: %v", err)
 	}
 }
 

@@ -33,23 +33,19 @@ func main() {
 
 // Serves until the context ends.
 func serve(parent context.Context, origin, listen string) error {
-	client, err := dengine.New(dengine.Config{Logger: slog.Default()})
-	if err != nil {
-		return err
-	}
-	defer client.Close()
-
-	// Do not answer before the zone is known: an empty one would deny every name.
-	zone := NewZone(origin)
-	watch, err := zone.Load(parent, client)
-	if err != nil {
-		return err
-	}
 	ctx, stop := context.WithCancelCause(parent)
 	defer stop(nil)
-	go func() { stop(zone.Follow(ctx, client, watch)) }()
+	zone := NewZone(origin)
+	known, loaded := context.WithCancel(ctx)
+	defer loaded()
+	go func() { stop(follow(ctx, dengine.Config{Logger: slog.Default()}, zone, loaded)) }()
+	// Do not answer before the zone is known: an empty one would deny every name.
+	<-known.Done()
 
 	for _, network := range []string{"udp", "tcp"} {
+		if ctx.Err() != nil {
+			break
+		}
 		started := make(chan struct{})
 		server := &dns.Server{Addr: listen, Net: network, Handler: zone, NotifyStartedFunc: func() { close(started) }}
 		go func() { stop(server.ListenAndServe()) }()

@@ -1,14 +1,13 @@
 package main
 
 import (
-	"context"
-	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
-	"time"
 
 	dengine "d-engine.example/d-engine.git/go"
 	"github.com/miekg/dns"
@@ -20,15 +19,15 @@ const prefix = "dns/"
 // How long resolvers may cache that a name does not exist, in seconds.
 const negativeTTL = 5
 
-// Pause before the store is asked again.
-const pause = time.Second
-
 // Zone is a copy of a zone's records in memory, from which all answers are made.
 type Zone struct {
 	origin string
 	soa    dns.RR
 
-	mu   sync.RWMutex
+	mu sync.RWMutex
+	// The records of each valid key. Several keys can spell one set, such as with and without the final dot.
+	spellings map[recordSet]map[string][]dns.RR
+	// The records that are served: those of the first spelling in byte order, whatever the order of the writes.
 	sets map[recordSet][]dns.RR
 	// The number of record sets at each name and below it. A name without any does not exist.
 	names map[string]int
@@ -46,59 +45,30 @@ func NewZone(origin string) *Zone {
 		Hdr: dns.RR_Header{Name: origin, Rrtype: dns.TypeSOA, Class: dns.ClassINET, Ttl: negativeTTL},
 		Ns:  origin, Mbox: origin, Serial: 1, Refresh: 3600, Retry: 600, Expire: 86400, Minttl: negativeTTL,
 	}
-	return &Zone{origin: origin, soa: soa, sets: map[recordSet][]dns.RR{}, names: map[string]int{}}
+	return &Zone{
+		origin: origin, soa: soa,
+		spellings: map[recordSet]map[string][]dns.RR{}, sets: map[recordSet][]dns.RR{}, names: map[string]int{},
+	}
 }
 
-// Load replaces the records by those in the store, and returns the watch of every change after them.
-func (z *Zone) Load(ctx context.Context, client *dengine.Client) (*dengine.Watch, error) {
-	kvs, watch, err := client.WatchFromSnapshot(ctx, dengine.Prefix(prefix))
-	if err != nil {
-		return nil, err
-	}
+// Replace replaces all records at once.
+func (z *Zone) Replace(kvs []*dengine.KeyValue) {
 	z.mu.Lock()
 	defer z.mu.Unlock()
+	clear(z.spellings)
 	clear(z.sets)
 	clear(z.names)
 	for _, kv := range kvs {
 		z.set(kv.Key, kv.Value)
 	}
-	return watch, nil
 }
 
-// Reload does the same, and retries while the store cannot serve. Until then the old records stay.
-func (z *Zone) Reload(ctx context.Context, client *dengine.Client) (*dengine.Watch, error) {
-	for {
-		watch, err := z.Load(ctx, client)
-		if err == nil || ctx.Err() != nil || errors.Is(err, dengine.ErrWrongCluster) || errors.Is(err, dengine.ErrClosed) {
-			return watch, err
-		}
-		slog.Warn("the zone stays what it was", "problem", err)
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
-		}
-	}
-}
-
-// Follow applies changes as they come, until the context ends. While the cluster is down there are none, and the watch
-// resumes when it is back.
-func (z *Zone) Follow(ctx context.Context, client *dengine.Client, watch *dengine.Watch) error {
-	for {
-		update, err := watch.Next(ctx)
-		if errors.Is(err, dengine.ErrCompacted) {
-			// The watch was cut off for longer than the store keeps its history. The zone answers meanwhile.
-			if watch, err = z.Reload(ctx, client); err == nil {
-				continue
-			}
-		}
-		if err != nil {
-			return err
-		}
-		z.mu.Lock()
-		for _, event := range update.Events {
-			z.set(event.KV.Key, event.KV.Value)
-		}
-		z.mu.Unlock()
+// Apply applies the events of one update at once, so that no query sees a part of a transaction.
+func (z *Zone) Apply(events []dengine.Event) {
+	z.mu.Lock()
+	defer z.mu.Unlock()
+	for _, event := range events {
+		z.set(event.KV.Key, event.KV.Value)
 	}
 }
 
@@ -113,12 +83,26 @@ func (z *Zone) set(key string, value []byte) {
 	if err != nil {
 		slog.Warn("left out", "key", key, "problem", err)
 	}
-	z.count(set.name, len(records) > 0, len(z.sets[set]) > 0)
-	if len(records) > 0 {
-		z.sets[set] = records
-	} else {
-		delete(z.sets, set)
+	spellings := z.spellings[set]
+	if spellings == nil {
+		spellings = map[string][]dns.RR{}
 	}
+	if len(records) > 0 {
+		spellings[key] = records
+	} else {
+		delete(spellings, key)
+	}
+	z.count(set.name, len(spellings) > 0, len(z.sets[set]) > 0)
+	if len(spellings) == 0 {
+		delete(z.spellings, set)
+		delete(z.sets, set)
+		return
+	}
+	keys := slices.Sorted(maps.Keys(spellings))
+	if len(keys) > 1 {
+		slog.Warn("several keys name one record set", "served", keys[0], "ignored", keys[1:])
+	}
+	z.spellings[set], z.sets[set] = spellings, spellings[keys[0]]
 }
 
 func (z *Zone) count(name string, is, was bool) {
@@ -128,11 +112,17 @@ func (z *Zone) count(name string, is, was bool) {
 	} else if was && !is {
 		change = -1
 	}
-	for ; name != z.origin && name != ""; name = name[strings.Index(name, ".")+1:] {
+	for ; name != z.origin && name != ""; name = parentOf(name) {
 		if z.names[name] += change; z.names[name] == 0 {
 			delete(z.names, name)
 		}
 	}
+}
+
+// The name without its first label. The root is the empty string.
+func parentOf(name string) string {
+	next, _ := dns.NextLabel(name, 0)
+	return name[next:]
 }
 
 func parse(set recordSet, lines string) ([]dns.RR, error) {
@@ -154,6 +144,13 @@ func parse(set recordSet, lines string) ([]dns.RR, error) {
 			return nil, fmt.Errorf("%q is no data of such a record", data)
 		}
 		record.Header().Name = set.name
+		// The parser accepts a record without data, which only a dynamic update may contain.
+		if _, err := dns.PackRR(record, make([]byte, dns.Len(record)+1), 0, nil, false); err != nil {
+			return nil, err
+		}
+		if data == "" || record.Header().Rdlength == 0 {
+			return nil, fmt.Errorf("%q has no record data", strings.TrimSpace(line))
+		}
 		records = append(records, record)
 	}
 	return records, nil
@@ -174,6 +171,10 @@ func (z *Zone) ServeDNS(to dns.ResponseWriter, request *dns.Msg) {
 			answer.SetEdns0(dns.DefaultMsgSize, false)
 		}
 		answer.Truncate(size)
+	} else if answer.Truncate(dns.MaxMsgSize); answer.Truncated {
+		// Truncate has tried compression, and there is no larger transport that the resolver could turn to.
+		slog.Warn("the response exceeds 64 KiB: remove records", "name", request.Question[0].Name)
+		answer = new(dns.Msg).SetRcode(request, dns.RcodeServerFailure)
 	}
 	if err := to.WriteMsg(answer); err != nil {
 		slog.Debug("cannot send the response", "to", to.RemoteAddr(), "problem", err)
@@ -197,22 +198,51 @@ func (z *Zone) answer(answer *dns.Msg, question dns.Question) {
 			answer.Answer = append(answer.Answer, z.soa)
 			return
 		}
-		if records := z.sets[recordSet{name, question.Qtype}]; len(records) > 0 {
-			answer.Answer = append(answer.Answer, records...)
+		source := z.source(name)
+		if records := z.sets[recordSet{source, question.Qtype}]; len(records) > 0 {
+			answer.Answer = appendAs(answer.Answer, name, records)
 			return
 		}
-		alias := z.sets[recordSet{name, dns.TypeCNAME}]
+		alias := z.sets[recordSet{source, dns.TypeCNAME}]
 		if len(alias) == 0 {
 			break
 		}
-		answer.Answer = append(answer.Answer, alias[0])
+		answer.Answer = appendAs(answer.Answer, name, alias[:1])
 		name = dns.CanonicalName(alias[0].(*dns.CNAME).Target)
 		if !dns.IsSubDomain(z.origin, name) {
 			return
 		}
 	}
-	if name != z.origin && z.names[name] == 0 {
+	if !z.exists(z.source(name)) {
 		answer.Rcode = dns.RcodeNameError
 	}
 	answer.Ns = append(answer.Ns, z.soa)
+}
+
+func (z *Zone) exists(name string) bool {
+	return name == z.origin || name == "" || z.names[name] > 0
+}
+
+// The name whose records answer for this one: itself if it exists, or else the wildcard below its closest ancestor that
+// exists (RFC 4592).
+func (z *Zone) source(name string) string {
+	if z.exists(name) {
+		return name
+	}
+	for !z.exists(name) {
+		name = parentOf(name)
+	}
+	return "*." + name
+}
+
+// Appends the records under this name, which differs from their own if they are a wildcard's.
+func appendAs(answer []dns.RR, name string, records []dns.RR) []dns.RR {
+	for _, record := range records {
+		if record.Header().Name != name {
+			record = dns.Copy(record)
+			record.Header().Name = name
+		}
+		answer = append(answer, record)
+	}
+	return answer
 }

@@ -44,21 +44,31 @@ def watch(client: d_engine.Client, name: str, known: set[bytes]) -> None:
                         print(f"- {key.decode()}", flush=True)
 
 
+def run(client: d_engine.Client, known: set[bytes]) -> None:
+    """Does what the command line says, and retries after errors until the cluster is restored or replaced."""
+    while True:
+        try:
+            match sys.argv[1:]:
+                case ["register", name, instance, address]:
+                    register(client, name, instance, address)
+                case ["watch", name]:
+                    watch(client, name, known)
+                case _:
+                    sys.exit(__doc__)
+        except (d_engine.InvalidArgument, d_engine.Closed):
+            # A retry would not help.
+            raise
+        except d_engine.Error as error:
+            print(error, file=sys.stderr)
+            time.sleep(1)
+            if isinstance(error, d_engine.WrongCluster):
+                return
+
+
 if __name__ == "__main__":
     known: set[bytes] = set()
-    with suppress(KeyboardInterrupt), d_engine.Client() as cluster:
+    with suppress(KeyboardInterrupt):
         while True:
-            try:
-                match sys.argv[1:]:
-                    case ["register", name, instance, address]:
-                        register(cluster, name, instance, address)
-                    case ["watch", name]:
-                        watch(cluster, name, known)
-                    case _:
-                        sys.exit(__doc__)
-            except (d_engine.InvalidArgument, d_engine.WrongCluster, d_engine.Closed):
-                # A retry would not help.
-                raise
-            except d_engine.Error as error:
-                print(error, file=sys.stderr)
-                time.sleep(1)
+            # A client belongs to one cluster. After a restore, start over with a new client.
+            with d_engine.Client() as cluster:
+                run(cluster, known)

@@ -39,17 +39,21 @@ const stop = new AbortController();
 const { signal } = stop;
 process.once("SIGINT", () => stop.abort());
 
-await using client = new Client();
 const known = new Set<string>();
 while (!signal.aborted) {
-  try {
-    if (address === undefined) await watch(client, `services/${name}/`, known, signal);
-    else await register(client, `services/${name}/${instance}`, address, signal);
-  } catch (error) {
-    // A retry would not help.
-    if (!(error instanceof DEngineError) || ["InvalidArgument", "WrongCluster"].includes(error.code)) throw error;
-    if (signal.aborted) break;
-    console.error(error.message);
-    await setTimeout(1000);
+  await using client = new Client();
+  while (!signal.aborted) {
+    try {
+      if (address === undefined) await watch(client, `services/${name}/`, known, signal);
+      else await register(client, `services/${name}/${instance}`, address, signal);
+    } catch (error) {
+      // A retry would not help.
+      if (!(error instanceof DEngineError) || error.code === "InvalidArgument") throw error;
+      if (signal.aborted) break;
+      console.error(error.message);
+      await setTimeout(1000);
+      // A client belongs to one cluster. After a restore, start over with a new client.
+      if (error.code === "WrongCluster") break;
+    }
   }
 }

@@ -62,7 +62,7 @@ async fn run(cli: Cli) -> Result<(), Box<dyn Error>> {
     });
     let engine = EmbeddedEngine::start_with(&cli.config).await?;
     let client = engine.client();
-    let zone = Zone::new(cli.zone.clone());
+    let mut zone = Zone::new(cli.zone.clone());
 
     // Do not answer before the zone is known: an empty one would deny every name.
     tokio::select! {

@@ -3,6 +3,7 @@
 //! A key `dns/<name>/<type>` is one set of records; its value has a line for each record, with time to live and data.
 //! Invalid sets are logged, and count as missing.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use d_engine::prelude::*;
@@ -21,12 +22,18 @@ type Answers = InMemoryZoneHandler<TokioRuntimeProvider>;
 pub(crate) struct Zone {
     origin: Name,
     answers: Arc<Answers>,
+    /// The records of each valid key. Several keys can spell one set, such as with and without the final dot. The first
+    /// in byte order is served, whatever the order of the writes.
+    spellings: BTreeMap<RrKey, BTreeMap<Vec<u8>, Arc<RecordSet>>>,
 }
 
 impl Zone {
     pub(crate) fn new(origin: Name) -> Self {
-        let answers = Answers::empty(origin.clone(), ZoneType::Primary, AxfrPolicy::Deny);
-        Self { origin, answers: Arc::new(answers) }
+        let mut answers = Answers::empty(origin.clone(), ZoneType::Primary, AxfrPolicy::Deny);
+        // The serial number is constant, because no server copies the zone by it: all have the zone from the engine.
+        let soa = SOA::new(origin.clone(), origin.clone(), 1, 3600, 600, 86400, NEGATIVE_TTL);
+        answers.upsert_mut(Record::from_rdata(origin.clone(), NEGATIVE_TTL, RData::SOA(soa)), 1);
+        Self { origin, answers: Arc::new(answers), spellings: BTreeMap::new() }
     }
 
     /// The handler through which the DNS server gets its answers.
@@ -35,40 +42,67 @@ impl Zone {
     }
 
     /// Reads the zone as this node has it, and returns the changes after that.
-    pub(crate) async fn load(&self, client: &EmbeddedClient) -> Result<WatchReceiver, LocalClientError> {
+    pub(crate) async fn load(&mut self, client: &EmbeddedClient) -> Result<WatchReceiver, LocalClientError> {
         let listed = client.watch_from_snapshot(WatchRequest::prefix(PREFIX)).await?;
-        let mut sets = vec![self.authority()];
-        sets.extend(listed.pairs.iter().filter_map(|(key, value)| self.understand(key, Some(value))?.1));
-        let mut records = self.answers.records_mut().await;
-        records.clear();
-        records.extend(sets.into_iter().map(|set| (key_of(&set), Arc::new(set))));
+        let mut changed: BTreeSet<RrKey> = std::mem::take(&mut self.spellings).into_keys().collect();
+        changed.extend(listed.pairs.into_iter().filter_map(|(key, value)| self.stage(WatchEvent::Put(key, value))));
+        self.publish(changed).await;
         Ok(listed.watch)
     }
 
     /// Applies changes as they come, until the engine stops. Without a quorum there are none, and the watch goes on.
     pub(crate) async fn follow(
-        &self,
+        &mut self,
         client: &EmbeddedClient,
         mut changes: WatchReceiver,
     ) -> Result<(), LocalClientError> {
+        let mut changed = BTreeSet::new();
         loop {
-            let (key, value) = match changes.recv().await {
-                Some(WatchEvent::Put(key, value)) => (key, Some(value)),
-                Some(WatchEvent::Delete(key)) => (key, None),
-                None => match changes.end_reason() {
-                    Some(LocalClientError::Stopped) | None => return Ok(()),
+            tokio::select! {
+                // The events of a transaction arrive together. Publishing only when no further event is ready keeps
+                // queries from seeing a part of one.
+                biased;
+                event = changes.recv() => match (event, changes.end_reason()) {
+                    (Some(event), _) => changed.extend(self.stage(event)),
+                    (None, Some(LocalClientError::Stopped) | None) => return Ok(()),
                     // The watch was too far behind for the history that is kept.
-                    Some(_) => {
+                    (None, Some(_)) => {
+                        self.publish(std::mem::take(&mut changed)).await;
                         changes = self.load(client).await?;
-                        continue;
                     }
                 },
-            };
-            let Some((key, set)) = self.understand(&key, value.as_deref()) else { continue };
-            let mut records = self.answers.records_mut().await;
-            match set {
-                Some(set) => drop(records.insert(key, Arc::new(set))),
-                None => drop(records.remove(&key)),
+                () = std::future::ready(()), if !changed.is_empty() => self.publish(std::mem::take(&mut changed)).await,
+            }
+        }
+    }
+
+    /// Notes a change that queries do not see yet, and returns the set that it affects.
+    fn stage(&mut self, event: WatchEvent) -> Option<RrKey> {
+        let (key, value) = match event {
+            WatchEvent::Put(key, value) => (key, Some(value)),
+            WatchEvent::Delete(key) => (key, None),
+        };
+        let (name, set) = self.understand(&key, value.as_deref())?;
+        let spellings = self.spellings.entry(name.clone()).or_default();
+        match set {
+            Some(set) => drop(spellings.insert(key.to_vec(), Arc::new(set))),
+            None => drop(spellings.remove(&key[..])),
+        }
+        match spellings.len() {
+            0 => drop(self.spellings.remove(&name)),
+            1 => {}
+            keys => eprintln!("dns-embedded: {keys} keys name {} {}: serving the first", name.name, name.record_type),
+        }
+        Some(name)
+    }
+
+    /// Shows the changes of these sets to queries, all at once.
+    async fn publish(&self, changed: BTreeSet<RrKey>) {
+        let mut records = self.answers.records_mut().await;
+        for name in changed {
+            match self.spellings.get(&name).and_then(|spellings| spellings.values().next()) {
+                Some(set) => drop(records.insert(name, Arc::clone(set))),
+                None => drop(records.remove(&name)),
             }
         }
     }
@@ -89,19 +123,6 @@ impl Zone {
         });
         Some((RrKey::new(name.into(), kind), set))
     }
-
-    /// The SOA record. Its serial number is constant, because no server copies the zone by it: all have the zone from
-    /// the engine.
-    fn authority(&self) -> RecordSet {
-        let soa = SOA::new(self.origin.clone(), self.origin.clone(), 1, 3600, 600, 86400, NEGATIVE_TTL);
-        let mut set = RecordSet::new(self.origin.clone(), RecordType::SOA, 1);
-        set.insert(Record::from_rdata(self.origin.clone(), NEGATIVE_TTL, RData::SOA(soa)), 1);
-        set
-    }
-}
-
-fn key_of(set: &RecordSet) -> RrKey {
-    RrKey::new(set.name().into(), set.record_type())
 }
 
 fn parse(name: &Name, kind: RecordType, value: &[u8]) -> Result<RecordSet, String> {
@@ -111,6 +132,9 @@ fn parse(name: &Name, kind: RecordType, value: &[u8]) -> Result<RecordSet, Strin
         let (ttl, data) = line.split_once(' ').ok_or_else(|| format!("{line:?} is not a TTL followed by data"))?;
         let ttl = ttl.parse().map_err(|_| format!("{ttl:?} is not a TTL in seconds"))?;
         let data = RData::try_from_str(kind, data).map_err(|error| format!("{data:?}: {error}"))?;
+        if matches!(&data, RData::TXT(text) if text.txt_data.is_empty()) {
+            return Err(format!("{line:?} has no record data"));
+        }
         set.insert(Record::from_rdata(name.clone(), ttl, data), 0);
     }
     if set.is_empty() { Err("no records".to_owned()) } else { Ok(set) }
@@ -118,7 +142,56 @@ fn parse(name: &Name, kind: RecordType, value: &[u8]) -> Result<RecordSet, Strin
 
 #[cfg(test)]
 mod tests {
+    use d_engine_client::{Client, Op, Txn};
+    use d_engine_tests::cluster::embedded::Fleet;
+    use d_engine_tests::wait::PATIENCE;
+
     use super::*;
+
+    #[tokio::test]
+    async fn deleting_one_spelling_keeps_the_other() {
+        let keys = ["dns/WWW.example.test./A", "dns/www.example.test/A"];
+        for (deleted, left) in [(keys[0], "192.0.2.1"), (keys[1], "192.0.2.0")] {
+            let mut zone = Zone::new(Name::from_ascii("example.test.").unwrap());
+            for (number, key) in keys.into_iter().enumerate() {
+                zone.stage(WatchEvent::Put(key.into(), format!("60 192.0.2.{number}").into()));
+            }
+            let name = zone.stage(WatchEvent::Delete(deleted.into())).unwrap();
+            zone.publish([name.clone()].into()).await;
+            let records = zone.answers.records().await;
+            assert_eq!(records[&name].records_without_rrsigs().next().unwrap().data.to_string(), left);
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn queries_see_all_of_a_transaction_or_nothing() {
+        const SETS: usize = 100;
+        let fleet = Fleet::of(2).await;
+        let engine = fleet.leader().await;
+        let (client, address) = (engine.client(), engine.listen_address().unwrap().to_string());
+        let writer = Client::builder().endpoints([address]).call_timeout(PATIENCE).build().unwrap();
+        let mut zone = Zone::new(Name::from_ascii("example.test.").unwrap());
+        let changes = zone.load(&client).await.unwrap();
+        let puts = (0..SETS).map(|number| Op::put(format!("dns/n{number}.example.test/A"), "60 192.0.2.1"));
+        writer.txn(puts.fold(Txn::new(), Txn::then)).await.unwrap();
+        let answers = Arc::clone(&zone.answers);
+        let query = async {
+            loop {
+                // The lock is fair, so this gets it between any two changes.
+                let records = answers.records_mut().await;
+                if records.len() > 1 {
+                    return records.len() - 1;
+                }
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            seen = query => assert_eq!(seen, SETS),
+            ended = zone.follow(&client, changes) => panic!("{ended:?}"),
+        }
+        fleet.stop().await;
+    }
 
     fn understood(key: &str, value: &str) -> Option<Option<RecordSet>> {
         let zone = Zone::new(Name::from_ascii("example.test.").unwrap());
@@ -137,6 +210,7 @@ mod tests {
         for value in ["", "192.0.2.1", "soon 192.0.2.1", "60 www.example.test", "60 192.0.2.1\n60"] {
             assert_eq!(understood("dns/www.example.test./A", value), Some(None), "{value:?}");
         }
+        assert_eq!(understood("dns/www.example.test/TXT", "60 \"first\"\n60 "), Some(None));
         for key in ["dns/www.example.org/A", "dns/www.example.test", "dns/www.example.test/HOUSE", "services/a/A"] {
             assert_eq!(understood(key, "60 192.0.2.1"), None, "{key:?}");
         }

@@ -99,3 +99,19 @@ async fn a_watcher_sees_every_registration_and_loss_once_and_in_order() {
     assert_eq!(all.output().lines().collect::<Vec<_>>(), expected);
     assert_eq!(one.output().lines().collect::<Vec<_>>(), [put("node1", 8081), delete("node1")]);
 }
+
+#[tokio::test]
+async fn registration_and_watch_continue_after_a_restore() {
+    let mut cluster = Cluster::start(1).await;
+    let programs = Programs::of(&cluster);
+    let backup = cluster.back_up();
+    succeeds(programs.admin("register", "once", &["--endpoint", "a:1"])).await;
+    let _kept = programs.admin("register", "kept", &["--endpoint", "b:1", "--ttl", "5s"]);
+    let watcher = programs.watcher("all", &["--prefix", "services/"]);
+    let kept = format!("[PUT] {SERVICE}/kept = b:1");
+    sees(&watcher, &kept).await;
+
+    cluster.restore(&backup).await;
+    sees(&watcher, &format!("[DELETE] {SERVICE}/once")).await;
+    sees(&programs.watcher("new", &["--prefix", "services/"]), &kept).await;
+}

@@ -10,6 +10,7 @@ pub mod process;
 pub mod processes;
 pub mod programs;
 pub mod puppet;
+mod restore;
 mod servers;
 mod stable;
 pub mod transports;

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
-use d_engine_client::{Client, ErrorKind};
+use d_engine_client::{Client, ErrorKind, LeaseKeeper};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Registers instances of services
@@ -75,18 +75,18 @@ async fn main() -> ExitCode {
 }
 
 async fn run(cli: Cli) -> Result<(), Box<dyn Error>> {
-    let client = Client::builder().endpoints(&cli.endpoints).build()?;
+    let connect = || Client::builder().endpoints(&cli.endpoints).build();
     match cli.command {
         Command::Register { instance, endpoint, ttl: None } => {
-            client.put(instance.key(), &endpoint).await?;
+            connect()?.put(instance.key(), &endpoint).await?;
             println!("registered {} = {endpoint}", instance.key());
         }
         Command::Register { instance, endpoint, ttl: Some(ttl) } => {
-            stay_registered(&client, &instance.key(), &endpoint, ttl).await?;
+            stay_registered(connect, &instance.key(), &endpoint, ttl).await?;
             println!("unregistered {}", instance.key());
         }
         Command::Unregister { instance } => {
-            let deleted = client.delete(instance.key()).await?.deleted;
+            let deleted = connect()?.delete(instance.key()).await?.deleted;
             println!("{} {}", if deleted { "unregistered" } else { "was not registered:" }, instance.key());
         }
     }
@@ -95,48 +95,43 @@ async fn run(cli: Cli) -> Result<(), Box<dyn Error>> {
 
 /// Keeps the key until the program is asked to end, and removes it then. If the lease is lost meanwhile, registers
 /// again.
-async fn stay_registered(client: &Client, key: &str, endpoint: &str, ttl: Duration) -> Result<(), Box<dyn Error>> {
-    let mut asked = std::pin::pin!(asked_to_end());
-    loop {
-        let lease = tokio::select! {
-            lease = with_retry(|| client.keep_lease(ttl)) => lease?,
-            asked = &mut asked => return asked,
-        };
-        let registration = async {
-            with_retry(|| client.put(key, endpoint).lease(lease.id())).await?;
-            println!("registered {key} = {endpoint}, for as long as this process runs");
-            lease.lost().await;
-            Ok::<_, d_engine_client::Error>(())
-        };
-        let ended = tokio::select! {
-            ended = registration => ended,
-            asked = &mut asked => {
-                // Ends only this registration, even if the answer to its put is still missing, and never a later one.
-                lease.revoke().await?;
-                return asked;
+async fn stay_registered(
+    connect: impl Fn() -> Result<Client, d_engine_client::Error>,
+    key: &str,
+    endpoint: &str,
+    ttl: Duration,
+) -> Result<(), Box<dyn Error>> {
+    let mut client = connect()?;
+    let mut lease = None;
+    let registration = async {
+        loop {
+            let attempt = async {
+                let lease = lease.insert(client.keep_lease(ttl).await?);
+                client.put(key, endpoint).lease(lease.id()).await?;
+                println!("registered {key} = {endpoint}, for as long as this process runs");
+                lease.lost().await;
+                lease.check()
+            };
+            let Err(error) = attempt.await else { continue };
+            match error.kind() {
+                ErrorKind::InvalidArgument => return Err::<(), _>(error),
+                // A client belongs to one cluster. After a restore, start over with a new client.
+                ErrorKind::WrongCluster => client = connect()?,
+                _ => {}
             }
-        };
-        match ended {
-            Err(error) if error.kind() != ErrorKind::LeaseNotFound => return Err(error.into()),
-            _ => eprintln!("admin: no lease renewal for {ttl:?}; the registration has expired"),
+            eprintln!("admin: not registered: {error}");
+            tokio::time::sleep(Duration::from_secs(1)).await;
         }
+    };
+    tokio::select! {
+        failed = registration => failed?,
+        asked = asked_to_end() => asked?,
     }
-}
-
-/// Repeats the call until it succeeds, however long it takes to reach the cluster. Errors of the request itself are
-/// returned at once.
-async fn with_retry<T, C: IntoFuture<Output = Result<T, d_engine_client::Error>>>(
-    call: impl Fn() -> C,
-) -> Result<T, d_engine_client::Error> {
-    loop {
-        match call().await {
-            Err(error) if !matches!(error.kind(), ErrorKind::InvalidArgument | ErrorKind::LeaseNotFound) => {
-                eprintln!("admin: not registered yet: {error}");
-            }
-            ended => return ended,
-        }
-        tokio::time::sleep(Duration::from_secs(1)).await;
+    // Ends only this registration, even if the answer to its put is still missing, and never a later one.
+    if let Some(lease) = lease.filter(LeaseKeeper::is_alive) {
+        lease.revoke().await?;
     }
+    Ok(())
 }
 
 /// Returns after Ctrl-C or SIGTERM.
