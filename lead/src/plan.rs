@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 
 use crate::Failure;
 use crate::controller::{Reconciler, ReconcilerArguments, Resources, Settings, ask, companions, desired};
-use crate::decision::{Claims, Phase, simulate};
+use crate::decision::{Claims, Phase, Reason, simulate};
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
@@ -33,8 +33,8 @@ pub(crate) async fn table(reconciler: &Reconciler, services: Vec<Service>) -> Ta
     table.load_style(presets::NOTHING);
     table.set_header(["NAMESPACE", "SERVICE", "COMPANION", "NOW", "NEXT", "WHY"]);
     for service in services {
-        if let Some(settings) = Settings::of(&service) {
-            let [now, next, why] = outlook(reconciler, &service, &settings)
+        if let Some(settings) = Settings::of(&service, &[]) {
+            let [now, next, why] = outlook(reconciler, &service)
                 .await
                 .unwrap_or_else(|failure| ["?".to_owned(), "?".to_owned(), crate::with_causes(&*failure)]);
             let namespace = service.namespace().unwrap_or_default();
@@ -45,8 +45,12 @@ pub(crate) async fn table(reconciler: &Reconciler, services: Vec<Service>) -> Ta
 }
 
 /// Which replica is active now, which will be, and why.
-async fn outlook(reconciler: &Reconciler, service: &Service, settings: &Settings) -> Result<[String; 3], Failure> {
+async fn outlook(reconciler: &Reconciler, service: &Service) -> Result<[String; 3], Failure> {
     let companions = companions(&reconciler.kube_api, service).await?;
+    let settings = Settings::of(service, &companions).ok_or("the Service is not enabled")?;
+    if !settings.is_enabled {
+        return Ok(["none".to_owned(), "none".to_owned(), settings.problems.join("; ")]);
+    }
     let mut companion = companions.iter().find(|companion| companion.name_any() == settings.companion);
     let mut why = settings.problems.clone();
     if companion.is_none() && reconciler.kube_api.get::<Service>(service, &settings.companion).await?.is_some() {
@@ -58,7 +62,7 @@ async fn outlook(reconciler: &Reconciler, service: &Service, settings: &Settings
         }
     }
     let name = companion.map_or_else(|| settings.companion.clone(), ResourceExt::name_any);
-    let settings = &Settings { companion: name, ..settings.clone() };
+    let settings = &Settings { companion: name, ..settings };
     let record = match companion {
         Some(companion) => {
             if desired(service, settings, Some(companion)) != *companion {
@@ -84,7 +88,7 @@ async fn outlook(reconciler: &Reconciler, service: &Service, settings: &Settings
     };
     let now = names(&observed);
     let (records, _) = simulate(&mut observed, record, Timestamp::now());
-    why.extend(records.iter().filter_map(|record| {
+    why.extend(records.iter().filter(|record| record.reason != Reason::Begun).filter_map(|record| {
         let holder = &record.holder.as_ref()?.name;
         let verb = if record.phase == Phase::Active { "gets" } else { "loses" };
         Some(format!("{holder} {verb} the traffic: {}", record.reason))

@@ -1,6 +1,8 @@
 //! The companion: a Service without a selector that has the ports of its source, and the active replica as its
 //! endpoint.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use k8s_openapi::jiff::Timestamp;
@@ -23,6 +25,13 @@ const POD_UID: &str = "zen-lead.io/leader-pod-uid";
 const SWITCHED: &str = "zen-lead.io/leader-last-switch-time";
 /// The fencing token of what is published.
 pub(crate) const TOKEN: &str = "d-engine/token";
+/// The source's annotations that are in effect, as a JSON object: the valid settings, and the inherited annotations.
+const APPLIED: &str = "d-engine/applied";
+
+/// The source's annotations that were last applied to this companion.
+pub(crate) fn applied(companion: &Service) -> BTreeMap<String, String> {
+    companion.annotations().get(APPLIED).and_then(|applied| serde_json::from_str(applied).ok()).unwrap_or_default()
+}
 
 /// The name of the Service that this one is a companion of.
 pub(crate) fn source(service: &Service) -> Option<&str> {
@@ -58,10 +67,8 @@ pub(crate) fn owned_by(owner: &Service) -> OwnerReference {
 pub(crate) fn desired(source: &Service, settings: &Settings, existing: Option<&Service>) -> Service {
     let spec = source.spec.clone().unwrap_or_default();
     let mut companion = existing.cloned().unwrap_or_else(|| new(source, settings, &spec));
-    // Those of the source, which zen-lead copied.
-    if let Some(annotations) = &mut companion.metadata.annotations {
-        annotations.retain(|name, _| !settings::READ.contains(&name.as_str()));
-    }
+    // In the same write as the type, so that a load balancer never exists without its access rules.
+    inherit(&mut companion, source, settings);
     let now = companion.spec.get_or_insert_default();
     let ports = spec.ports.unwrap_or_default().into_iter().filter(|port| match &settings.ports {
         Some(names) => port.name.as_ref().is_some_and(|name| names.contains(name)),
@@ -71,7 +78,8 @@ pub(crate) fn desired(source: &Service, settings: &Settings, existing: Option<&S
     // The source's node port is in use: Kubernetes assigns another one, which is kept.
     let node_port = |port: &ServicePort| {
         let same = old.iter().find(|old| (old.port, &old.protocol) == (port.port, &port.protocol));
-        same.and_then(|old| old.node_port)
+        let is_wanted = port.node_port.is_some() || spec.allocate_load_balancer_node_ports != Some(false);
+        same.and_then(|old| old.node_port).filter(|_| is_wanted)
     };
     now.ports = Some(ports.map(|port| ServicePort { node_port: node_port(&port), ..port }).collect());
     now.selector = None;
@@ -80,9 +88,21 @@ pub(crate) fn desired(source: &Service, settings: &Settings, existing: Option<&S
     if now.type_ != spec.type_ {
         now.load_balancer_class = spec.load_balancer_class;
     }
+    now.allocate_load_balancer_node_ports = spec.allocate_load_balancer_node_ports;
     now.type_ = spec.type_;
     now.ip_family_policy = spec.ip_family_policy;
     companion
+}
+
+/// Adds, changes and removes inherited annotations. One that an operator has set only on the companion stays.
+fn inherit(companion: &mut Service, source: &Service, settings: &Settings) {
+    let (before, mut now) = (applied(companion), annotations::inherited(source));
+    let annotations = companion.annotations_mut();
+    // zen-lead copied the settings too.
+    annotations.retain(|name, _| !before.contains_key(name) && !settings::READ.contains(&name.as_str()));
+    annotations.extend(now.clone());
+    now.extend(settings.valid.clone());
+    annotations.insert(APPLIED.to_owned(), serde_json::json!(now).to_string());
 }
 
 fn new(source: &Service, settings: &Settings, spec: &ServiceSpec) -> Service {
@@ -92,7 +112,6 @@ fn new(source: &Service, settings: &Settings, spec: &ServiceSpec) -> Service {
         name: Some(settings.companion.clone()),
         namespace: source.namespace(),
         labels: Some(labels),
-        annotations: Some(annotations::inherited(source)),
         owner_references: Some(vec![owned_by(source)]),
         ..ObjectMeta::default()
     };

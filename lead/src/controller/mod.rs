@@ -165,7 +165,7 @@ async fn lead(
         affected_services(reflector::reflector(writer, watcher(watched.services, watcher_config())), move |event| {
             let affected = |service: &Service| {
                 let itself = ObjectRef::from_obj(service);
-                let takes_part = Settings::of(service).is_some() || service_states.is_known(&itself);
+                let takes_part = Settings::of(service, &[]).is_some() || service_states.is_known(&itself);
                 of_companion(service).into_iter().chain(takes_part.then_some(itself))
             };
             match event {

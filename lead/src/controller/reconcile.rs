@@ -24,7 +24,7 @@ use super::service_states::ServiceStates;
 use super::settings::{LeaderSource, Settings};
 use super::slices::{self, ADDRESS_FAMILIES};
 use super::store::{Store, Stored};
-use crate::decision::{Claims, Observed, Phase, PodRef, Record, Step, decide};
+use crate::decision::{Claims, Observed, Phase, PodRef, Reason, Record, Step, decide};
 
 /// How many steps one reconciliation may take, such as to withdraw the old replica and publish the next one.
 const STEPS_MAX: usize = 8;
@@ -87,6 +87,7 @@ impl Resources {
             replicas: self.pods.iter().map(pods::replica).collect(),
             claims,
             published: slices::published(&self.slices, &settings.companion),
+            announced_token: self.companions.iter().map(companion::token).max().unwrap_or_default(),
             policy: settings.policy,
         }
     }
@@ -182,19 +183,28 @@ fn refused(error: &Error) -> (&'static str, String) {
     (REFUSED, format!("the companion Service is unchanged: {}", crate::with_causes(error)))
 }
 
+/// The end of an event's text, which names the annotations that the companion's load balancer does not inherit.
+fn left_out(source: &Service) -> String {
+    match annotations::left_out(source).join(", ") {
+        names if names.is_empty() => names,
+        names => format!("; if its load balancer needs these annotations too, set them on it: {names}"),
+    }
+}
+
 impl Reconciler {
     /// Returns `None` if the Service is gone or does not take part; then nothing is left that was made for it.
     async fn reconcile_once(&self, known: &Service) -> Result<Option<Duration>, Error> {
         let Some(source) = self.kube_api.get::<Service>(known, &known.name_any()).await? else { return Ok(None) };
-        match Settings::of(&source) {
-            Some(settings) => self.lead(&source, &settings).await.map(Some),
-            None => self.clean_up(&source).await.map(|()| None),
+        let companions = companions(&self.kube_api, &source).await?;
+        match Settings::of(&source, &companions) {
+            Some(settings) => self.lead(&source, &settings, companions).await.map(Some),
+            None => self.clean_up(&source, companions).await.map(|()| None),
         }
     }
 
     /// Decides and carries out one step after the other, until all is as decided. Returns when to reconcile again.
-    async fn lead(&self, source: &Service, settings: &Settings) -> Result<Duration, Error> {
-        let Some(mut current) = self.observe(source, settings).await? else { return Ok(self.resync) };
+    async fn lead(&self, source: &Service, settings: &Settings, companions: Vec<Service>) -> Result<Duration, Error> {
+        let Some(mut current) = self.observe(source, settings, companions).await? else { return Ok(self.resync) };
         for _ in 0..STEPS_MAX {
             let plan = decide(&current.observed, current.stored.record.as_ref(), Timestamp::now());
             match plan.step {
@@ -223,10 +233,18 @@ impl Reconciler {
 
     /// Brings the companion up to date, then reads what a decision depends on. Returns `None` if there is no companion
     /// that could lead to a replica; a warning says why.
-    async fn observe(&self, source: &Service, settings: &Settings) -> Result<Option<Reconciliation>, Error> {
+    async fn observe(
+        &self,
+        source: &Service,
+        settings: &Settings,
+        mut companions: Vec<Service>,
+    ) -> Result<Option<Reconciliation>, Error> {
         let mut warnings: Warnings =
             settings.problems.iter().map(|problem| ("InvalidAnnotation", problem.clone())).collect();
-        let mut companions = companions(&self.kube_api, source).await?;
+        if !settings.is_enabled {
+            self.warn(source, warnings).await;
+            return Ok(None);
+        }
         let selector = selector(source);
         if selector.is_empty() {
             warnings.insert((
@@ -337,7 +355,20 @@ impl Reconciler {
         let desired = companion::desired(source, settings, Some(existing));
         if desired != *existing {
             let changed = self.kube_api.replace(source, &desired).await;
+            let type_of = |service: &Service| service.spec.as_ref().and_then(|spec| spec.type_.clone());
+            if changed.is_ok() && type_of(&desired) != type_of(existing) {
+                let text = format!("changed the type of the Service {}{}", existing.name_any(), left_out(source));
+                self.publish_event(source, EventType::Normal, "LeaderServiceChanged", text).await;
+            }
             *existing = or_unchanged(changed, existing, warnings)?;
+        }
+        let class_of = |service: &Service| service.spec.as_ref().and_then(|spec| spec.load_balancer_class.clone());
+        if class_of(source).is_some() && class_of(source) != class_of(&desired) {
+            let text = format!(
+                "the Service {} has another loadBalancerClass, which cannot be changed: delete it to have it recreated",
+                existing.name_any()
+            );
+            warnings.insert(("LeaderServiceClassDiffers", text));
         }
         Ok(Some(existing.clone()))
     }
@@ -357,12 +388,7 @@ impl Reconciler {
             }
             created => created?,
         };
-        let mut text = format!("created the Service {}", settings.companion);
-        let left_out = annotations::left_out(source);
-        if !left_out.is_empty() {
-            let names = left_out.join(", ");
-            text += &format!("; if its load balancer needs these annotations too, set them on it: {names}");
-        }
+        let text = format!("created the Service {}{}", settings.companion, left_out(source));
         self.publish_event(source, EventType::Normal, "LeaderServiceCreated", text).await;
         Ok(Some(made))
     }
@@ -452,7 +478,7 @@ impl Reconciler {
         let name = record.holder.as_ref().map(|holder| holder.name.as_str());
         let (token, phase, reason) = (record.token, record.phase, record.reason);
         tracing::info!(service = source.name_any(), namespace = source.namespace(), token, ?phase, pod = name, %reason, "decided");
-        if phase == Phase::Withdrawn && name.is_some() {
+        if phase == Phase::Withdrawn && reason != Reason::Begun {
             self.kube_api.metrics.lost(source, reason.word());
             self.service_states.with(source, |state| state.lost = Some((Instant::now(), reason)));
         }
@@ -550,8 +576,7 @@ impl Reconciler {
     }
 
     /// Removes what was made for a Service that does not take part any more.
-    async fn clean_up(&self, source: &Service) -> Result<(), Error> {
-        let companions = companions(&self.kube_api, source).await?;
+    async fn clean_up(&self, source: &Service, companions: Vec<Service>) -> Result<(), Error> {
         let resources = Resources::load(&self.kube_api, source, companions).await?;
         for slice in &resources.slices {
             self.kube_api.delete(source, slice).await?;

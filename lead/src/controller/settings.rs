@@ -1,5 +1,6 @@
 //! What the owner of a Service asks for, in its annotations.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use d_engine_common::text;
@@ -38,12 +39,16 @@ pub(crate) const READ: [&str; 10] = [
 /// How the traffic of a Service is routed.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Settings {
+    /// False if `enabled` is invalid and there is no companion yet. None is created then.
+    pub(crate) is_enabled: bool,
     /// The name of the companion Service.
     pub(crate) companion: String,
     pub(crate) policy: Policy,
     pub(crate) leader_source: LeaderSource,
     /// The names of the ports that the companion has; `None`: all.
     pub(crate) ports: Option<Vec<String>>,
+    /// The values to fall back on if an annotation becomes invalid.
+    pub(crate) valid: BTreeMap<String, String>,
     /// Annotations that cannot be read, each with what is expected.
     pub(crate) problems: Vec<String>,
 }
@@ -74,83 +79,102 @@ pub(crate) struct Probe {
 }
 
 impl Settings {
-    /// `None` if the Service does not take part.
-    pub(crate) fn of(service: &Service) -> Option<Self> {
-        let given = |name: &str| {
-            service.annotations().get(name).map(|value| text::trim(value)).filter(|value| !value.is_empty())
-        };
+    /// `None` if the Service does not take part. An invalid annotation keeps the value that was last applied to the
+    /// Service's `companions`, or else its default.
+    pub(crate) fn of(service: &Service, companions: &[Service]) -> Option<Self> {
+        let enabled = given(service, ENABLED)?;
         // A companion that zen-lead made has the annotations of its source.
-        let enabled = given(ENABLED).is_some_and(|value| value.eq_ignore_ascii_case("true"));
-        if !enabled || companion::source(service).is_some() {
+        if boolean(enabled) == Some(false) || companion::source(service).is_some() {
             return None;
         }
-        let mut problems = Vec::new();
-        let mut refuse = |name: &str, value: &str, expected: &str| {
-            problems.push(format!("{name}: `{}` is invalid: {expected}", text::visible(value)));
+        let last = companions.first().map(companion::applied).unwrap_or_default();
+        let mut reader = Reader { service, last, valid: BTreeMap::new(), problems: Vec::new() };
+        let is_enabled = reader.read(ENABLED, "true or false", boolean).unwrap_or(!companions.is_empty());
+        let (default, duration) = (Policy::default(), "a duration such as 30s or 1m30s");
+        let policy = Policy {
+            sticky: reader.read(STICKY, "true or false", boolean).unwrap_or(default.sticky),
+            strategy: reader.read(STRATEGY, "oldest or newest", strategy).unwrap_or(default.strategy),
+            min_ready: reader.read(MIN_READY_DURATION, duration, parse_duration).unwrap_or(default.min_ready),
+            patience: reader.read(FAILOVER_MIN_DELAY, duration, parse_duration).unwrap_or(default.patience),
         };
+        let (leader_source, ports) = (reader.leader_source(), reader.ports());
+        let companion =
+            given(service, LEADER_SERVICE_NAME).map_or_else(|| format!("{}-leader", service.name_any()), str::to_owned);
+        let Reader { valid, problems, .. } = reader;
+        Some(Self { is_enabled, companion, policy, leader_source, ports, valid, problems })
+    }
+}
 
-        let mut policy = Policy::default();
-        if let Some(value) = given(STICKY) {
-            match value.to_ascii_lowercase().as_str() {
-                "true" => {}
-                "false" => policy.sticky = false,
-                _ => refuse(STICKY, value, "expected true or false; using true"),
-            }
-        }
-        if let Some(value) = given(STRATEGY) {
-            match value.to_ascii_lowercase().as_str() {
-                "oldest" => {}
-                "newest" => policy.strategy = Strategy::Newest,
-                _ => refuse(STRATEGY, value, "expected oldest or newest; using oldest"),
-            }
-        }
-        for (name, time) in [(MIN_READY_DURATION, &mut policy.min_ready), (FAILOVER_MIN_DELAY, &mut policy.patience)] {
-            match given(name).map(|value| (value, parse_duration(value))) {
-                Some((_, Some(typed))) => *time = typed,
-                Some((value, None)) => refuse(name, value, "expected a duration such as 30s or 1m30s; using 0s"),
-                None => {}
-            }
-        }
+/// Reads the annotations of one Service, and collects their problems.
+struct Reader<'a> {
+    service: &'a Service,
+    last: BTreeMap<String, String>,
+    valid: BTreeMap<String, String>,
+    problems: Vec<String>,
+}
 
-        let sources = [ELECTION, LEASE, PROBE].map(|name| given(name).map(|value| (name, value)));
-        let mut sources = sources.into_iter().flatten();
-        let leader_source = match (sources.next(), sources.next()) {
+impl Reader<'_> {
+    fn read<T>(&mut self, name: &str, expected: &str, parse: fn(&str) -> Option<T>) -> Option<T> {
+        parse(&self.in_effect(name, expected, |value| parse(value).is_some())?)
+    }
+
+    /// The annotation's value or, if that is invalid, the last valid one.
+    fn in_effect(&mut self, name: &str, expected: &str, is_valid: impl Fn(&str) -> bool) -> Option<String> {
+        let mut value = given(self.service, name)?.to_owned();
+        if !is_valid(&value) {
+            self.reject(name, &value, &format!("expected {expected}"));
+            value = self.last.remove(name)?;
+        }
+        self.valid.insert(name.to_owned(), value.clone());
+        Some(value)
+    }
+
+    fn reject(&mut self, name: &str, value: &str, why: &str) {
+        self.problems.push(format!("{name}: `{}` is invalid and changes nothing: {why}", text::visible(value)));
+    }
+
+    fn leader_source(&mut self) -> LeaderSource {
+        let service = self.service;
+        let mut sources = [ELECTION, LEASE, PROBE].into_iter().filter_map(|name| Some((name, given(service, name)?)));
+        match (sources.next(), sources.next()) {
             (None, _) => LeaderSource::Pick,
             (Some((ELECTION, name)), None) => LeaderSource::Election(name.to_owned()),
             (Some((LEASE, name)), None) => LeaderSource::Lease(name.to_owned()),
-            (Some((name, value)), None) => probe(value).map_or_else(
-                || {
-                    refuse(name, value, "expected http:PORT/PATH or tcp:PORT; routing is unchanged");
-                    LeaderSource::Unclear
-                },
-                LeaderSource::Probe,
-            ),
+            (Some(_), None) => {
+                self.read(PROBE, "http:PORT/PATH or tcp:PORT", probe).map_or(LeaderSource::Unclear, LeaderSource::Probe)
+            }
             (Some((name, value)), Some((other, _))) => {
-                refuse(
-                    name,
-                    value,
-                    &format!("{other} also selects the active replica: remove one of the two; routing is unchanged"),
-                );
+                self.reject(name, value, &format!("{other} also selects the active replica: remove one of the two"));
                 LeaderSource::Unclear
             }
+        }
+    }
+
+    fn ports(&mut self) -> Option<Vec<String>> {
+        let ports = self.service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
+        let names: Vec<&str> = ports.filter_map(|port| port.name.as_deref()).collect();
+        let is_all = |value: &str| value.eq_ignore_ascii_case("all");
+        let is_valid = |value: &str| {
+            is_all(value) || (text::list(value).next().is_some() && text::list(value).all(|name| names.contains(&name)))
         };
+        let value = self.in_effect(PORTS_MODE, "all, or names of the Service's ports", is_valid)?;
+        (!is_all(&value)).then(|| text::list(&value).map(str::to_owned).collect())
+    }
+}
 
-        let ports = given(PORTS_MODE).filter(|value| !value.eq_ignore_ascii_case("all")).and_then(|value| {
-            let names: Vec<String> = text::list(value).map(str::to_owned).collect();
-            let has = |name: &String| {
-                let ports = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten());
-                ports.into_iter().any(|port| port.name.as_ref() == Some(name))
-            };
-            if names.iter().all(has) {
-                return Some(names);
-            }
-            refuse(PORTS_MODE, value, "expected all, or names of the Service's ports; using all");
-            None
-        });
+fn given<'a>(service: &'a Service, name: &str) -> Option<&'a str> {
+    service.annotations().get(name).map(|value| text::trim(value)).filter(|value| !value.is_empty())
+}
 
-        let companion =
-            given(LEADER_SERVICE_NAME).map_or_else(|| format!("{}-leader", service.name_any()), str::to_owned);
-        Some(Self { companion, policy, leader_source, ports, problems })
+fn boolean(typed: &str) -> Option<bool> {
+    typed.to_ascii_lowercase().parse().ok()
+}
+
+fn strategy(typed: &str) -> Option<Strategy> {
+    match typed.to_ascii_lowercase().as_str() {
+        "oldest" => Some(Strategy::Oldest),
+        "newest" => Some(Strategy::Newest),
+        _ => None,
     }
 }
 
@@ -186,7 +210,7 @@ mod tests {
     fn settings(annotations: &serde_json::Value) -> Option<Settings> {
         let ports = json!([{"name": "admin", "port": 9090}, {"name": "http", "port": 80}]);
         let service = json!({"metadata": {"name": "x", "annotations": annotations}, "spec": {"ports": ports}});
-        Settings::of(&serde_json::from_value(service).unwrap())
+        Settings::of(&serde_json::from_value(service).unwrap(), &[])
     }
 
     fn with(name: &str, value: &str) -> Settings {
@@ -199,6 +223,8 @@ mod tests {
         assert!(settings(&json!({"zen-lead.io/enabled": "false", "zen-lead.io/sticky": "true"})).is_none());
         let plain = settings(&json!({"zen-lead.io/enabled": " True\n"})).unwrap();
         let expected = Settings {
+            is_enabled: true,
+            valid: [(ENABLED.to_owned(), "True".to_owned())].into(),
             companion: "x-leader".to_owned(),
             policy: Policy::default(),
             leader_source: LeaderSource::Pick,

@@ -15,6 +15,9 @@
 //! 2. Another one withdraws `a`: all slices bear the token 8 now. It publishes `b`.
 //! 3. P wakes up and writes `a`. That is refused, as the slice was changed. If P reads the slices anew, they bear a
 //!    greater token than the record that it knows, which is therefore not the last one.
+//!
+//! So the slices, not the record, say which token is the latest. A record may be behind them because its store was lost
+//! or restored, or because another controller uses another store. If the slices are gone too, only the clock is left.
 
 #[cfg(test)]
 mod properties;
@@ -91,12 +94,21 @@ pub(crate) struct Published {
     pub(crate) max_token: u64,
 }
 
+impl Published {
+    /// Whether all slices exist and bear the same token.
+    fn is_complete(&self) -> bool {
+        self.min_token == self.max_token && self.max_token > 0
+    }
+}
+
 /// Everything that a decision depends on, apart from the record and the time.
 #[derive(Clone, Debug)]
 pub(crate) struct Observed {
     pub(crate) replicas: Vec<Replica>,
     pub(crate) claims: Claims,
     pub(crate) published: Published,
+    /// The token on the companion, which outlasts deleted slices; 0 if there is none.
+    pub(crate) announced_token: u64,
     pub(crate) policy: Policy,
 }
 
@@ -238,10 +250,15 @@ pub(crate) enum Step {
 /// Decides the next step. `observed` must have been read after `record`: otherwise an old observation could override a
 /// newer decision of another controller.
 pub(crate) fn decide(observed: &Observed, record: Option<&Record>, now: Timestamp) -> Plan {
-    // If the store was lost or restored to an older state, the slices have a newer token.
-    let Some(record) = record.filter(|record| record.token >= observed.published.max_token) else {
+    let published = &observed.published;
+    let Some(record) = record.filter(|record| !is_outdated(record, observed, now)) else {
         return begin(observed, record, now);
     };
+    if published.max_token == 0 {
+        // Nothing shows whether the record is the last one, so new slices start at a token that cannot be too small.
+        let token = clock_token(now).max(record.token).max(observed.announced_token);
+        return Plan { step: Step::Publish { token, holder: kept_holder(observed, now).cloned() }, again_in: None };
+    }
     match (record.phase, &record.holder) {
         (Phase::Active, Some(holder)) => match judge(observed, holder, now) {
             Verdict::Keep { again_in } => {
@@ -250,20 +267,21 @@ pub(crate) fn decide(observed: &Observed, record: Option<&Record>, now: Timestam
             }
             Verdict::Withdraw(reason) => {
                 let holder = Some(holder.clone());
-                record_plan(Record { token: record.token + 1, holder, phase: Phase::Withdrawn, reason })
+                record_plan(Record { token: record.token.saturating_add(1), holder, phase: Phase::Withdrawn, reason })
             }
         },
         (Phase::Withdrawn, _) | (Phase::Active, None) => {
-            let published = &observed.published;
             let nobody = Plan { step: Step::Publish { token: record.token, holder: None }, again_in: None };
             // No other replica gets an endpoint before all slices are empty and have this token.
             if !published.holders.is_empty() || published.min_token < record.token {
                 return nobody;
             }
-            match choose(observed, None, now) {
+            // A recreated companion is no reason for a failover.
+            let former = record.holder.as_ref().filter(|_| record.reason == Reason::Begun);
+            match choose_after(observed, former, now) {
                 Choice::One(holder, reason) => {
                     let holder = Some(holder.clone());
-                    record_plan(Record { token: record.token + 1, holder, phase: Phase::Active, reason })
+                    record_plan(Record { token: record.token.saturating_add(1), holder, phase: Phase::Active, reason })
                 }
                 Choice::Nobody { again_in } => Plan { again_in, ..nobody },
             }
@@ -304,20 +322,64 @@ fn record_plan(record: Record) -> Plan {
     Plan { step: Step::Record(record), again_in: None }
 }
 
-/// The first decision, and the first after the store was lost: only the slices tell of earlier ones.
-fn begin(observed: &Observed, record: Option<&Record>, now: Timestamp) -> Plan {
-    // The seconds since 1970 are greater than any earlier token, even if nothing is left of it.
-    let least = u64::try_from(now.as_second()).unwrap_or_default();
-    let known = record.map_or(0, |record| record.token).max(observed.published.max_token);
-    let token = least.max(known + 1);
-    let mut holders = observed.published.holders.iter();
-    let plan = match (holders.next(), holders.next()) {
-        (Some(only), None) if matches!(judge(observed, only, now), Verdict::Keep { .. }) => {
-            Record { token, holder: Some(only.clone()), phase: Phase::Active, reason: Reason::Adopted }
+/// Whether the slices show a decision that this store has missed.
+fn is_outdated(record: &Record, observed: &Observed, now: Timestamp) -> bool {
+    let published = &observed.published;
+    // In another store, the token of this withdrawal may stand for an active pod.
+    let is_taken = published.min_token == record.token && !published.holders.is_empty();
+    // Or the other store's controller has finished the failover that this one was about to begin.
+    let is_overtaken =
+        record.reason == Reason::Begun && published.is_complete() && kept_holder(observed, now).is_some();
+    record.token < published.max_token || (record.phase == Phase::Withdrawn && (is_taken || is_overtaken))
+}
+
+/// The microseconds since 1970. No decision is made that fast, so this is greater than every earlier token.
+fn clock_token(now: Timestamp) -> u64 {
+    u64::try_from(now.as_microsecond()).unwrap_or_default()
+}
+
+/// The only pod that has an endpoint, if it may keep it.
+fn kept_holder(observed: &Observed, now: Timestamp) -> Option<&PodRef> {
+    observed.published.holders.first().filter(|holder| matches!(judge(observed, holder, now), Verdict::Keep { .. }))
+}
+
+/// Decides from the slices, because the record is missing or outdated.
+///
+/// Slices that need no change keep their token. A new one would outdate the record of a controller with another store,
+/// which would answer in kind, without end.
+fn begin(observed: &Observed, outdated: Option<&Record>, now: Timestamp) -> Plan {
+    let published = &observed.published;
+    let next = clock_token(now).max(published.max_token.max(observed.announced_token).saturating_add(1));
+    if let Some(holder) = kept_holder(observed, now) {
+        let token = if published.is_complete() { published.max_token } else { next };
+        return record_plan(Record {
+            token,
+            holder: Some(holder.clone()),
+            phase: Phase::Active,
+            reason: Reason::Adopted,
+        });
+    }
+    let former = outdated.filter(|record| record.phase == Phase::Active).and_then(|record| record.holder.as_ref());
+    if published.is_complete()
+        && published.holders.is_empty()
+        && let Choice::Nobody { again_in } = choose_after(observed, former, now)
+    {
+        return Plan { step: Step::Publish { token: published.max_token, holder: None }, again_in };
+    }
+    // Even empty slices need the new token first: a paused controller may be about to fill them.
+    record_plan(Record { token: next, holder: former.cloned(), phase: Phase::Withdrawn, reason: Reason::Begun })
+}
+
+/// Chooses a replica for empty slices, and prefers the `former` one if it would have kept the traffic.
+fn choose_after<'a>(observed: &'a Observed, former: Option<&'a PodRef>, now: Timestamp) -> Choice<'a> {
+    match former {
+        Some(former)
+            if observed.claims == Claims::Free && matches!(judge(observed, former, now), Verdict::Keep { .. }) =>
+        {
+            Choice::One(former, Reason::Adopted)
         }
-        _ => Record { token, holder: None, phase: Phase::Withdrawn, reason: Reason::Begun },
-    };
-    record_plan(plan)
+        _ => choose(observed, None, now),
+    }
 }
 
 enum Verdict {

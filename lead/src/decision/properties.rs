@@ -78,7 +78,7 @@ enum Controller {
     /// It has read the record, and nothing else.
     Read(Option<Record>, u64),
     Recording(Observed, [Option<Slice>; SLICES], Record, u64),
-    Publishing(Observed, [Option<Slice>; SLICES], Record, u64, Option<PodRef>, usize),
+    Publishing(Observed, [Option<Slice>; SLICES], Option<Record>, u64, (u64, Option<PodRef>), usize),
 }
 
 impl World {
@@ -95,7 +95,13 @@ impl World {
             Some(active) => Claims::by(active.clone()),
         };
         let policy = Policy { min_ready: MIN_READY, ..Policy::default() };
-        Observed { replicas: self.replicas.clone(), claims, published: published(&self.slices), policy }
+        Observed {
+            replicas: self.replicas.clone(),
+            claims,
+            published: published(&self.slices),
+            announced_token: 0,
+            policy,
+        }
     }
 
     fn change(&mut self, pod: u8, change: Change) {
@@ -132,10 +138,10 @@ impl World {
                 let version = self.record_version;
                 self.next(observed, slices, Some(record), version)
             }
-            Controller::Publishing(mut observed, mut slices, record, version, holder, at) => {
+            Controller::Publishing(mut observed, mut slices, record, version, (token, holder), at) => {
                 if at == SLICES {
                     observed.published = published(&slices);
-                    let same = self.next(observed, slices, Some(record), version);
+                    let same = self.next(observed, slices, record, version);
                     // There was nothing to write: it waits for a change.
                     return if matches!(same, Controller::Publishing(..)) { Controller::Idle } else { same };
                 }
@@ -146,13 +152,13 @@ impl World {
                 // A slice is made without endpoints, and filled only by what is read afterwards.
                 let made = slices[at].is_none();
                 let holder_now = if made { None } else { holder.clone() };
-                let slice = Some(Slice { version: self.writes, token: record.token, holder: holder_now });
+                let slice = Some(Slice { version: self.writes, token, holder: holder_now });
                 self.slices[at].clone_from(&slice);
                 slices[at] = slice;
                 if made {
                     return Controller::Idle;
                 }
-                Controller::Publishing(observed, slices, record, version, holder, at + 1)
+                Controller::Publishing(observed, slices, record, version, (token, holder), at + 1)
             }
         }
     }
@@ -166,8 +172,8 @@ impl World {
     ) -> Controller {
         match decide(&observed, record.as_ref(), self.now()).step {
             Step::Record(record) => Controller::Recording(observed, slices, record, version),
-            Step::Publish { holder, .. } => {
-                Controller::Publishing(observed, slices, record.unwrap(), version, holder, 0)
+            Step::Publish { token, holder } => {
+                Controller::Publishing(observed, slices, record, version, (token, holder), 0)
             }
         }
     }

@@ -24,7 +24,7 @@ fn ready(name: &str, since: i64) -> Replica {
 fn observed(active: &str, replicas: Vec<Replica>) -> (Observed, Record) {
     let published = Published { holders: [holder(active)].into(), min_token: 7, max_token: 7 };
     let record = Record { token: 7, holder: Some(holder(active)), phase: Phase::Active, reason: Reason::Chosen };
-    (Observed { replicas, claims: Claims::Free, published, policy: Policy::default() }, record)
+    (Observed { replicas, claims: Claims::Free, published, announced_token: 0, policy: Policy::default() }, record)
 }
 
 fn nobody(token: u64) -> Published {
@@ -86,7 +86,7 @@ fn the_fencing_token_grows_with_every_decision() {
     let newest = last.token;
     let set_back = Record { token: 3, ..last.clone() };
     for known in [Some(set_back), None] {
-        assert!(settle(&mut observed, known, at(20)).0.token > newest);
+        assert_eq!(settle(&mut observed, known, at(20)).0.token, newest);
     }
     observed.published = Published::default();
     assert!(settle(&mut observed, None, at(20)).0.token > newest, "nothing is left but the time");
@@ -208,4 +208,40 @@ fn a_record_is_stored_in_the_words_that_the_documentation_names() {
     for reason in [Reason::Begun, Reason::NotReady, Reason::Contradicted] {
         assert_eq!(serde_json::to_value(reason).unwrap(), reason.word());
     }
+}
+
+#[test]
+fn a_stale_record_does_not_lower_the_token_of_new_slices() {
+    let far_ahead = clock_token(at(3600));
+    for (announced_token, last_token) in [(0, clock_token(at(8)) + 1000), (far_ahead, far_ahead)] {
+        let (observed, stale) = observed("b", vec![ready("a", 0), ready("b", 1)]);
+        let mut observed = Observed { published: Published::default(), announced_token, ..observed };
+        let (last, _) = settle(&mut observed, Some(stale), at(9));
+        assert!(last.token > last_token, "{last:?}");
+        assert_eq!(last.holder, Some(holder("b")), "the Service is sticky");
+    }
+}
+
+#[test]
+fn slices_that_need_no_change_stay_whatever_another_store_has_recorded() {
+    let (active, record) = observed("a", vec![ready("a", 0)]);
+    let empty = Observed { replicas: Vec::new(), published: nobody(7), ..active.clone() };
+    let records =
+        [None, Some(Record { token: 3, ..record.clone() }), Some(Record { phase: Phase::Withdrawn, ..record })];
+    for before in [active, empty] {
+        for record in &records {
+            let mut after = before.clone();
+            simulate(&mut after, record.clone(), at(9));
+            assert_eq!(after.published, before.published, "{record:?}");
+        }
+    }
+}
+
+#[test]
+fn without_a_record_empty_slices_get_a_new_token_first_unless_another_controller_is_faster() {
+    let (active, _) = observed("a", vec![ready("a", 0)]);
+    let empty = Observed { published: nobody(6), ..active.clone() };
+    let Step::Record(begun) = decide(&empty, None, at(9)).step else { panic!("nothing is decided") };
+    assert_eq!(decide(&empty, Some(&begun), at(9)).step, Step::Publish { token: clock_token(at(9)), holder: None });
+    assert_eq!(settle(&mut active.clone(), Some(begun), at(9)).0.token, active.published.max_token);
 }

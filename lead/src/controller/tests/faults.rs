@@ -211,3 +211,42 @@ async fn several_controllers_at_once_publish_one_replica() {
         stage.assert_never_two();
     }
 }
+
+/// As during a rolling update that adds `--endpoints`.
+#[tokio::test(start_paused = true)]
+async fn controllers_with_different_stores_agree_and_the_token_never_falls() {
+    let mut stage = Stage::new();
+    stage.service(enabled());
+    stage.pods([pod("a", 9), pod("b", 8), pod("c", 7)]);
+    let new = stage.controller("new");
+    stage.until_active("a").await;
+    stage.store = Store::Kubernetes(KubeApi { client: stage.fake.client("any"), metrics: Metrics::new() });
+    let old = stage.controller("old");
+    let settle = async || {
+        let fight = stage.fake.until("they fight", |fake| fake.history("endpointslices").len() > 50);
+        tokio::select! {
+            () = fight => panic!("the controllers keep writing"),
+            () = stage.settle() => {}
+        }
+    };
+    settle().await;
+    stage.fake.remove("pods", "a");
+    stage.until_active("b").await;
+    settle().await;
+
+    // The store of the new controller misses a decision, and then the companion is recreated.
+    drop(new);
+    stage.fake.remove("pods", "b");
+    stage.until_active("c").await;
+    settle().await;
+    drop(old);
+    stage.fake.remove("services", "x-leader");
+    stage.store = Store::Memory(stage.memory.clone());
+    let _new = stage.controller("new");
+    stage.until_active("c").await;
+    stage.assert_never_two();
+    let slices = stage.fake.history("endpointslices").into_iter().filter(|(name, _)| name == "x-leader-ipv4");
+    let slices = slices.filter_map(|(_, slice)| serde_json::from_value(slice?).ok());
+    let tokens: Vec<u64> = slices.map(|slice| crate::controller::token(&slice)).collect();
+    assert!(tokens.len() > 4 && tokens.is_sorted(), "{tokens:?}");
+}

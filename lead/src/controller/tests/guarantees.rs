@@ -230,3 +230,66 @@ async fn readiness_needs_no_right_that_the_role_does_not_give() {
     let rights = stage.fake.rights();
     assert!(!rights.iter().any(|(_, _, resource)| resource == "namespaces"), "{rights:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_companion_follows_the_access_rules_of_its_source() {
+    const TYPE: &str = "networking.gke.io/load-balancer-type";
+    const GLOBAL: &str = "networking.gke.io/internal-load-balancer-allow-global-access";
+    const RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
+    let stage = Stage::new();
+    stage.service(enabled());
+    let _controller = stage.controller("c");
+    stage.until_nobody().await;
+    stage.settle().await;
+    let mut edited = stage.fake.get("services", "x-leader");
+    edited["metadata"]["annotations"][RANGES] = json!("10.0.0.0/8");
+    stage.fake.put("services", edited);
+
+    let mut source = service(json!({"zen-lead.io/enabled": "true", TYPE: "Internal", GLOBAL: "true", "unknown": "1"}));
+    source["spec"]["type"] = json!("LoadBalancer");
+    source["spec"]["allocateLoadBalancerNodePorts"] = json!(false);
+    stage.fake.put("services", source.clone());
+    assert!(stage.event("LeaderServiceChanged").await.ends_with("unknown"));
+    let annotation = |name: &str| stage.fake.get("services", "x-leader")["metadata"]["annotations"][name].clone();
+    assert_eq!(annotation(GLOBAL), "true");
+    source["metadata"]["annotations"].as_object_mut().unwrap().remove(GLOBAL);
+    stage.fake.put("services", source);
+    stage.fake.until("global access has ended", |_| annotation(GLOBAL).is_null()).await;
+    assert_eq!(annotation(RANGES), "10.0.0.0/8", "the operator's own restriction stays");
+    let history = stage.fake.history("services").into_iter().filter_map(|(_, service)| service);
+    for service in history.filter(|service| service["spec"]["type"] == "LoadBalancer") {
+        assert_eq!(service["metadata"]["annotations"][TYPE], "Internal", "{service}");
+        assert!(service["spec"]["ports"][0]["nodePort"].is_null(), "{service}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_invalid_annotation_is_reported_and_changes_nothing() {
+    let stage = Stage::new();
+    let annotate = |enabled: &str, strategy: &str, ports: &str| {
+        let mut source = service(json!({
+            "zen-lead.io/enabled": enabled,
+            "zen-lead.io/sticky": "false",
+            "zen-lead.io/strategy": strategy,
+            "zen-lead.io/ports-mode": ports,
+        }));
+        source["spec"]["ports"] = json!([{"name": "http", "port": 80}, {"name": "admin", "port": 9090}]);
+        stage.fake.put("services", source);
+    };
+    stage.pods([pod("a", 9), pod("b", 8), pod("c", 7)]);
+    annotate("yes", "newest", "http");
+    let controller = stage.controller("c");
+    assert!(stage.event("InvalidAnnotation").await.contains("zen-lead.io/enabled: `yes`"));
+    assert!(stage.fake.get("services", "x-leader").is_null());
+
+    annotate("true", "newest", "http");
+    stage.event("LeaderRoutingAvailable").await;
+    let before = stage.fake.get("services", "x-leader");
+    drop(controller);
+    annotate("yes", "newst", "htp");
+    let _restarted = stage.controller("c");
+    stage.settle().await;
+    assert_eq!(stage.fake.get("services", "x-leader"), before);
+    stage.fake.remove("pods", "c");
+    stage.until_active("b").await;
+}

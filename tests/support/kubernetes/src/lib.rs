@@ -494,7 +494,7 @@ impl Store {
                 spec[name] = default;
             }
         }
-        let has_node_ports = spec["type"] != "ClusterIP";
+        let has_node_ports = spec["type"] != "ClusterIP" && spec["allocateLoadBalancerNodePorts"] != false;
         let ports = spec["ports"].as_array_mut().filter(|ports| !ports.is_empty()).ok_or("spec.ports: required")?;
         for port in ports {
             if taken(&port["nodePort"]) {
