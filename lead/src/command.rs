@@ -1,132 +1,146 @@
-//! A shell command of the operator. It has a process group of its own, so it can be ended with all that it has started.
+//! A shell command of the operator. It runs under the [`supervisor`], which can end it with all that it has started.
 
+use std::fs::File;
 use std::io;
 use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, ExitStatus};
 use std::time::Duration;
 
+use d_engine_cli_common::supervisor::{self, deadline};
 use rustix::process::{Pid, kill_process_group};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Time between SIGTERM and SIGKILL, and the longest wait after SIGKILL.
+/// The longest time between SIGTERM and SIGKILL.
 pub(crate) const GRACE: Duration = Duration::from_millis(200);
 
-/// A command that was started. If it ends by itself, what it has left in the background goes on. If this is dropped
-/// before, the command is killed with all that it has started.
+/// Runs one command again and again, but never twice at once.
+///
+/// If a run ends by itself, what it has left in the background goes on. A run is stopped when this process ends.
 #[derive(Debug)]
-pub(crate) struct RunningCommand {
-    child: Child,
-    changes: Signal,
+pub(crate) struct ShellCommand {
+    text: String,
+    grace: Duration,
+    /// The last run, until its supervisor is reaped.
+    running: Option<Run>,
 }
 
-impl RunningCommand {
-    /// Starts a command by `sh -c`, with these variables added to the environment. Must be called within a runtime.
-    pub(crate) fn start(command: &str, variables: &[(&str, String)]) -> io::Result<Self> {
+#[derive(Debug)]
+struct Run {
+    supervisor: Child,
+    changes: Signal,
+    is_stopped: bool,
+}
+
+/// Why a run did not succeed. The message continues a sentence that names the command.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RunError {
+    #[error("failed with {0}")]
+    Failed(ExitStatus),
+    #[error("timed out after {0:?}")]
+    TimedOut(Duration),
+    #[error("was stopped, because the lease was not renewed in time")]
+    Expired,
+    #[error(
+        "cannot start until its previous run has exited: a disk may be hung, or a process may belong to another user"
+    )]
+    StillRunning,
+    #[error("cannot be run: {0}")]
+    Io(#[from] io::Error),
+}
+
+impl ShellCommand {
+    pub(crate) fn new(text: String, grace: Duration) -> Self {
+        Self { text, grace, running: None }
+    }
+
+    /// Stops the previous run, then runs the command by `sh -c` with these additional environment variables, all
+    /// within `timeout`. Dropping the future leaves the run to the next call.
+    ///
+    /// `remaining` is the time for which the command may certainly run. The supervisor enforces its latest value even
+    /// while this process is paused.
+    pub(crate) async fn run(
+        &mut self,
+        variables: &[(&str, &str)],
+        timeout: Duration,
+        remaining: impl Fn() -> Duration,
+    ) -> Result<(), RunError> {
+        let mut late = RunError::StillRunning;
+        let run = async {
+            self.stop();
+            self.ended().await?;
+            late = RunError::TimedOut(timeout);
+            let mut deadline = self.start(variables, &remaining)?;
+            let status = tokio::select! {
+                status = self.ended() => status?,
+                () = deadline.keep_current(&remaining) => return Err(RunError::Expired),
+            };
+            match status {
+                // A command that was stopped may still exit with 0.
+                _ if deadline.has_passed() => Err(RunError::Expired),
+                Some(status) if !status.success() => Err(RunError::Failed(status)),
+                _ => Ok(()),
+            }
+        };
+        let result = tokio::time::timeout(timeout, run).await;
+        self.stop();
+        result.unwrap_or(Err(late))
+    }
+
+    fn start(&mut self, variables: &[(&str, &str)], remaining: impl Fn() -> Duration) -> io::Result<deadline::Sender> {
         // Before there is a child, so that none of its changes is missed.
         let changes = signal(SignalKind::child())?;
-        let mut shell = Command::new("sh");
-        shell.arg("-c").arg(command).envs(variables.iter().map(|(name, value)| (name, value)));
-        Ok(Self { child: shell.stdin(Stdio::null()).process_group(0).spawn()?, changes })
+        let (deadline, channel) = deadline::Sender::open(File::open("/dev/null")?, remaining)?;
+        let mut command = supervisor::command("d-engine-lead", self.grace, &["sh", "-c", &self.text])?;
+        // In a process group of its own, Ctrl-C does not interrupt a demotion.
+        let supervisor = command.envs(variables.iter().copied()).stdin(channel).process_group(0).spawn()?;
+        self.running = Some(Run { supervisor, changes, is_stopped: false });
+        Ok(deadline)
     }
 
-    /// Waits for its end. Dropping the future changes nothing.
-    pub(crate) async fn ended(&mut self) -> io::Result<ExitStatus> {
-        loop {
-            if let Some(status) = self.child.try_wait()? {
-                return Ok(status);
+    fn stop(&mut self) {
+        if let Some(run) = &mut self.running
+            && !std::mem::replace(&mut run.is_stopped, true)
+        {
+            supervisor::end(&run.supervisor);
+        }
+    }
+
+    /// Waits for the end of the last run, if there is one. Dropping the future changes nothing.
+    async fn ended(&mut self) -> io::Result<Option<ExitStatus>> {
+        let Some(run) = &mut self.running else { return Ok(None) };
+        let status = loop {
+            if let Some(status) = run.supervisor.try_wait()? {
+                break status;
             }
-            self.changes.recv().await;
+            run.changes.recv().await;
+        };
+        if status.code().is_none() {
+            // The supervisor itself was killed. Unlike `d-engine lock`, the agent cannot adopt and kill all orphans:
+            // one of them may be the application, which an earlier hook has started.
+            let _ = kill_process_group(Pid::from_child(&run.supervisor), rustix::process::Signal::KILL);
         }
-    }
-
-    /// Whether it has ended, as far as can be told without waiting.
-    pub(crate) fn has_ended(&mut self) -> bool {
-        !matches!(self.child.try_wait(), Ok(None))
-    }
-
-    /// Ends the command and all that it has started. That may outlive the shell, so this always waits for all of
-    /// [`GRACE`]. Must not be called once the command is known to have ended: its process id may be that of another
-    /// group.
-    ///
-    /// Returns false if the command is still there, because it is stuck in a system call, such as one to a disk that
-    /// hangs. It does nothing after that call.
-    pub(crate) async fn end(&mut self) -> bool {
-        self.signal(rustix::process::Signal::TERM);
-        tokio::time::sleep(GRACE).await;
-        // It was not reaped yet, so its process id is still that of its group.
-        self.signal(rustix::process::Signal::KILL);
-        tokio::time::timeout(GRACE, self.ended()).await.is_ok()
-    }
-
-    /// An error means that no process is left.
-    fn signal(&self, signal: rustix::process::Signal) {
-        let _ = kill_process_group(Pid::from_child(&self.child), signal);
-    }
-}
-
-impl Drop for RunningCommand {
-    fn drop(&mut self) {
-        // Do not wait: it may be stuck in a system call. The agent drops a running command only when it ends itself,
-        // and then the system reaps what is left.
-        if !self.has_ended() {
-            self.signal(rustix::process::Signal::KILL);
-        }
+        self.running = None;
+        Ok(Some(status))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::fs::File;
-    use std::io::{BufRead, BufReader};
-    use std::process::ChildStdin;
+    use std::process::{Command, Stdio};
 
     use super::*;
 
-    impl RunningCommand {
-        /// A command that SIGKILL does not end, as if it was stuck in a system call: it leads no group that could be
-        /// sent a signal. It ends once its input is dropped.
-        pub(crate) fn held_up() -> (Self, ChildStdin) {
-            let changes = signal(SignalKind::child()).unwrap();
-            let mut child = Command::new("cat").stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
-            let input = child.stdin.take().unwrap();
-            (Self { child, changes }, input)
-        }
-    }
-
-    /// Otherwise this test would not end.
     #[tokio::test]
-    async fn a_command_that_the_system_holds_up_is_not_waited_for() {
-        let (mut command, _input) = RunningCommand::held_up();
-        assert!(!command.end().await);
-        assert!(!command.has_ended());
-        drop(command);
-    }
-
-    #[tokio::test]
-    async fn a_command_finds_its_variables_and_tells_its_code() {
-        let variables = [("D_ENGINE_ROLE", "it's; exit 9".to_owned())];
-        let mut command =
-            RunningCommand::start(r#"test "$D_ENGINE_ROLE" = "it's; exit 9" && exit 3"#, &variables).unwrap();
-        assert_eq!(command.ended().await.unwrap().code(), Some(3));
-    }
-
-    /// The shell ends at SIGTERM, and what it has started does not.
-    #[tokio::test]
-    async fn a_command_ends_with_all_that_it_has_started() {
-        let directory = tempfile::tempdir().unwrap();
-        let pipe = directory.path().join("pipe");
-        assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
-        let stubborn = r#"(trap '' TERM; echo begun; while :; do sleep 1; done) >"$PIPE" & wait"#;
-        let mut command = RunningCommand::start(stubborn, &[("PIPE", pipe.display().to_string())]).unwrap();
-        let begun = tokio::task::spawn_blocking(|| {
-            let (mut pipe, mut line) = (BufReader::new(File::open(pipe)?), String::new());
-            pipe.read_line(&mut line).map(|_| (pipe, line))
-        });
-        let (mut pipe, line) = begun.await.unwrap().unwrap();
-        assert_eq!(line, "begun\n");
-        command.end().await;
-        // At its end once no process is left that could write to it.
-        let rest = tokio::task::spawn_blocking(move || pipe.read_line(&mut String::new()));
-        assert_eq!(tokio::time::timeout(Duration::from_secs(60), rest).await.unwrap().unwrap().unwrap(), 0);
+    async fn no_run_starts_beside_one_that_does_not_exit() {
+        let changes = signal(SignalKind::child()).unwrap();
+        let mut command = ShellCommand::new("true".to_owned(), GRACE);
+        // Like a process that is stuck in a system call, until its input is closed.
+        let stuck = Command::new("cat").stdin(Stdio::piped()).spawn();
+        command.running = Some(Run { supervisor: stuck.unwrap(), changes, is_stopped: true });
+        let result = command.run(&[], Duration::from_millis(1), || Duration::MAX).await;
+        assert!(matches!(result, Err(RunError::StillRunning)), "{result:?}");
+        command.running.as_mut().unwrap().supervisor.stdin = None;
+        assert!(command.ended().await.unwrap().unwrap().success());
+        assert!(command.running.is_none());
     }
 }

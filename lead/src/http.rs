@@ -1,6 +1,8 @@
 //! HTTP for load balancers and monitoring: a server, and a client that probes a URL.
 
-use std::sync::Arc;
+use std::collections::VecDeque;
+use std::error::Error;
+use std::io;
 use std::time::Duration;
 
 use axum::Router;
@@ -14,30 +16,40 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout_at};
 
 use crate::port;
 
-/// Connections that are served at once; more of them wait.
+/// Connections that are served at once. A further one takes the place of the oldest, so that silent clients cannot
+/// make a load balancer take the primary for dead.
 const CONNECTIONS_MAX: usize = 256;
-/// How long a connection may take to send a request. Nothing else ends one whose client stays silent.
+/// How long a connection keeps its place in any case.
+const SILENCE_MIN: Duration = Duration::from_millis(100);
+/// How long a connection may take to send a request.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// Serves `router` until this future is dropped.
+/// Serves `router`, one request for each connection, until this future is dropped.
 pub(crate) async fn serve(listener: TcpListener, router: Router) {
-    let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    // The semaphore is never closed.
-    while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
+    let mut connections: VecDeque<(Instant, JoinHandle<()>)> = VecDeque::new();
+    loop {
         let stream = port::accept(&listener).await;
+        connections.retain(|(_, task)| !task.is_finished());
+        if connections.len() >= CONNECTIONS_MAX
+            && let Some((accepted, mut oldest)) = connections.pop_front()
+            && timeout_at(accepted + SILENCE_MIN, &mut oldest).await.is_err()
+        {
+            oldest.abort();
+        }
         let service = TowerToHyperService::new(router.clone());
         let mut server = http1::Builder::new();
-        server.timer(TokioTimer::new()).header_read_timeout(SILENCE_MAX);
-        tokio::spawn(async move {
+        server.timer(TokioTimer::new()).header_read_timeout(SILENCE_MAX).keep_alive(false);
+        let task = tokio::spawn(async move {
             if let Err(error) = server.serve_connection(TokioIo::new(stream), service).await {
                 tracing::debug!(%error, "a connection closed early");
             }
-            drop(slot);
         });
+        connections.push_back((Instant::now(), task));
     }
 }
 
@@ -48,6 +60,15 @@ pub(crate) struct HttpProbe {
     url: Uri,
 }
 
+/// Why a probe got no response.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ProbeError {
+    #[error("the request timed out after {0:?}")]
+    TimedOut(Duration),
+    #[error("{}", crate::with_causes(.0))]
+    Failed(hyper_util::client::legacy::Error),
+}
+
 impl HttpProbe {
     pub(crate) fn new(url: Uri) -> Self {
         let connector = HttpConnector::new_with_resolver(Resolver);
@@ -55,11 +76,24 @@ impl HttpProbe {
     }
 
     /// The status of the answer, or why there is none.
-    pub(crate) async fn ask(&self, patience: Duration) -> Result<StatusCode, String> {
+    pub(crate) async fn ask(&self, patience: Duration) -> Result<StatusCode, ProbeError> {
         match tokio::time::timeout(patience, self.client.get(self.url.clone())).await {
             Ok(Ok(answer)) => Ok(answer.status()),
-            Ok(Err(error)) => Err(crate::with_causes(&error)),
-            Err(_) => Err(format!("the request timed out after {patience:?}")),
+            Ok(Err(error)) => Err(ProbeError::Failed(error)),
+            Err(_) => Err(ProbeError::TimedOut(patience)),
+        }
+    }
+
+    /// Whether the replica claims to be active, or `None` if it is unreachable. A refused connection is a denial: the
+    /// machine is reachable, and its agent may have demoted the application and exited between two probes.
+    pub(crate) async fn is_active(&self, patience: Duration) -> Option<bool> {
+        match self.ask(patience).await {
+            Ok(status) => Some(status.is_success()),
+            Err(ProbeError::Failed(error)) => std::iter::successors(error.source(), |&cause| cause.source())
+                .filter_map(|cause| cause.downcast_ref::<io::Error>())
+                .any(|cause| cause.kind() == io::ErrorKind::ConnectionRefused)
+                .then_some(false),
+            Err(ProbeError::TimedOut(_)) => None,
         }
     }
 }
@@ -75,7 +109,28 @@ pub(crate) fn url(typed: &str) -> Result<Uri, String> {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpStream;
+
     use super::*;
+
+    #[tokio::test]
+    async fn idle_connections_do_not_block_a_probe() {
+        let listener = port::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        tokio::spawn(serve(listener, Router::new()));
+        let mut idle = Vec::new();
+        for _ in 0..CONNECTIONS_MAX {
+            idle.push(TcpStream::connect(address).await.unwrap());
+        }
+        // The last idle connection is still served afterwards, so the probe has not waited for it to time out.
+        for mut stream in [TcpStream::connect(address).await.unwrap(), idle.pop().unwrap()] {
+            stream.write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
+            let mut response = String::new();
+            stream.read_to_string(&mut response).await.unwrap();
+            assert!(response.contains("connection: close"), "{response}");
+        }
+    }
 
     #[test]
     fn only_plain_http_is_taken() {

@@ -9,6 +9,7 @@ mod command;
 mod controller;
 mod decision;
 mod election;
+mod failover;
 mod http;
 mod plan;
 mod port;
@@ -20,7 +21,10 @@ use std::io::IsTerminal;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use d_engine_cli_common::supervisor::{self, SuperviseArgs};
 use d_engine_common::program_log::{self, LastLines};
+use d_engine_common::text;
+use tokio::runtime::{Builder, Runtime};
 use tracing_subscriber::EnvFilter;
 
 /// Routes traffic to the one active replica, with or without Kubernetes.
@@ -37,33 +41,49 @@ enum Command {
     Controller(controller::Arguments),
     /// Run leader election for the replica on this machine, and report its role to a load balancer or a hook
     Agent(agent::Arguments),
+    /// Ask the primary's agent to step down, and wait until another replica is active
+    Failover(failover::Arguments),
     /// Forward connections to the active replica, and close them on failover
     Proxy(proxy::Arguments),
     /// Show what the controller would change in a cluster and why, without changing it (dry run)
     Plan(plan::Arguments),
+    /// Run and terminate a hook or a health check
+    #[command(hide = true)]
+    Supervise(SuperviseArgs),
 }
 
 /// The error that ended a subcommand, with its causes.
 type Failure = Box<dyn Error + Send + Sync>;
 
-#[tokio::main]
-async fn main() -> ExitCode {
-    let Cli { command } = Cli::parse();
-    let last_lines = start_logging();
-    let done = match command {
-        Command::Controller(arguments) => controller::run(arguments).await,
-        Command::Agent(arguments) => agent::run(arguments).await,
-        Command::Proxy(arguments) => proxy::run(arguments).await,
-        Command::Plan(arguments) => plan::run(arguments).await,
+fn main() -> ExitCode {
+    let done = match Cli::parse().command {
+        Command::Controller(arguments) => block_on(controller::run(arguments)),
+        Command::Agent(arguments) => block_on(agent::run(arguments)),
+        Command::Failover(arguments) => block_on(failover::run(arguments)),
+        Command::Proxy(arguments) => block_on(proxy::run(arguments)),
+        Command::Plan(arguments) => block_on(plan::run(arguments)),
+        Command::Supervise(arguments) => supervise(arguments),
     };
-    drop(last_lines);
-    match done {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => {
-            program_log::last_message(&format!("d-engine-lead: {}", with_causes(&*failure)));
-            ExitCode::FAILURE
-        }
-    }
+    done.unwrap_or_else(|failure| {
+        program_log::last_message(&format!("d-engine-lead: {}", with_causes(&*failure)));
+        ExitCode::FAILURE
+    })
+}
+
+fn block_on(command: impl Future<Output = Result<(), Failure>>) -> Result<ExitCode, Failure> {
+    let runtime = Runtime::new()?;
+    let _last_lines = start_logging();
+    runtime.block_on(command).map(|()| ExitCode::SUCCESS)
+}
+
+/// Starts no threads, because it runs for every health check.
+fn supervise(arguments: SuperviseArgs) -> Result<ExitCode, Failure> {
+    Ok(Builder::new_current_thread().enable_all().build()?.block_on(supervisor::run(arguments))?)
+}
+
+/// Parses an argument that means nothing if it is empty, as after an unset shell variable.
+fn not_blank(typed: &str) -> Result<String, &'static str> {
+    if text::trim(typed).is_empty() { Err("the value must not be empty") } else { Ok(typed.to_owned()) }
 }
 
 /// Logs to standard error what `D_ENGINE_LOG` asks for, or else `info`.

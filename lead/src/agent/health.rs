@@ -9,8 +9,9 @@ use d_engine_common::text::parse_duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::command::RunningCommand;
+use crate::command::{GRACE, ShellCommand};
 use crate::http::{HttpProbe, url};
+use crate::{not_blank, port};
 
 /// Whether the application can work, or why it cannot.
 pub(super) type Health = Result<(), String>;
@@ -23,10 +24,10 @@ pub(super) struct CheckArguments {
     #[arg(long, value_name = "URL", value_parser = url)]
     check_http: Option<Uri>,
     /// Health check: this address must accept TCP connections
-    #[arg(long, value_name = "HOST:PORT")]
+    #[arg(long, value_name = "HOST:PORT", value_parser = port::address)]
     check_tcp: Option<String>,
     /// Health check: this shell command must exit with 0
-    #[arg(long, value_name = "COMMAND")]
+    #[arg(long, value_name = "COMMAND", value_parser = not_blank)]
     check_command: Option<String>,
 }
 
@@ -44,17 +45,13 @@ pub(super) struct PaceArguments {
 enum Check {
     Http(Box<HttpProbe>),
     Tcp(String),
-    Command {
-        command: String,
-        /// The last run. Invariant: it has ended before a new one begins, or they would pile up while a disk hangs.
-        last: Option<RunningCommand>,
-    },
+    Command(ShellCommand),
 }
 
 impl Check {
     async fn ask(&mut self, patience: Duration) -> Health {
         match self {
-            Self::Http(probe) => match probe.ask(patience).await? {
+            Self::Http(probe) => match probe.ask(patience).await.map_err(|error| error.to_string())? {
                 status if status.is_success() => Ok(()),
                 status => Err(format!("the response has status {status}")),
             },
@@ -63,26 +60,8 @@ impl Check {
                 Ok(Err(error)) => Err(error.to_string()),
                 Err(_) => Err(format!("the connection timed out after {patience:?}")),
             },
-            Self::Command { command, last } => {
-                if last.as_mut().is_some_and(|last| !last.has_ended()) {
-                    return Err(
-                        "an earlier health check was killed and has not exited yet; a disk may be hung".to_owned()
-                    );
-                }
-                let running = last.insert(
-                    RunningCommand::start(command, &[])
-                        .map_err(|error| format!("cannot run the health check with sh: {error}"))?,
-                );
-                let ended = timeout(patience, running.ended()).await;
-                match ended {
-                    Ok(Ok(status)) if status.success() => Ok(()),
-                    Ok(Ok(status)) => Err(format!("the health check failed with {status}")),
-                    Ok(Err(error)) => Err(error.to_string()),
-                    Err(_) => {
-                        running.end().await;
-                        Err(format!("the health check timed out after {patience:?}"))
-                    }
-                }
+            Self::Command(command) => {
+                command.run(&[], patience, || Duration::MAX).await.map_err(|error| format!("the health check {error}"))
             }
         }
     }
@@ -93,9 +72,10 @@ pub(super) fn follow(check: CheckArguments, pace: PaceArguments) -> watch::Recei
     let (tx, rx) = watch::channel(Err("no health check has completed yet".to_owned()));
     let mut check = match check {
         CheckArguments { check_http: Some(url), .. } => Check::Http(Box::new(HttpProbe::new(url))),
-        CheckArguments { check_tcp: Some(address), .. } => Check::Tcp(address.trim().to_owned()),
+        CheckArguments { check_tcp: Some(address), .. } => Check::Tcp(address),
         CheckArguments { check_command, .. } => {
-            Check::Command { command: check_command.unwrap_or_default(), last: None }
+            // The grace period of a check that timed out is taken from the time of the next one.
+            Check::Command(ShellCommand::new(check_command.unwrap_or_default(), GRACE.min(pace.check_interval / 4)))
         }
     };
     tokio::spawn(async move {
@@ -113,26 +93,15 @@ async fn keep_checking(check: &mut Check, pace: &PaceArguments, tx: &watch::Send
         let next = Instant::now() + pace.check_interval;
         let health = check.ask(pace.check_interval).await;
         failures = if health.is_ok() { 0 } else { failures + 1 };
+        if let Err(problem) = &health
+            && failures == pace.check_failures
+        {
+            tracing::warn!("the application is unhealthy, and the replica does not campaign: {problem}");
+        }
         if health.is_ok() || failures >= pace.check_failures {
             tx.send_if_modified(|last| std::mem::replace(last, health.clone()) != health);
             failures = failures.min(pace.check_failures);
         }
         sleep_until(next).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn no_check_begins_beside_one_that_the_system_holds_up() {
-        let (running, input) = RunningCommand::held_up();
-        let mut check = Check::Command { command: "true".to_owned(), last: Some(running) };
-        assert!(check.ask(Duration::from_secs(60)).await.is_err());
-        drop(input);
-        let Check::Command { last: Some(last), .. } = &mut check else { panic!("it was let go") };
-        last.ended().await.unwrap();
-        assert_eq!(check.ask(Duration::from_secs(60)).await, Ok(()));
     }
 }

@@ -70,7 +70,9 @@ impl AppState {
             ReplicaState::Leading { leadership, margin } if leadership.remaining() > *margin => {
                 Ok(Some(leadership.token().to_string()))
             }
-            ReplicaState::Leading { .. } => Err("the replica's lease was not renewed in time".to_owned()),
+            ReplicaState::Leading { .. } => {
+                Err("the leadership was lost, or its lease was not renewed in time".to_owned())
+            }
             ReplicaState::Changing => Err(CHANGING.to_owned()),
             ReplicaState::Standby => Err("the replica is not the leader".to_owned()),
         }

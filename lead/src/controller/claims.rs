@@ -122,7 +122,7 @@ async fn is_active(target: &Target, path: Option<&str>) -> Option<bool> {
         };
     };
     let url = format!("http://{}{path}", target.address).parse().ok()?;
-    HttpProbe::new(url).ask(PROBE_PATIENCE).await.ok().map(|status| status.is_success())
+    HttpProbe::new(url).is_active(PROBE_PATIENCE).await
 }
 
 /// Watches one source, until this is dropped.
@@ -254,10 +254,12 @@ mod tests {
         taken.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let refuses = taken.local_addr().unwrap().to_string();
         // The second address is invalid, which fails before anything is sent, as without a route.
-        for (address, expected) in [(refuses, Some(false)), ("127.0.0.1:65536".to_owned(), None)] {
+        for (address, expected) in [(refuses.clone(), Some(false)), ("127.0.0.1:65536".to_owned(), None)] {
             let target = Target { pod: "a".to_owned(), address };
             assert_eq!(is_active(&target, None).await, expected, "{target:?}");
         }
+        let exited = Target { pod: "a".to_owned(), address: refuses };
+        assert_eq!(is_active(&exited, Some("/primary")).await, Some(false));
     }
 
     #[tokio::test]

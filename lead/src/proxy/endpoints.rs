@@ -62,9 +62,14 @@ pub(super) fn by_service(client: &Client, service: Service) -> watch::Receiver<R
             }
             let all: Vec<&EndpointSlice> = slices.values().collect();
             let now = find(&all, service.port.as_deref(), active.as_ref());
+            let address = now.as_ref().filter(|(_, is_ready)| *is_ready).map(|(now, _)| now.address.clone());
+            let now = now.map(|(now, _)| now);
             if now != active {
-                Route::lead_to(&routes, now.as_ref().map(|active| active.address.clone()));
+                Route::lead_to(&routes, address);
                 active = now;
+            } else if address != routes.borrow().address {
+                tracing::info!(is_ready = address.is_some(), "the readiness of the active pod has changed");
+                routes.send_modify(|route| route.address = address);
             }
         }
     });
@@ -79,9 +84,9 @@ struct Active {
     uid: Option<String>,
 }
 
-/// Chooses the endpoint that connections lead to. The `active` one stays while it is listed: it may only be unready for
-/// a moment.
-fn find(slices: &[&EndpointSlice], port: Option<&str>, active: Option<&Active>) -> Option<Active> {
+/// Chooses the endpoint that connections lead to, and says whether it is ready. An unready `active` one keeps its open
+/// connections until another pod is ready: it may only be unready for a moment.
+fn find(slices: &[&EndpointSlice], port: Option<&str>, active: Option<&Active>) -> Option<(Active, bool)> {
     // The controller writes one slice after the other: a slice with an older token is outdated.
     let newest = slices.iter().map(|slice| token(slice)).max()?;
     let mut listed = Vec::new();
@@ -105,7 +110,10 @@ fn find(slices: &[&EndpointSlice], port: Option<&str>, active: Option<&Active>) 
         }
     }
     let stays = listed.iter().find(|(listed, _)| Some(listed) == active);
-    stays.or_else(|| listed.iter().find(|(_, is_ready)| *is_ready)).map(|(found, _)| found.clone())
+    // A dual-stack pod is listed twice, and its slices do not change at the same moment.
+    let is_same_pod = |other: &Active| stays.is_some_and(|(active, _)| active.uid.is_some() && active.uid == other.uid);
+    let another = listed.iter().find(|(other, is_ready)| *is_ready && !is_same_pod(other));
+    stays.filter(|(_, is_ready)| *is_ready).or(another).or(stays).cloned()
 }
 
 #[cfg(test)]
@@ -144,7 +152,9 @@ mod tests {
     }
 
     #[test]
-    fn the_active_endpoint_stays_while_it_is_listed_and_else_the_first_that_is_ready_is_active() {
+    fn the_active_endpoint_stays_while_it_is_ready_and_else_the_first_that_is_ready_is_active() {
+        let find =
+            |slices: &[&EndpointSlice], port, active: Option<&Active>| find(slices, port, active).map(|found| found.0);
         let two = json!([
             {"addresses": ["10.0.0.1"], "conditions": {"ready": false}, "targetRef": {"uid": "u1"}},
             {"addresses": ["10.0.0.2"], "conditions": {"ready": true}, "targetRef": {"uid": "u2"}},
@@ -153,7 +163,7 @@ mod tests {
         let found = |address: &str, uid: &str| Some(Active { address: address.to_owned(), uid: Some(uid.to_owned()) });
         let (one, other) = (found("10.0.0.1:80", "u1"), found("10.0.0.2:80", "u2"));
         assert_eq!(find(&[&four], Some("http"), None), other);
-        assert_eq!(find(&[&four], Some("http"), one.as_ref()), one, "it is unready for a moment");
+        assert_eq!(find(&[&four], Some("http"), one.as_ref()), other, "it is unready");
         assert_eq!(find(&[&four], Some("http"), found("10.0.0.1:80", "u0").as_ref()), other, "it was another pod");
         assert_eq!(find(&[&four], Some("other"), None), None);
         assert_eq!(find(&[&four], None, None), None, "which port?");
@@ -161,6 +171,18 @@ mod tests {
         let six = read(3, &json!([{"addresses": ["fd00::2"], "targetRef": {"uid": "u2"}}]));
         assert_eq!(find(&[&six], Some("admin"), None), found("[fd00::2]:9090", "u2"));
         assert_eq!(find(&[&read(4, &json!([])), &six], Some("admin"), None), None, "it was withdrawn");
+    }
+
+    #[tokio::test]
+    async fn an_unready_pod_keeps_its_connections_and_gets_no_new_ones() {
+        let fake = Fake::new();
+        let mut routes = by_service(&fake.client("proxy"), service("default/app-leader:http").unwrap());
+        for is_ready in [true, false, true] {
+            let pod = json!([{"addresses": ["10.0.0.1"], "conditions": {"ready": is_ready}}]);
+            fake.put("endpointslices", slice(3, &pod));
+            let route = routes.wait_for(|route| route.address.is_some() == is_ready);
+            assert_eq!(tokio::time::timeout(Duration::from_secs(60), route).await.unwrap().unwrap().changes, 1);
+        }
     }
 
     #[tokio::test]

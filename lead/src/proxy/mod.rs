@@ -17,7 +17,7 @@ use d_engine_common::text::parse_duration;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::task::JoinSet;
 
-use crate::{Failure, client, port, signals};
+use crate::{Failure, client, not_blank, port, signals};
 use endpoints::Service;
 use route::Replica;
 
@@ -44,7 +44,7 @@ pub(crate) struct Arguments {
 #[group(required = true, multiple = false)]
 struct SourceArguments {
     /// Route to the leader of this d-engine election, whose value is the leader's address
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = not_blank)]
     election: Option<String>,
     /// A replica, and a URL that returns 2xx while that replica is active; repeat for each replica
     #[arg(long, value_name = "HOST:PORT=URL", value_parser = route::replica)]

@@ -1,6 +1,7 @@
 //! One connection: held until a replica is active, forwarded to it, and cut when that replica is no longer active.
 
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use d_engine_common::net;
@@ -19,6 +20,8 @@ const BUFFER_BYTES: usize = 16 * 1024;
 const CONNECT_MAX: Duration = Duration::from_secs(1);
 /// Pause between attempts: the replica may have died, and not be replaced yet.
 const PAUSE: Duration = Duration::from_millis(50);
+/// How long the data that a side sent before its reset may take to be forwarded.
+const RESET_DELAY_MAX: Duration = Duration::from_secs(1);
 /// After this time without a byte, the system sends keep-alive probes.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
@@ -33,7 +36,7 @@ pub(super) async fn relay(mut client: TcpStream, mut routes: watch::Receiver<Rou
     };
     let passed = tokio::select! {
         passed = pass_both(&mut client, &mut replica) => passed,
-        () = changed(&mut routes, &route) => return,
+        () = until(&mut routes, |now| now.changes != route.changes) => return,
     };
     if passed.is_ok() {
         for stream in [&client, &replica] {
@@ -56,7 +59,7 @@ async fn reach(routes: &mut watch::Receiver<Route>) -> (TcpStream, Route) {
     loop {
         let route = routes.borrow_and_update().clone();
         let Some(address) = &route.address else {
-            changed(routes, &route).await;
+            until(routes, |now| *now != route).await;
             continue;
         };
         tokio::select! {
@@ -68,15 +71,15 @@ async fn reach(routes: &mut watch::Receiver<Route>) -> (TcpStream, Route) {
                 Ok(Err(error)) => tracing::debug!(address, %error, "cannot connect to the active replica"),
                 Err(_) => tracing::debug!(address, "connecting to the active replica timed out"),
             },
-            () = changed(routes, &route) => continue,
+            () = until(routes, |now| *now != route) => continue,
         }
         tokio::time::sleep(PAUSE).await;
     }
 }
 
-async fn changed(routes: &mut watch::Receiver<Route>, route: &Route) {
+async fn until(routes: &mut watch::Receiver<Route>, condition: impl FnMut(&Route) -> bool) {
     // Without a sender, the route never changes again.
-    if routes.wait_for(|now| now != route).await.is_err() {
+    if routes.wait_for(condition).await.is_err() {
         std::future::pending::<()>().await;
     }
 }
@@ -84,21 +87,60 @@ async fn changed(routes: &mut watch::Receiver<Route>, route: &Route) {
 /// Forwards data both ways, until both sides have closed the connection. An error means that one has broken it off.
 async fn pass_both(client: &mut TcpStream, replica: &mut TcpStream) -> io::Result<()> {
     let ((from_client, to_client), (from_replica, to_replica)) = (client.split(), replica.split());
-    tokio::try_join!(pass(from_client, to_replica), pass(from_replica, to_client)).map(drop)
+    let is_reset = AtomicBool::new(false);
+    tokio::try_join!(pass(from_client, to_replica, &is_reset), pass(from_replica, to_client, &is_reset)).map(drop)
 }
 
-async fn pass(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> io::Result<()> {
+/// Forwards one direction. The system reports a reset only once: if a write gets the error, a read of the same socket
+/// sees a regular end. `is_reset` tells the other direction the truth.
+async fn pass(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, is_reset: &AtomicBool) -> io::Result<()> {
     let mut buffer = vec![0; BUFFER_BYTES];
     loop {
         let read = from.read(&mut buffer).await?;
         if read == 0 {
+            if is_reset.load(Ordering::Relaxed) {
+                return Err(io::ErrorKind::ConnectionReset.into());
+            }
             // The other direction goes on, and notices if the connection is broken.
             let _ = to.shutdown().await;
             return Ok(());
         }
-        if to.write_all(&buffer[..read]).await.is_err() {
-            // A side that no longer reads may have sent something before: the other direction forwards it to its end.
-            return Ok(());
+        // A side that no longer reads may have sent something before, which the other direction still forwards.
+        match to.write_all(&buffer[..read]).await {
+            Ok(()) => {}
+            // That side ended its data regularly, or the read gets the reset.
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
+            Err(error) => {
+                is_reset.store(true, Ordering::Relaxed);
+                tokio::time::sleep(RESET_DELAY_MAX).await;
+                return Err(error);
+            }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::Interest;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    async fn connection() -> (TcpStream, TcpStream) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        (near, listener.accept().await.unwrap().0)
+    }
+
+    /// The upload and the reset have both arrived before the relay starts, and it forwards the upload first.
+    #[tokio::test]
+    async fn a_reset_that_a_write_discovers_is_not_a_regular_end() {
+        let ((mut client, mut front), (mut back, replica)) = (connection().await, connection().await);
+        client.write_all(b"upload").await.unwrap();
+        front.readable().await.unwrap();
+        replica.set_zero_linger().unwrap();
+        drop(replica);
+        back.ready(Interest::READABLE).await.unwrap();
+        assert_eq!(pass_both(&mut front, &mut back).await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
     }
 }

@@ -4,25 +4,25 @@ use std::time::Duration;
 
 use axum::http::Uri;
 use d_engine_client::Client;
-use d_engine_common::text;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::election::{self, Elected};
 use crate::http::{HttpProbe, url};
+use crate::port;
 
 /// Pause between two probes of a replica.
 const PACE: Duration = Duration::from_millis(100);
 /// A replica that takes longer to answer counts as silent.
 const PATIENCE: Duration = Duration::from_millis(500);
 
-/// Where connections lead. If two are equal, the same replica was active all the time between them.
+/// Where connections lead.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Route {
-    /// The address of the active replica, if there is one.
+    /// The address for new connections. Without one, they wait.
     pub(super) address: Option<String>,
-    /// How often that has changed.
-    changes: u64,
+    /// How often the active replica has changed. Each change cuts the open connections.
+    pub(super) changes: u64,
 }
 
 impl Route {
@@ -46,7 +46,12 @@ pub(super) fn by_election(client: &Client, name: &str) -> watch::Receiver<Route>
             match elected {
                 Elected::Unknown => {}
                 Elected::Nobody => Route::lead_to(&routes, None),
-                Elected::Active { value, .. } => Route::lead_to(&routes, Some(value)),
+                Elected::Active { value, .. } => {
+                    if let Err(problem) = port::address(&value) {
+                        tracing::warn!(problem, "the election's value is not an address that the proxy can connect to");
+                    }
+                    Route::lead_to(&routes, Some(value));
+                }
             }
         }
     });
@@ -64,11 +69,7 @@ pub(super) struct Replica {
 pub(super) fn replica(typed: &str) -> Result<Replica, String> {
     let (address, probe) =
         typed.split_once('=').ok_or("expected HOST:PORT=URL, where URL is the replica's /primary endpoint")?;
-    let address = text::trim(address);
-    if address.rsplit_once(':').is_none_or(|(host, port)| host.is_empty() || port.parse::<u16>().is_err()) {
-        return Err(format!("`{address}` is not HOST:PORT"));
-    }
-    Ok(Replica { address: address.to_owned(), probe: url(probe)? })
+    Ok(Replica { address: port::address(address)?, probe: url(probe)? })
 }
 
 /// The last answer of a replica to the question whether it is the active one.
@@ -111,10 +112,10 @@ pub(super) fn by_probes(replicas: Vec<Replica>) -> watch::Receiver<Route> {
 }
 
 async fn ask(probe: &HttpProbe) -> Answer {
-    match probe.ask(PATIENCE).await {
-        Ok(status) if status.is_success() => Answer::Yes,
-        Ok(_) => Answer::No,
-        Err(_) => Answer::Silent,
+    match probe.is_active(PATIENCE).await {
+        Some(true) => Answer::Yes,
+        Some(false) => Answer::No,
+        None => Answer::Silent,
     }
 }
 

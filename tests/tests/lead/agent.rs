@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use d_engine_client::{Client, FencingToken, KeyRange};
-use d_engine_tests::cluster::process::{Process, bound_to_this_thread, built};
+use d_engine_tests::cluster::process::{Process, bound_to_this_thread, built, d_engine};
 use d_engine_tests::cluster::{Cluster, http};
 use d_engine_tests::wait::{self, PATIENCE};
 use serde_json::Value;
@@ -63,6 +63,16 @@ impl Agent {
         .await;
     }
 
+    async fn logs(&self, words: &str) {
+        wait::until(words, PATIENCE, || async { self.process.output().contains(words).then_some(()) }).await;
+    }
+
+    /// Waits for the promotion of [`PROMOTES_SLOWLY`], and returns its directory in `/proc`.
+    async fn promotion(&self) -> PathBuf {
+        let found = || async { self.history().strip_suffix('\n').map(|id| PathBuf::from(format!("/proc/{id}"))) };
+        wait::until("the promotion to begin", PATIENCE, found).await
+    }
+
     fn history(&self) -> String {
         std::fs::read_to_string(&self.history).unwrap_or_default()
     }
@@ -75,7 +85,7 @@ impl Agent {
     }
 }
 
-const TELL: &str = r#"echo "$D_ENGINE_ROLE $D_ENGINE_FENCING_TOKEN" >>"$HISTORY""#;
+const TELL: &str = r#"set -u; echo "$D_ENGINE_ROLE $D_ENGINE_FENCING_TOKEN" >>"$HISTORY""#;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_agent_leads_while_its_application_works_and_tells_the_hook_of_each_change() {
@@ -195,6 +205,15 @@ fn options_that_cannot_work_are_refused_with_the_remedy() {
     assert!(with(&["--check-command", "true", "--ttl", "100ms"]).contains("at least 1s"));
     assert!(with(&["--check-command", "true", "--ttl", "5"]).contains("a unit is expected"));
     assert!(with(&["--check-command", "true"]).contains("D_ENGINE_ENDPOINTS"));
+    assert!(with(&["--check-tcp", "5432"]).contains("`5432` is not HOST:PORT"));
+    assert!(with(&["--check-command", " "]).contains("must not be empty"));
+    assert!(refused(&["proxy", "--listen", "127.0.0.1:0", "--election", ""]).contains("must not be empty"));
+    for (address, is_valid) in
+        [("8080", false), ("a b", false), ("a:80800", false), ("pod-0", true), ("http://a/", true)]
+    {
+        let said = refused(&["agent", "e", address, "--check-command", "true"]);
+        assert_eq!(said.contains("is not HOST:PORT"), !is_valid, "{said}");
+    }
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
     let said = refused(&["proxy", "--listen", &address, "--replica", "127.0.0.1:1=http://127.0.0.1:1/primary"]);
@@ -225,4 +244,140 @@ async fn an_agent_that_begins_tells_its_application_to_stand_by_though_that_fail
     let agent = Agent::start_beside(&cluster, &directory, 1, TELL, &[]);
     agent.has_history("replica \n").await;
     agent.answers("/health", 503).await;
+    agent.logs("the application is unhealthy").await;
+}
+
+/// The promotion is an orphan in a session of its own, and ignores SIGTERM.
+const PROMOTES_SLOWLY: &str = r#"
+    test "$D_ENGINE_ROLE" = primary || exit 0
+    (setsid sh -c 'trap "" TERM; echo $$ >"$HISTORY"; exec sleep 100' &)
+    sleep 100"#;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_process_of_a_stopped_hook_is_left_when_the_successor_leads() {
+    let cluster = Cluster::start(1).await;
+    let directory = tempfile::tempdir().unwrap();
+    let one = Agent::start(&cluster, &directory, 1, PROMOTES_SLOWLY, &["--hook-timeout", "1h", "--ttl", "1h"]);
+    let promotion = one.promotion().await;
+    assert!(promotion.exists());
+    std::fs::remove_file(&one.able).unwrap();
+    Agent::start(&cluster, &directory, 2, TELL, &[]).leads().await;
+    assert!(!promotion.exists());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_promotion_is_stopped_although_its_agent_is_paused_or_killed() {
+    let cluster = Cluster::start(1).await;
+    let directory = tempfile::tempdir().unwrap();
+    for (number, is_killed, ttl) in [(1, false, "3s"), (2, true, "1h")] {
+        let mut agent =
+            Agent::start(&cluster, &directory, number, PROMOTES_SLOWLY, &["--hook-timeout", "1h", "--ttl", ttl]);
+        let promotion = agent.promotion().await;
+        if is_killed {
+            agent.process.kill();
+        } else {
+            agent.process.pause();
+        }
+        wait::until("the promotion to end", PATIENCE, || async { (!promotion.exists()).then_some(()) }).await;
+    }
+}
+
+/// Otherwise the hook would end with the agent, and the application might stay active.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_agent_that_is_asked_to_end_waits_for_its_hook_and_exits_with_its_result() {
+    let cluster = Cluster::start(1).await;
+    let directory = tempfile::tempdir().unwrap();
+    for code in [0, 3] {
+        let hook = format!(r#"echo begins >"$HISTORY"; sleep 1; echo ends >>"$HISTORY"; exit {code}"#);
+        let mut agent = Agent::start_beside(&cluster, &directory, code, &hook, &[]);
+        wait::until("the hook", PATIENCE, || async { agent.history().starts_with("begins").then_some(()) }).await;
+        assert_eq!(agent.process.stop(PATIENCE).await.success(), code == 0);
+        assert_eq!(agent.history(), "begins\nends\n");
+    }
+}
+
+async fn until_published(client: &Client, address: &str) {
+    let found = || async { client.election(ELECTION).leader().await.ok()?.filter(|leader| leader.value == address) };
+    wait::until(&format!("the election's value to be {address:?}"), PATIENCE, found).await;
+}
+
+/// The delay never ends, so whatever the test sees has happened before the hook.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restarted_agent_withdraws_its_address_before_it_demotes_the_application() {
+    let cluster = Cluster::start(1).await;
+    let (client, directory) = (cluster.client(PATIENCE), tempfile::tempdir().unwrap());
+    let mut killed = Agent::start(&cluster, &directory, 1, TELL, &["--ttl", "1h"]);
+    until_published(&client, "app-1:80").await;
+    killed.process.kill();
+    let before = killed.history();
+    let restarted = Agent::start(&cluster, &directory, 1, TELL, &["--ttl", "1h", "--demote-delay", "1h"]);
+    until_published(&client, "").await;
+    restarted.answers("/primary", 503).await;
+    assert_eq!(restarted.history(), before);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_requested_failover_needs_a_standby_and_waits_for_the_primary() {
+    let cluster = Cluster::start(1).await;
+    let (client, directory) = (cluster.client(PATIENCE), tempfile::tempdir().unwrap());
+    let endpoints = cluster.addresses().join(",");
+    let failover = ["failover", ELECTION, "--endpoints", &endpoints];
+    assert!(refused(&failover).contains("has no leader"));
+    let one = Agent::start(&cluster, &directory, 1, TELL, &["--ttl", "1h"]);
+    let first = one.leads().await;
+    assert!(refused(&failover).contains("no healthy standby"));
+    let two = Agent::start(&cluster, &directory, 2, TELL, &["--ttl", "1h"]);
+    wait::until("a standby", PATIENCE, || async { client.lock(ELECTION).status().await.unwrap().waiters.pop() }).await;
+
+    let output = Command::new(built("d-engine-lead")).args(failover).output().unwrap();
+    let second = primary(two.address).await.unwrap_or_else(|| panic!("{output:?}"));
+    assert_eq!(String::from_utf8_lossy(&output.stdout), format!("app-2:80 is the primary, token {second}\n"));
+    assert_eq!(one.history(), format!("replica \nprimary {first}\nreplica {first}\n"));
+
+    wait::until("a standby", PATIENCE, || async { client.lock(ELECTION).status().await.unwrap().waiters.pop() }).await;
+    two.process.pause();
+    assert!(
+        refused(&[&failover[..], &["--wait-timeout", "500ms"]].concat()).contains("no other replica became active")
+    );
+    assert_eq!(primary(one.address).await, None);
+}
+
+/// With this TTL, the end of the lease cannot be what demotes the application.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_primary_steps_down_and_exits_after_a_restore() {
+    let mut cluster = Cluster::start(1).await;
+    let (backup, directory) = (cluster.back_up(), tempfile::tempdir().unwrap());
+    let mut agent = Agent::start(&cluster, &directory, 1, TELL, &["--ttl", "1h"]);
+    let token = agent.leads().await;
+    agent.logs("the replica is active").await;
+    cluster.restore(&backup).await;
+    assert!(!agent.process.exit(PATIENCE).await.success());
+    assert_eq!(agent.history(), format!("replica \nprimary {token}\nreplica {token}\n"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_primary_steps_down_without_its_permission_and_notices_a_deletion_afterwards() {
+    let cluster = Cluster::start(1).await;
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("password"), "secret-1").unwrap();
+    let run = |line: &str| {
+        let mut command = Command::new(d_engine());
+        command.args(["--endpoints", &cluster.addresses().join(","), "--timeout", "1m"]).args(line.split(' '));
+        let output = command.current_dir(&directory).output().unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+    };
+    run("user add root --new-password-file password --role root");
+    run("role add app");
+    run("role grant-permission app readwrite elections/app/ --prefix");
+    run("user add app --new-password-file password --role app");
+    run("auth enable");
+    let agent = Agent::start(&cluster, &directory, 1, TELL, &["--ttl", "1h", "--user", "app:secret-1"]);
+    agent.logs("the replica is active").await;
+    run("--user root:secret-1 user revoke-role app app");
+    agent.answers("/replica", 200).await;
+    run("--user root:secret-1 user grant-role app app");
+    let token = agent.leads().await;
+    run("--user root:secret-1 kv del --prefix elections/app/");
+    let demoted = || async { agent.history().contains(&format!("replica {token}\n")).then_some(()) };
+    wait::until("the demotion", PATIENCE, demoted).await;
 }
