@@ -12,11 +12,13 @@ mod answers;
 mod cache;
 mod client;
 mod error;
+mod hold;
 mod options;
 
 pub use cache::NativeCacheState;
 pub use client::{NativeClient, NativeStats};
 pub use error::NativeError;
+pub use hold::NativeHoldState;
 pub use options::NativeOptions;
 
 uniffi::setup_scaffolding!();

@@ -288,6 +288,16 @@ uint64_t uniffi_d_engine_uniffi_fn_method_nativeclient_drain(uint64_t ptr, Forei
 void uniffi_d_engine_uniffi_fn_method_nativeclient_forget(uint64_t ptr, uint64_t handle, RustCallStatus *_Nonnull out_status
 );
 #endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_HOLD_ERROR
+#define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_HOLD_ERROR
+RustBuffer uniffi_d_engine_uniffi_fn_method_nativeclient_hold_error(uint64_t ptr, uint64_t handle, RustCallStatus *_Nonnull out_status
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_HOLD_STATE
+#define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_HOLD_STATE
+RustBuffer uniffi_d_engine_uniffi_fn_method_nativeclient_hold_state(uint64_t ptr, uint64_t handle, RustCallStatus *_Nonnull out_status
+);
+#endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_HOLDS
 #define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_HOLDS
 int8_t uniffi_d_engine_uniffi_fn_method_nativeclient_holds(uint64_t ptr, uint64_t handle, RustCallStatus *_Nonnull out_status
@@ -613,6 +623,18 @@ uint16_t uniffi_d_engine_uniffi_checksum_method_nativeclient_drain(void
 #ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_FORGET
 #define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_FORGET
 uint16_t uniffi_d_engine_uniffi_checksum_method_nativeclient_forget(void
+    
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_HOLD_ERROR
+#define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_HOLD_ERROR
+uint16_t uniffi_d_engine_uniffi_checksum_method_nativeclient_hold_error(void
+    
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_HOLD_STATE
+#define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_HOLD_STATE
+uint16_t uniffi_d_engine_uniffi_checksum_method_nativeclient_hold_state(void
     
 );
 #endif

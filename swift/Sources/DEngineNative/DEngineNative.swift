@@ -675,6 +675,16 @@ public protocol NativeClientProtocol: AnyObject, Sendable {
     func forget(handle: UInt64) 
     
     /**
+     * If a lease, a lock or a leadership was lost, the encoded `OperationError` that says why.
+     */
+    func holdError(handle: UInt64)  -> Data?
+    
+    /**
+     * The state of a lease, a lock or a leadership, also after the client was closed. An unknown handle was released.
+     */
+    func holdState(handle: UInt64)  -> NativeHoldState
+    
+    /**
      * Whether a lease, a lock or a leadership is still held.
      */
     func holds(handle: UInt64)  -> Bool
@@ -851,6 +861,32 @@ open func forget(handle: UInt64)  {try! rustCall() {
         FfiConverterUInt64.lower(handle),uniffiCallStatus
     )
 }
+}
+    
+    /**
+     * If a lease, a lock or a leadership was lost, the encoded `OperationError` that says why.
+     */
+open func holdError(handle: UInt64) -> Data?  {
+    return try!  FfiConverterOptionData.lift(try! rustCall() {
+        uniffiCallStatus in
+    uniffi_d_engine_uniffi_fn_method_nativeclient_hold_error(
+            self.uniffiCloneHandle(),
+        FfiConverterUInt64.lower(handle),uniffiCallStatus
+    )
+})
+}
+    
+    /**
+     * The state of a lease, a lock or a leadership, also after the client was closed. An unknown handle was released.
+     */
+open func holdState(handle: UInt64) -> NativeHoldState  {
+    return try!  FfiConverterTypeNativeHoldState_lift(try! rustCall() {
+        uniffiCallStatus in
+    uniffi_d_engine_uniffi_fn_method_nativeclient_hold_state(
+            self.uniffiCloneHandle(),
+        FfiConverterUInt64.lower(handle),uniffiCallStatus
+    )
+})
 }
     
     /**
@@ -1453,6 +1489,165 @@ public func FfiConverterTypeNativeError_lift(_ buf: RustBuffer) throws -> Native
 #endif
 @Sendable public func FfiConverterTypeNativeError_lower(_ value: NativeError) -> RustBuffer {
     return FfiConverterTypeNativeError.lower(value)
+}
+
+
+/**
+ * Whether something is held, was released, or why it was lost.
+ */
+
+public enum NativeHoldState: Equatable, Hashable {
+    
+    /**
+     * It is held.
+     */
+    case held
+    /**
+     * The application has released it.
+     */
+    case released
+    /**
+     * Lost: it could not be renewed in time.
+     */
+    case expired
+    /**
+     * Lost: its lease was revoked.
+     */
+    case revoked
+    /**
+     * Lost: the holder's key was deleted.
+     */
+    case keyDeleted
+    /**
+     * Lost: the holder may no longer read its key or renew its lease.
+     */
+    case permissionLost
+    /**
+     * Lost: its client was closed.
+     */
+    case clientClosed
+    /**
+     * Lost: the cluster was restored from a backup.
+     */
+    case clusterRestored
+
+
+
+
+
+}
+
+#if compiler(>=6)
+extension NativeHoldState: Sendable {}
+#endif
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public struct FfiConverterTypeNativeHoldState: FfiConverterRustBuffer {
+    typealias SwiftType = NativeHoldState
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> NativeHoldState {
+        let variant: Int32 = try readInt(&buf)
+        switch variant {
+        
+        case 1: return .held
+        
+        case 2: return .released
+        
+        case 3: return .expired
+        
+        case 4: return .revoked
+        
+        case 5: return .keyDeleted
+        
+        case 6: return .permissionLost
+        
+        case 7: return .clientClosed
+        
+        case 8: return .clusterRestored
+        
+        default: throw UniffiInternalError.unexpectedEnumCase
+        }
+    }
+
+    public static func write(_ value: NativeHoldState, into buf: inout [UInt8]) {
+        switch value {
+        
+        
+        case .held:
+            writeInt(&buf, Int32(1))
+        
+        
+        case .released:
+            writeInt(&buf, Int32(2))
+        
+        
+        case .expired:
+            writeInt(&buf, Int32(3))
+        
+        
+        case .revoked:
+            writeInt(&buf, Int32(4))
+        
+        
+        case .keyDeleted:
+            writeInt(&buf, Int32(5))
+        
+        
+        case .permissionLost:
+            writeInt(&buf, Int32(6))
+        
+        
+        case .clientClosed:
+            writeInt(&buf, Int32(7))
+        
+        
+        case .clusterRestored:
+            writeInt(&buf, Int32(8))
+        
+        }
+    }
+}
+
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public func FfiConverterTypeNativeHoldState_lift(_ buf: RustBuffer) throws -> NativeHoldState {
+    return try FfiConverterTypeNativeHoldState.lift(buf)
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+@Sendable public func FfiConverterTypeNativeHoldState_lower(_ value: NativeHoldState) -> RustBuffer {
+    return FfiConverterTypeNativeHoldState.lower(value)
+}
+
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+fileprivate struct FfiConverterOptionData: FfiConverterRustBuffer {
+    typealias SwiftType = Data?
+
+    public static func write(_ value: SwiftType, into buf: inout [UInt8]) {
+        guard let value = value else {
+            writeInt(&buf, Int8(0))
+            return
+        }
+        writeInt(&buf, Int8(1))
+        FfiConverterData.write(value, into: &buf)
+    }
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> SwiftType {
+        switch try readInt(&buf) as Int8 {
+        case 0: return nil
+        case 1: return try FfiConverterData.read(from: &buf)
+        default: throw UniffiInternalError.unexpectedOptionalTag
+        }
+    }
 }
 
 #if swift(>=5.8)

@@ -759,6 +759,10 @@ internal object IntegrityCheckingUniffiLib {
     ): Int
     external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_forget(
     ): Int
+    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_hold_error(
+    ): Int
+    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_hold_state(
+    ): Int
     external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_holds(
     ): Int
     external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_refuse_answer(
@@ -808,6 +812,10 @@ internal object UniffiLib {
     ): Long
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_forget(`ptr`: Long,`handle`: Long,uniffi_out_err: Pointer,
     ): Unit
+    external fun uniffi_d_engine_uniffi_fn_method_nativeclient_hold_error(`ptr`: Long,`handle`: Long,uniffi_out_err: Pointer,
+    ): RustBuffer.ByValue
+    external fun uniffi_d_engine_uniffi_fn_method_nativeclient_hold_state(`ptr`: Long,`handle`: Long,uniffi_out_err: Pointer,
+    ): RustBuffer.ByValue
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_holds(`ptr`: Long,`handle`: Long,uniffi_out_err: Pointer,
     ): Byte
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_refuse_answer(`ptr`: Long,`text`: RustBuffer.ByValue,uniffi_out_err: Pointer,
@@ -1395,6 +1403,16 @@ internal interface NativeClientInterface {
     fun `forget`(`handle`: kotlin.ULong)
 
     /**
+     * If a lease, a lock or a leadership was lost, the encoded `OperationError` that says why.
+     */
+    fun `holdError`(`handle`: kotlin.ULong): kotlin.ByteArray?
+
+    /**
+     * The state of a lease, a lock or a leadership, also after the client was closed. An unknown handle was released.
+     */
+    fun `holdState`(`handle`: kotlin.ULong): NativeHoldState
+
+    /**
      * Whether a lease, a lock or a leadership is still held.
      */
     fun `holds`(`handle`: kotlin.ULong): kotlin.Boolean
@@ -1648,6 +1666,40 @@ internal open class NativeClient: Disposable, AutoCloseable, NativeClientInterfa
 }
     }
 
+
+
+
+    /**
+     * If a lease, a lock or a leadership was lost, the encoded `OperationError` that says why.
+     */override fun `holdError`(`handle`: kotlin.ULong): kotlin.ByteArray? {
+            return FfiConverterOptionalByteArray.lift(
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_d_engine_uniffi_fn_method_nativeclient_hold_error(
+        it,
+
+        FfiConverterULong.lower(`handle`),_status)
+}
+    }
+    )
+    }
+
+
+
+    /**
+     * The state of a lease, a lock or a leadership, also after the client was closed. An unknown handle was released.
+     */override fun `holdState`(`handle`: kotlin.ULong): NativeHoldState {
+            return FfiConverterTypeNativeHoldState.lift(
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_d_engine_uniffi_fn_method_nativeclient_hold_state(
+        it,
+
+        FfiConverterULong.lower(`handle`),_status)
+}
+    }
+    )
+    }
 
 
 
@@ -2129,6 +2181,107 @@ internal object FfiConverterTypeNativeError : FfiConverterRustBuffer<NativeExcep
         }.let { /* this makes the `when` an expression, which ensures it is exhaustive */ }
     }
 
+}
+
+
+
+/**
+ * Whether something is held, was released, or why it was lost.
+ */
+
+internal enum class NativeHoldState {
+
+    /**
+     * It is held.
+     */
+    HELD,
+    /**
+     * The application has released it.
+     */
+    RELEASED,
+    /**
+     * Lost: it could not be renewed in time.
+     */
+    EXPIRED,
+    /**
+     * Lost: its lease was revoked.
+     */
+    REVOKED,
+    /**
+     * Lost: the holder's key was deleted.
+     */
+    KEY_DELETED,
+    /**
+     * Lost: the holder may no longer read its key or renew its lease.
+     */
+    PERMISSION_LOST,
+    /**
+     * Lost: its client was closed.
+     */
+    CLIENT_CLOSED,
+    /**
+     * Lost: the cluster was restored from a backup.
+     */
+    CLUSTER_RESTORED;
+
+
+
+
+    companion object
+}
+
+
+/**
+ * @suppress
+ */
+internal object FfiConverterTypeNativeHoldState: FfiConverterRustBuffer<NativeHoldState> {
+    override fun read(buf: ByteBuffer) = try {
+
+        NativeHoldState.entries[buf.getInt() - 1]
+
+    } catch (e: IndexOutOfBoundsException) {
+        throw RuntimeException("invalid enum value, something is very wrong!!", e)
+    }
+
+    override fun allocationSize(value: NativeHoldState) = 4UL
+
+    override fun write(value: NativeHoldState, buf: ByteBuffer) {
+        buf.putInt(value.ordinal + 1)
+    }
+}
+
+
+
+
+
+
+/**
+ * @suppress
+ */
+internal object FfiConverterOptionalByteArray: FfiConverterRustBuffer<kotlin.ByteArray?> {
+    override fun read(buf: ByteBuffer): kotlin.ByteArray? {
+        if (buf.get().toInt() == 0) {
+            return null
+        }
+        return FfiConverterByteArray.read(buf)
+    }
+
+    override fun allocationSize(value: kotlin.ByteArray?): ULong {
+        if (value == null) {
+            return 1UL
+        } else {
+            return 1UL + FfiConverterByteArray.allocationSize(value)
+        }
+    }
+
+    override fun write(value: kotlin.ByteArray?, buf: ByteBuffer) {
+        if (value == null) {
+            buf.put(0)
+        } else {
+            buf.put(1)
+            FfiConverterByteArray.write(value, buf)
+        }
+    }
 }
 
 
