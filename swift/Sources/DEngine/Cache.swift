@@ -17,8 +17,8 @@ extension Client {
 /// The cache ends when the last reference to it is released.
 ///
 /// An error that its watch cannot recover from, such as a revoked permission, ends the cache permanently. ``error``
-/// then has that error. Reads keep returning the last contents, and the first such read prints the error to standard
-/// error.
+/// then has that error. ``tryGet(_:)`` and ``tryRange(_:)`` throw it. The other reads keep returning the last contents,
+/// and the first such read prints the error to standard error.
 public final class Cache: Sendable {
     /// Whether a cache is up to date.
     public enum State: Sendable {
@@ -32,7 +32,7 @@ public final class Cache: Sendable {
     }
 
     private let client: Client
-    private let handle: UInt64
+    let handle: UInt64
     private let copy: LocalCopy
 
     fileprivate init(_ client: Client, _ opened: Opened) {
@@ -49,6 +49,20 @@ public final class Cache: Sendable {
     /// The keys in a range with their values, in byte order and all as of one revision.
     public func range(_ keys: KeyRange) -> [KeyValue] {
         copy.range(keys)
+    }
+
+    /// Like the subscript, but throws the ``error`` that has ended the cache instead of returning a stale value.
+    public func tryGet(_ key: some DEngineBytes) throws -> KeyValue? {
+        try tryRange(.key(key)).first
+    }
+
+    /// Like ``range(_:)``, but throws the ``error`` that has ended the cache instead of returning stale values.
+    public func tryRange(_ keys: KeyRange) throws -> [KeyValue] {
+        let found = copy.read(keys)
+        if let failure = found.failure {
+            throw failure
+        }
+        return found.keyValues
     }
 
     /// The revision that the cache has reached.
@@ -69,6 +83,7 @@ public final class Cache: Sendable {
 
     /// Waits until the cache has all changes up to a revision.
     public func wait(for revision: UInt64, timeout: Duration? = nil) async throws {
+        defer { withExtendedLifetime(copy) {} }
         let _: Done = try await client.call(.reach, timeout: timeout) { request in
             request.reach(handle: handle, revision: revision)
         }

@@ -37,6 +37,8 @@ public final class Client: Sendable {
     ///   - callTimeout: The timeout of requests that have no timeout of their own. The maximum is one day.
     ///   - connectTimeout: The timeout of one connection attempt.
     ///   - consistency: The default consistency of reads. With `nil`, the servers' configuration applies.
+    ///   - monotonicReads: Whether reads never return older state than the client has already seen, whichever node
+    ///     responds.
     ///   - logger: Receives events that concern operators. Request errors are only thrown to their callers.
     ///   - traceparent: Returns the current span as a W3C `traceparent` header, or `nil` if there is none. The spans of
     ///     the servers become its children. It is called in the task of each request. A malformed header is ignored.
@@ -44,13 +46,14 @@ public final class Client: Sendable {
     public init(
         endpoints: [String] = [], onlyEndpoints: Bool = false, tls: TLS = TLS(), user: String? = nil,
         password: String? = nil, callTimeout: Duration = .seconds(5), connectTimeout: Duration = .seconds(1),
-        consistency: Consistency? = nil,
+        consistency: Consistency? = nil, monotonicReads: Bool = false,
         logger: (@Sendable (Notice) -> Void)? = nil,
         traceparent: (@Sendable () -> String?)? = nil
     ) throws {
         let library = try Library(
             endpoints: endpoints, onlyEndpoints: onlyEndpoints, tls: tls, user: user, password: password,
-            callTimeout: callTimeout, connectTimeout: connectTimeout, consistency: consistency)
+            callTimeout: callTimeout, connectTimeout: connectTimeout, consistency: consistency,
+            monotonicReads: monotonicReads)
         core = ClientCore(Calls(library, traceparent: traceparent))
         namespace = Data()
         if let logger {
@@ -73,8 +76,10 @@ public final class Client: Sendable {
     }
 
     /// Closes the client. New requests fail at once; requests in flight get up to `patience` to finish and then fail
-    /// with ``DEngineError/Kind/closed`` and report their outcome. Release your locks first: otherwise other clients
-    /// wait until their leases expire.
+    /// with ``DEngineError/Kind/closed`` and report their outcome.
+    ///
+    /// Locks and leaderships are released, and are lost with ``LossReason/clientClosed``. If a write was interrupted,
+    /// they expire after their TTL instead. A kept lease is lost, too, but its keys stay until its TTL has passed.
     ///
     /// A client closes automatically, without waiting for requests, when the last reference to it is released and it
     /// holds no lock, leadership or lease.

@@ -74,8 +74,9 @@ public final class Leadership: Sendable {
     public var stillLeads: Condition { held.stillHeld }
     /// Whether this process is still the leader.
     public var isLeader: Bool { held.isHeld }
-    /// Waits until this process no longer leads: its lease could not be renewed in time, or it has resigned. Returns
-    /// early if the task is cancelled.
+    /// Whether the leadership is held, released or lost, as far as this process knows. Sends no request.
+    public var state: HoldState { held.state }
+    /// Waits until the leadership is lost, or this process has resigned. Returns early if the task is cancelled.
     public func lost() async { await held.lost() }
     /// Resigns, and returns once another candidate can be elected, even if the task is cancelled. After an error, call
     /// it again to retry.

@@ -116,8 +116,9 @@ public final class KeptLease: Sendable {
     public var id: UInt64 { held.lease }
     /// Whether the lease is still alive. A lost lease is never granted again silently.
     public var isAlive: Bool { held.isHeld }
-    /// Waits until the lease may have ended: it could not be renewed in time, or was revoked. Returns early if the task
-    /// is cancelled.
+    /// Whether the lease is held, released or lost, as far as this process knows. Sends no request.
+    public var state: HoldState { held.state }
+    /// Waits until the lease is lost or revoked. Returns early if the task is cancelled.
     public func lost() async { await held.lost() }
     /// Revokes the lease and deletes its keys, even if the task is cancelled. After an error, call it again to retry.
     public func revoke(timeout: Duration? = nil) async throws { try await held.release(timeout) }

@@ -1,5 +1,4 @@
 import Foundation
-import Synchronization
 
 extension Client {
     /// Acquires a lock, runs `body`, and releases the lock. Waiters acquire it in arrival order.
@@ -86,8 +85,9 @@ public final class Lock: Sendable {
     public var stillHeld: Condition { held.stillHeld }
     /// Whether this process still holds the lock.
     public var isHeld: Bool { held.isHeld }
-    /// Waits until the lock is no longer held: it could not be renewed in time, or was released. Returns early if the
-    /// task is cancelled.
+    /// Whether the lock is held, released or lost, as far as this process knows. Sends no request.
+    public var state: HoldState { held.state }
+    /// Waits until the lock is lost or released. Returns early if the task is cancelled.
     public func lost() async { await held.lost() }
     /// Releases the lock, and returns once other clients can acquire it, even if the task is cancelled. After an error,
     /// call it again to retry.
@@ -98,7 +98,7 @@ public final class Lock: Sendable {
 ///
 /// A process cannot be certain that it still holds a lock when its request reaches another system. Send the token with
 /// the request, so that the resource can remember the greatest token and reject smaller ones.
-public struct FencingToken: Sendable, Hashable, Comparable, CustomStringConvertible {
+public struct FencingToken: Sendable, Hashable, Comparable, LosslessStringConvertible {
     /// The restore epoch of the cluster: 0 at first, raised by each restore from a snapshot.
     public var epoch: UInt64
     /// The revision at which the lock or the leadership was claimed.
@@ -108,6 +108,15 @@ public struct FencingToken: Sendable, Hashable, Comparable, CustomStringConverti
     public init(epoch: UInt64 = 0, revision: UInt64 = 0) {
         self.epoch = epoch
         self.revision = revision
+    }
+
+    /// Parses the format of ``description``, and returns `nil` for any other text.
+    public init?(_ description: String) {
+        // The standard parser would accept a sign.
+        guard description.utf8.allSatisfy({ "0123456789.".utf8.contains($0) }) else { return nil }
+        let parts = description.split(separator: ".", omittingEmptySubsequences: false)
+        guard parts.count == 2, let epoch = UInt64(parts[0]), let revision = UInt64(parts[1]) else { return nil }
+        self.init(epoch: epoch, revision: revision)
     }
 
     /// Whether `left` is older than `right`.
@@ -133,88 +142,5 @@ struct Claim {
         message.claim(
             name: name, value: value, ttlMs: ttl?.milliseconds ?? 0, atOnce: atOnce, now: now,
             permits: UInt64(clamping: permits), label: Data(label.utf8))
-    }
-}
-
-/// A lease, a lock or a leadership, as long as it is held. It is not released when nobody refers to it any more, nor is
-/// its client closed: Swift may free an object right after its last use, and so in the middle of the work that it is
-/// held for.
-final class Held: Sendable {
-    let client: Client
-    let handle: UInt64
-    let token: FencingToken
-    let lease: UInt64
-    /// The condition that the lock or the leadership is still held.
-    let stillHeld: Condition
-    /// Whether a release was tried.
-    private let givenUp = Atomic<Bool>(false)
-
-    init(_ client: Client, _ opened: Opened) {
-        self.client = client
-        handle = opened.handle
-        token = opened.token
-        lease = opened.lease
-        stillHeld = .createRevision(opened.key, .equal, opened.token.revision)
-        client.core.calls.hold(handle, client.core)
-    }
-
-    deinit {
-        // If the release has failed, nobody can try again.
-        if givenUp.load(ordering: .relaxed) {
-            client.core.calls.forget(handle)
-        }
-    }
-
-    var isHeld: Bool {
-        client.core.calls.library.holds(handle)
-    }
-
-    func lost() async {
-        let _: Done? = try? await client.core.calls.wait(for: .lost) { $0.handle(handle: handle) }
-        if !isHeld {
-            client.core.calls.letGo(handle)
-        }
-    }
-
-    func release(_ timeout: Duration? = nil) async throws {
-        givenUp.store(true, ordering: .relaxed)
-        defer {
-            client.core.calls.letGo(handle)
-            // The library has refused the call.
-            if isHeld {
-                client.core.calls.forget(handle)
-            }
-        }
-        let _: Done = try await client.call(.release, timeout: timeout, cancellable: false) {
-            $0.handle(handle: handle)
-        }
-    }
-
-    /// Runs `body`, and releases this afterwards, even if `body` throws.
-    func release<Result: Sendable>(
-        isolation: isolated (any Actor)? = #isolation, after body: () async throws -> Result
-    ) async throws -> Result {
-        let result: Result
-        do {
-            result = try await body()
-        } catch {
-            // The error of `body` says more.
-            try? await release()
-            throw error
-        }
-        // What `body` has released itself was not lost.
-        let wasHeld = isHeld || givenUp.load(ordering: .relaxed)
-        do {
-            try await release()
-        } catch let error as DEngineError
-            where error.kind == .leaseNotFound || !wasHeld && error.kind != .closed && error.kind != .usedAfterFork
-        {
-            throw DEngineError(
-                .leaseNotFound, .unknown,
-                "the work was done, but the lock, leadership or lease was lost: another client may have held it")
-        } catch {
-            // The work succeeded. What could not be released expires by itself.
-        }
-        return result
     }
 }

@@ -14,7 +14,7 @@ public enum Notice: Sendable, CustomStringConvertible {
         switch self {
         case .leader(let leader): "new leader: node \(leader.id) at \(leader.clientAddress), term \(leader.term)"
         case .watchResumed: "a watch resumed after an interruption; no event was lost"
-        case .leaseLost(let lease): "lease \(lease) was lost: it could not be renewed in time, or was revoked"
+        case .leaseLost(let lease): "lease \(lease) was lost: see its state for the reason"
         }
     }
 }

@@ -87,6 +87,7 @@ final class Driver: Sendable {
                 caFile: with.tls?.caFile, certificateFile: with.tls?.certFile, keyFile: with.tls?.keyFile)
             let client = try Client(
                 endpoints: with.endpoints ?? [], onlyEndpoints: with.onlyEndpoints ?? false, tls: tls,
+                user: with.user, password: with.password,
                 callTimeout: callTimeout == 0 ? .seconds(5) : .milliseconds(callTimeout),
                 traceparent: { Driver.traceparent })
             state.withLock { $0.clients[line.client] = client }
@@ -94,6 +95,12 @@ final class Driver: Sendable {
             try await client(line.client).close(within: .milliseconds(with.withinMs ?? 0))
         case "cancel":
             state.withLock { $0.tasks[with.id ?? 0] }?.cancel()
+        case "token":
+            guard let token = FencingToken(with.text ?? ""), let other = FencingToken(with.other ?? "") else {
+                return ["valid": false, "text": "", "order": 0]
+            }
+            let order: Int = token == other ? 0 : token < other ? -1 : 1
+            return ["valid": true, "text": "\(token)", "order": order]
         case "idle":
             // Blocks a thread without yielding, like a busy program.
             let end = ContinuousClock.now + .milliseconds(with.ms ?? 0)

@@ -57,11 +57,11 @@ struct Arguments: Decodable {
     var previous: Bool?
     var noPuts: Bool?
     var noDeletes: Bool?
-    var now: Bool?
+    var now, block: Bool?
     var handle: UInt64?
     var delta, min, max: Int64?
     var permits: Int?
-    var label, traceparent: String?
+    var label, traceparent, user, password, text, other: String?
 
     struct Files: Decodable {
         var caFile, certFile, keyFile: String?

@@ -74,6 +74,17 @@ extension Driver {
                 with.range, from: with.fromRevision, previous: with.previous ?? false, only: with.only, timeout: timeout
             )
             return ["handle": keep(watch), "revision": watch.revision]
+        case "keep_lease" where with.block == true:
+            let (lease, block): (KeptLease, Block) = try await Block.enter { body in
+                try await client.withLease(with.ttl ?? .zero, timeout: timeout, body)
+            }
+            return ["handle": keep(block), "lease": lease.id, "ttl_ms": milliseconds(lease.ttl)]
+        case "lock" where with.block == true:
+            let (lock, block): (Lock, Block) = try await Block.enter { body in
+                try await client.withLock(
+                    name, permits: with.permits ?? 1, label: with.label ?? "", ttl: with.ttl, timeout: timeout, body)
+            }
+            return held(keep(block), lock.token, lock.lease)
         case "keep_lease":
             let lease = try await client.keepLease(with.ttl ?? .zero, timeout: timeout)
             return ["handle": keep(lease), "lease": lease.id, "ttl_ms": milliseconds(lease.ttl)]
@@ -101,7 +112,13 @@ extension Driver {
         default:
             break
         }
-        switch (line.do, find(with.handle ?? 0)) {
+        let found = find(with.handle ?? 0)
+        let block = found as? Block
+        switch (line.do, block?.hold ?? found) {
+        case ("release", _) where block != nil: try await block?.leave()
+        case ("state", let lease as KeptLease): return answer(lease.state, lease.isAlive)
+        case ("state", let lock as Lock): return answer(lock.state, lock.isHeld)
+        case ("state", let leads as Leadership): return answer(leads.state, leads.isLeader)
         case ("next", let watch as Watch):
             guard let update = try await watch.makeAsyncIterator().next() else { throw Unknown(what: "end of a watch") }
             return ["revision": update.revision, "events": update.events.map(answer)]
@@ -128,6 +145,21 @@ private func milliseconds(_ duration: Duration) -> Int64 {
 
 private func held(_ handle: UInt64, _ token: FencingToken, _ lease: UInt64) -> [String: Any] {
     ["handle": handle, "epoch": token.epoch, "revision": token.revision, "lease": lease]
+}
+
+private func answer(_ state: HoldState, _ isHeld: Bool) -> [String: Any] {
+    let name =
+        switch state {
+        case .held: "held"
+        case .released: "released"
+        case .lost(.expired): "expired"
+        case .lost(.revoked): "revoked"
+        case .lost(.keyDeleted): "key_deleted"
+        case .lost(.permissionLost): "permission_lost"
+        case .lost(.clientClosed): "client_closed"
+        case .lost(.clusterRestored): "cluster_restored"
+        }
+    return ["state": name, "held": isHeld]
 }
 
 private func answer(_ keyValue: KeyValue?) -> Any {

@@ -83,6 +83,12 @@ struct ClientTests {
         try await eventually { core == nil }
     }
 
+    @Test func aForgottenCacheEnds() async throws {
+        let client = try makeClient()
+        let handle = try await client.cache(.all).handle
+        #expect(client.core.calls.library.copy(handle).state == .ended)
+    }
+
     /// `release` forgets the lock, too, if the client refuses the call.
     @Test func aForgottenLockIsGivenUp() async throws {
         let (client, name) = (try Client(callTimeout: .seconds(60)), "\(UUID())")
@@ -106,7 +112,8 @@ struct ClientTests {
 
     @Test(arguments: [Consistency.linearizable, .lease, .eventual])
     func aClientReadsAsFreshAsItIsTold(consistency: Consistency) async throws {
-        let client = try Client(callTimeout: .seconds(60), consistency: consistency).namespace("\(UUID())/")
+        let client = try Client(callTimeout: .seconds(60), consistency: consistency, monotonicReads: true)
+            .namespace("\(UUID())/")
         try await client.put("a", "one")
         #expect(try await client.get("a").value?.text == "one")
     }

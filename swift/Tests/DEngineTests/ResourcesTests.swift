@@ -127,6 +127,8 @@ struct ResourcesTests {
         #expect(cache.revision >= written)
         #expect(cache.range(.all).map(\.key.text) == ["a/1", "a/2"])
         #expect(cache["a/3"] == nil)
+        #expect(try cache.tryGet("a/2") == cache["a/2"])
+        #expect(try cache.tryRange(.all) == cache.range(.all))
     }
 
     @Test func aLockIsForOneAtATime() async throws {
@@ -160,7 +162,7 @@ struct ResourcesTests {
         #expect(try await written() == [false, false])
     }
 
-    @Test func workThatWasDoneUnderALockCounts() async throws {
+    @Test func aBlockThatEndsAfterALossThrows() async throws {
         let client = try Client(callTimeout: .seconds(60))
         let lost = try await failure {
             try await client.withLock("\(UUID())") { lock in
@@ -169,12 +171,8 @@ struct ResourcesTests {
             }
         }
         #expect(lost.kind == .leaseNotFound && lost.outcome == .unknown)
-        // A closed client cannot release this lock.
-        let done = try await client.withLock("\(UUID())") { _ in
-            await client.close()
-            return true
-        }
-        #expect(done)
+        let closed = try await failure { try await client.withLock("\(UUID())") { _ in await client.close() } }
+        #expect(closed.kind == .leaseNotFound && closed.outcome == .unknown)
     }
 
     @MainActor @Test func workUnderALockStaysOnItsActor() async throws {
