@@ -38,6 +38,10 @@ kotlin:
   title: Kotlin
   cannot:
     fork: a JVM cannot fork itself
+java:
+  title: Java
+  cannot:
+    fork: a JVM cannot fork itself
 swift:
   title: Swift
   cannot:

@@ -20,6 +20,9 @@ const QUICK_JVM: [&str; 2] = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"];
 const SPRING_BOOT: &str = "<parent><groupId>org.springframework.boot</groupId>\
     <artifactId>spring-boot-starter-parent</artifactId><version>3.5.0</version></parent>";
 
+const START_CLUSTER: &str =
+    "class Packaged { public static void main(String[] none) { new dengine.testing.DEngineCluster().close(); } }";
+
 #[derive(Subcommand)]
 pub enum Task {
     /// Builds the native library for PROFILE and TARGET into kotlin/lib, which becomes part of the jar. Maven runs this
@@ -105,8 +108,11 @@ pub fn write_driver(x: &Checkout) -> Result<()> {
     let classes =
         env::join_paths(["test-classes", "classes", "dependency/*"].map(|it| x.path("kotlin/target").join(it)))?;
     let [compiler, collector] = QUICK_JVM;
-    let driver = x.debug().join("d-engine-driver-kotlin");
-    x.write_launcher(&driver, &[], &[&"java", &compiler, &collector, &"-cp", &classes, &"dengine.conformance.DriverKt"])
+    for language in ["kotlin", "java"] {
+        let (driver, main) = (x.debug().join(format!("d-engine-driver-{language}")), "dengine.conformance.DriverKt");
+        x.write_launcher(&driver, &[], &[&"java", &compiler, &collector, &"-cp", &classes, &main, &language])?;
+    }
+    Ok(())
 }
 
 /// Builds the jar and installs it into an empty Maven repository. With that, builds and runs examples outside the
@@ -147,5 +153,43 @@ pub fn release(x: &Checkout, release: &Release) -> Result<()> {
     let (jar, x) = (x.path(format!("kotlin/target/d-engine-{version}.jar")), x.at(work));
     cmd!(x, "jar --extract --file {jar} META-INF/LICENSES-linked").run()?;
     super::check_licences(&x, &work.join("META-INF/LICENSES-linked"))?;
-    x.install_into(&[jar], packages)
+    x.install_into(&[&jar], packages)?;
+
+    let server = package_server(&x, release)?;
+    x.write_file("Packaged.java", START_CLUSTER)?;
+    let classes = env::join_paths([jar, server, x.root.join("kotlin/target/dependency/*")])?;
+    cmd!(x, "java -cp {classes} Packaged.java").env_remove("D_ENGINE_PROGRAM").run()?;
+    println!("Java: a test cluster with the server from its jar");
+    Ok(())
+}
+
+/// Builds the jar `d-engine-server`, in which `dengine.testing` finds the binary, from the server's archives.
+fn package_server(x: &Checkout, Release { work, packages, version, .. }: &Release) -> Result<PathBuf> {
+    let contents = work.join("server-jar");
+    // The platforms as the archives and as JNA name them.
+    for (archived, platform) in [
+        ("linux-amd64", "linux-x86-64"),
+        ("linux-arm64", "linux-aarch64"),
+        ("macos-amd64", "darwin-x86-64"),
+        ("macos-arm64", "darwin-aarch64"),
+    ] {
+        let archive = packages.join(format!("d-engine-{version}-{archived}.tar.gz"));
+        // A dry run has only the archive for this machine.
+        if archive.exists() {
+            let (prefix, to) = (tempfile::tempdir()?, contents.join("dengine/server").join(platform));
+            let x = x.at(prefix.path());
+            cmd!(x, "tar --extract --strip-components=2 --file {archive}").run()?;
+            x.install_into(&["bin/d-engine", "share/doc/d-engine/LICENSE"], &to)?;
+            x.at("share/doc/d-engine").install_into(&super::LICENCE_FILES, &to)?;
+        }
+    }
+    // `mvn install-file` reads the coordinates from here.
+    let project = format!(
+        "<project><modelVersion>4.0.0</modelVersion><groupId>example.dengine</groupId>\
+         <artifactId>d-engine-server</artifactId><version>{version}</version></project>\n"
+    );
+    x.write_file(contents.join("META-INF/maven/example.dengine/d-engine-server/pom.xml"), project)?;
+    let jar = packages.join(format!("d-engine-server-{version}.jar"));
+    cmd!(x, "jar --create --file {jar} -C {contents} .").run()?;
+    Ok(jar)
 }

@@ -1,6 +1,8 @@
 package dengine
 
 import dengine.internal.generated.OperationField.REACH
+import dengine.internal.generated.OperationField.WATCH_CACHE
+import dengine.internal.generated.handle
 import dengine.internal.generated.reach
 import kotlin.time.Duration
 
@@ -12,7 +14,7 @@ import kotlin.time.Duration
  * Use [waitFor] where a read has to include a certain revision, such as that of your own write.
  *
  * An error that its watch cannot recover from, such as a revoked permission, ends the cache permanently. From then on [get] and
- * [range] throw that [DEngineException] instead of returning stale values: open a new cache.
+ * [range] throw that [error] instead of returning stale values: open a new cache.
  */
 public class Cache internal constructor(private val resource: Resource) : AutoCloseable {
     private val copy = resource.client.queue.library.copy(resource)
@@ -35,6 +37,17 @@ public class Cache internal constructor(private val resource: Resource) : AutoCl
 
     /** Whether the cache receives changes at the moment. */
     public val state: CacheState get() = copy.state
+
+    /** The error that has ended the cache. It is `null` during an outage, and if the cache or its client was closed. */
+    public val error: DEngineException? get() = copy.read(Keys.key(ByteArray(1))).failure
+
+    /** The current keys, and a watch of the cache's later changes, which fails once the cache has ended. */
+    internal suspend fun watch(): SnapshotWatch {
+        error?.let { throw it }
+        return resource.client.open(WATCH_CACHE, null, { handle(resource.handle) }) { changes, opened ->
+            SnapshotWatch(opened.revision, opened.kvs, Watch(changes, opened.revision))
+        }
+    }
 
     /** Waits until the cache has all changes up to [revision], at most for [timeout] if that is set. */
     public suspend fun waitFor(revision: Long, timeout: Duration? = null) {

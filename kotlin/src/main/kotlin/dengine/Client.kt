@@ -39,6 +39,7 @@ import kotlinx.coroutines.Dispatchers
 import kotlinx.coroutines.async
 import kotlinx.coroutines.coroutineScope
 import kotlinx.coroutines.flow.Flow
+import kotlinx.coroutines.flow.emitAll
 import kotlinx.coroutines.flow.flow
 import kotlin.time.Duration
 import kotlin.time.Duration.Companion.seconds
@@ -164,8 +165,12 @@ public class Client private constructor(internal val queue: Queue, private val n
         revision: Long = 0,
         timeout: Duration? = null,
     ): Flow<KeyValue> = flow {
-        val read = ReadOptions(consistency, minRevision, revision)
-        var request: RangeRequest? = RangeRequest(keys, read, limit, descending, keysOnly)
+        emitAll(pages(RangeRequest(keys, ReadOptions(consistency, minRevision, revision), limit, descending, keysOnly), timeout))
+    }
+
+    /** Reads the keys of all pages, beginning with [first]. */
+    internal fun pages(first: RangeRequest, timeout: Duration?): Flow<KeyValue> = flow {
+        var request: RangeRequest? = first
         while (request != null) {
             val page = range(request, timeout)
             page.kvs.forEach { emit(it) }
@@ -363,7 +368,7 @@ public class Client private constructor(internal val queue: Queue, private val n
 
     /**
      * Acquires a lock, and waits for it, at most for [timeout] if that is set. Waiters acquire it in arrival order. If this
-     * process dies, the lock is freed after [ttl] (default: 10 seconds).
+     * process dies, the lock is freed after [ttl] (default: 10 seconds). Locks are not reentrant.
      */
     public suspend fun lock(name: String, ttl: Duration? = null, timeout: Duration? = null): Lock =
         lock(name, ttl, timeout, permits = 1)
@@ -474,9 +479,9 @@ public class Client private constructor(internal val queue: Queue, private val n
     public fun namespace(prefix: String): Client = Client(queue, namespace + prefix.encodeToByteArray())
 
     /**
-     * Closes the client at once. Requests in flight fail and report their outcome; later requests fail, too. It waits, for up to
-     * five seconds, only for releases of locks, leaderships and leases that are in progress, and for leaving the queue of a lock
-     * or an election. Release your locks first: otherwise other clients wait until their leases expire.
+     * Closes the client at once. Requests in flight fail and report their outcome; later requests fail, too. Locks and leaderships
+     * are released, which may take five seconds, and are lost with [LossReason.CLIENT_CLOSED]. If a write was interrupted, they
+     * expire after their TTL instead. A kept lease is lost, too, but its keys stay until its TTL has passed.
      */
     override fun close() {
         queue.library.close(Duration.ZERO)
@@ -501,6 +506,9 @@ public class Client private constructor(internal val queue: Queue, private val n
         read: Reader.() -> T,
         late: (T) -> Unit = {},
     ): T = queue.call(operation, namespace, timeout, request, read, late)
+
+    /** The current thread as a holder of the lock [name]. */
+    internal fun holder(name: String): Holder = Holder(Thread.currentThread(), queue, Bytes(namespace + name.encodeToByteArray()))
 
     /** Opens a resource. */
     internal suspend fun <T> open(

@@ -1,19 +1,21 @@
 package dengine
 
+import dengine.internal.defaultLogger
+import dengine.internal.ownDispatcher
 import kotlinx.coroutines.CancellationException
 import kotlinx.coroutines.CoroutineScope
-import kotlinx.coroutines.Dispatchers
 import kotlinx.coroutines.Job
 import kotlinx.coroutines.future.future
 import kotlinx.coroutines.runBlocking
 import java.time.Duration
 import java.util.concurrent.CompletableFuture
+import java.util.concurrent.atomic.AtomicBoolean
 import java.util.concurrent.atomic.AtomicReference
 import kotlin.time.toKotlinDuration
 import kotlin.time.Duration as KotlinDuration
 
 /**
- * The [Client] for Java, with blocking methods. It is thread-safe.
+ * The [Client] with blocking methods. It is thread-safe. New Java code should use [dengine.javaapi.DEngineClient].
  *
  * ```java
  * try (var client = new DEngineBlocking("127.0.0.1:9081")) {
@@ -58,10 +60,17 @@ public class DEngineBlocking private constructor(
 
     /**
      * Writes a key. It is deleted when [lease] ends or after [ttl], unless it is overwritten first. Pass 0 for no lease and
-     * `null` for no TTL. The response has the previous value.
+     * `null` for no TTL. The response has the previous value, unless the user lacks the permission to read the key.
      */
-    public fun put(key: ByteArray, value: ByteArray, lease: Long, ttl: Duration?): PutResponse =
-        wait { client.put(key, value, lease, ttl?.toKotlinDuration(), returnPrevious = true, timeout) }
+    public fun put(key: ByteArray, value: ByteArray, lease: Long, ttl: Duration?): PutResponse = wait {
+        try {
+            client.put(key, value, lease, ttl?.toKotlinDuration(), returnPrevious = true, timeout)
+        } catch (error: DEngineException) {
+            // Released applications rely on the previous value, and only the server knows whether this user may read it.
+            if (!error.isPermissionDenied || error.outcome != Outcome.NOT_APPLIED) throw error
+            client.put(key, value, lease, ttl?.toKotlinDuration(), returnPrevious = false, timeout)
+        }
+    }
 
     /** Reads a key. */
     public fun get(key: String): GetResponse = wait { client.get(key, consistency, timeout = timeout) }
@@ -75,16 +84,8 @@ public class DEngineBlocking private constructor(
         wait { client.getMany(*keys, consistency = consistency, timeout = timeout) }
 
     /** Reads keys as of one revision, page by page during iteration. */
-    public fun range(keys: Keys): Iterable<KeyValue> = Sequence {
-        iterator {
-            var request: RangeRequest? = RangeRequest(keys, ReadOptions(consistency, 0, 0))
-            while (request != null) {
-                val page = wait { client.range(request!!, timeout) }
-                yieldAll(page.kvs)
-                request = request.after(page)
-            }
-        }
-    }.asIterable()
+    public fun range(keys: Keys): Iterable<KeyValue> =
+        client.pagesBlocking(RangeRequest(keys, ReadOptions(consistency, 0, 0)), timeout).asIterable()
 
     /** Counts keys. */
     public fun count(keys: Keys): Long = wait { client.count(keys, consistency, timeout = timeout) }
@@ -149,15 +150,20 @@ public class DEngineBlocking private constructor(
 
     /**
      * Acquires a lock, and waits for it. Closing it releases it. If this process dies, the lock is freed after [ttl] (default: 10
-     * seconds).
+     * seconds). Locks are not reentrant: a thread that waits without a timeout for a lock that it has acquired logs a warning.
      */
     @JvmOverloads
-    public fun lock(name: String, ttl: Duration? = null): BlockingHold<Lock> =
-        BlockingHold(wait { client.lock(name, ttl?.toKotlinDuration(), timeout) })
+    public fun lock(name: String, ttl: Duration? = null): BlockingHold<Lock> = lock(name, ttl, 1, "")
 
     /** Like the other overloads, with the [permits] (1 for a lock) and the [label] of [Client.lock]. [ttl] may be `null`. */
-    public fun lock(name: String, ttl: Duration?, permits: Int, label: String): BlockingHold<Lock> =
-        BlockingHold(wait { client.lock(name, ttl?.toKotlinDuration(), timeout, permits, label) })
+    public fun lock(name: String, ttl: Duration?, permits: Int, label: String): BlockingHold<Lock> {
+        val holder = client.holder(name)
+        // Not an error, because a released application may have handed the lock to another thread.
+        if (timeout == null && holder.holdsAll(permits)) {
+            defaultLogger.log(System.Logger.Level.WARNING, "possible deadlock", IllegalStateException(holder.nestingProblem))
+        }
+        return acquired(name, wait { client.lock(name, ttl?.toKotlinDuration(), timeout, permits, label) })
+    }
 
     /** Acquires one of the [permits] of a semaphore, and waits for it: see [Client.semaphore]. Closing it releases it. */
     @JvmOverloads
@@ -168,16 +174,17 @@ public class DEngineBlocking private constructor(
      * work that only one process should do. If this process dies, the lock is freed after [ttl] (default: 10 seconds).
      */
     @JvmOverloads
-    public fun lockNow(name: String, ttl: Duration? = null): BlockingHold<Lock> =
-        BlockingHold(wait { client.lockNow(name, ttl?.toKotlinDuration(), timeout) })
+    public fun lockNow(name: String, ttl: Duration? = null): BlockingHold<Lock> = lockNow(name, ttl, 1, "")
 
     /** Like the other overloads, with the [permits] (1 for a lock) and the [label] of [Client.lock]. [ttl] may be `null`. */
     public fun lockNow(name: String, ttl: Duration?, permits: Int, label: String): BlockingHold<Lock> =
-        BlockingHold(wait { client.lockNow(name, ttl?.toKotlinDuration(), timeout, permits, label) })
+        acquired(name, wait { client.lockNow(name, ttl?.toKotlinDuration(), timeout, permits, label) })
 
     /** Like [lockNow], but returns `null` if another client holds the lock: then `try (var lock = …)` runs without it. */
     public fun tryLock(name: String): BlockingHold<Lock>? =
-        wait { client.tryLock(name, timeout = timeout) }?.let(::BlockingHold)
+        wait { client.tryLock(name, timeout = timeout) }?.let { acquired(name, it) }
+
+    private fun acquired(name: String, lock: Lock): BlockingHold<Lock> = BlockingHold(lock.apply { holder = client.holder(name) })
 
     /**
      * Waits until this candidate is elected. Other clients can see its [value]. Closing the leadership ends it. If this process
@@ -246,26 +253,45 @@ public class BlockingHold<out H : Held> internal constructor(
     /** Whether the resource is still held, as far as this process knows. Sends no request. */
     public val isHeld: Boolean get() = held.isHeld
 
+    private val isClosed = AtomicBoolean()
+
     /** Shared by all callers of [lost], as it is a call in flight for as long as this is held. */
     private val loss: CompletableFuture<Void?> by lazy {
-        CoroutineScope(Dispatchers.Default).future<Void?> {
+        CoroutineScope(ownDispatcher()).future<Void?> {
             held.awaitLost()
             null
         }
     }
 
     /**
-     * Completes when this is no longer held: it could not be renewed in time, or was closed. Call it once and keep the
+     * Completes when this is no longer held: it was lost (see [Held.lossReason]) or closed. Call it once and keep the
      * future, since each one takes memory until then; a loop should check [isHeld] instead.
      */
-    public fun lost(): CompletableFuture<Void?> = loss.copy()
+    public fun lost(): CompletableFuture<Void?> = if (isHeld) loss.copy() else CompletableFuture.completedFuture(null)
 
     /**
      * Releases the resource, and returns once other clients can acquire it. If no node can be reached, it expires after its TTL.
-     * Fails with [ErrorKind.LEASE_NOT_FOUND] if it was lost before, so that another client may have held it.
+     * Fails with [ErrorKind.LEASE_NOT_FOUND] if it was lost before, so that another client may have held it. Closing it again
+     * does nothing.
      */
     override fun close() {
-        wait { held.giveUpAfterWork() }
+        if (isClosed.getAndSet(true)) return
+        try {
+            wait { held.giveUpAfterWork() }
+        } finally {
+            // A loss also outranks an interrupt, which is how applications stop the work after a loss.
+            held.failWorkIfLost()
+        }
+    }
+}
+
+/** Like [Client.pages], on the thread that iterates. */
+internal fun Client.pagesBlocking(first: RangeRequest, timeout: KotlinDuration?): Sequence<KeyValue> = sequence {
+    var request = first
+    while (true) {
+        val page = wait { range(request, timeout) }
+        yieldAll(page.kvs)
+        request = request.after(page) ?: break
     }
 }
 

@@ -30,6 +30,25 @@ public data class FencingToken(
 
     /** The token in the CLI's format, such as 1.42. Compare tokens directly, never as strings. */
     override fun toString(): String = "$epoch.$revision"
+
+    /** Creates tokens from text. */
+    public companion object {
+        /**
+         * Parses the format of [FencingToken.toString].
+         *
+         * @throws IllegalArgumentException if [text] has any other format
+         */
+        @JvmStatic
+        public fun parse(text: String): FencingToken {
+            // The standard parser would accept a sign, and the digits of other scripts.
+            val numbers = text.split('.').map { part -> part.takeIf { it.all { digit -> digit in '0'..'9' } }?.toLongOrNull() }
+            require(numbers.size == 2 && null !in numbers) {
+                "\"$text\" is not a fencing token: expected epoch.revision, such as 1.42"
+            }
+            val (epoch, revision) = numbers.filterNotNull()
+            return FencingToken(epoch, revision)
+        }
+    }
 }
 
 /** A lock, or a permit of a semaphore, held by this process. */
@@ -89,10 +108,16 @@ public class Election internal constructor(private val client: Client, private v
      * be skipped.
      */
     public fun observe(): Flow<ElectionLeader?> = flow {
-        client.open(OBSERVE, null, claiming(name)) { resource, _ -> resource }.use { observer ->
-            while (true) emit(observer.ask(NEXT_LEADER, null, Reader::leader))
-        }
+        observer(timeout = null).use { while (true) emit(it.next()) }
     }
+
+    internal suspend fun observer(timeout: Duration?): ElectionObserver =
+        client.open(OBSERVE, timeout, claiming(name)) { resource, _ -> ElectionObserver(resource) }
+}
+
+/** The leaders of an election, one after the other. */
+internal class ElectionObserver(private val resource: Resource) : AutoCloseable by resource {
+    suspend fun next(): ElectionLeader? = resource.ask(NEXT_LEADER, null, Reader::leader)
 }
 
 /** The leader of an election. */

@@ -6,6 +6,8 @@ import dengine.internal.generated.CompareField
 import dengine.internal.generated.TxnOperationField
 import dengine.internal.generated.getRequest
 import dengine.internal.generated.txnRequest
+import dengine.javaapi.IncrementOptions
+import dengine.javaapi.PutOptions
 import kotlin.time.Duration
 import kotlin.time.toKotlinDuration
 import dengine.internal.generated.CompareRelationValue as Relation
@@ -157,6 +159,15 @@ public class Operation private constructor(private val field: Int, private val r
         public fun put(key: ByteArray, value: ByteArray, lease: Long, returnPrevious: Boolean): Operation =
             put(key, value, lease, null, returnPrevious)
 
+        /** Writes a key, for Java. */
+        @JvmStatic
+        public fun put(key: String, value: String, options: PutOptions): Operation =
+            put(key.encodeToByteArray(), value.encodeToByteArray(), options)
+
+        /** Writes a key, for Java. */
+        @JvmStatic
+        public fun put(key: ByteArray, value: ByteArray, options: PutOptions): Operation = options.operation(key, value)
+
         /** Reads a key. */
         @JvmStatic
         public fun get(key: String): Operation = get(key.encodeToByteArray())
@@ -223,6 +234,15 @@ public class Operation private constructor(private val field: Int, private val r
         @JvmStatic
         public fun increment(key: String, delta: Long, min: Long?, max: Long?, ttl: java.time.Duration?): Operation =
             increment(key.encodeToByteArray(), delta, min, max, ttl?.toKotlinDuration())
+
+        /** Adds to a counter, for Java. */
+        @JvmStatic
+        public fun increment(key: String, delta: Long, options: IncrementOptions): Operation =
+            increment(key.encodeToByteArray(), delta, options)
+
+        /** Adds to a counter, for Java. */
+        @JvmStatic
+        public fun increment(key: ByteArray, delta: Long, options: IncrementOptions): Operation = options.operation(key, delta)
 
         /** A nested transaction, up to eight levels deep. */
         @JvmStatic

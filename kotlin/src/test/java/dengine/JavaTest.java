@@ -5,12 +5,14 @@ import static org.junit.jupiter.api.Assertions.assertNull;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import dengine.testing.DEngineCluster;
 import dengine.testing.DEngineExtension;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
+import java.util.logging.Logger;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 
@@ -84,6 +86,30 @@ class JavaTest {
             assertEquals(60_000, client.renewLease(leads.getHeld().getLease()).getTtlMillis());
             client.proclaim(leads, "still me");
             assertEquals("still me", client.leader("java/election").getValue().getText());
+        }
+    }
+
+    @Test
+    void aBlockFailsIfItsClientWasClosed(DEngineCluster cluster) {
+        var client = cluster.blockingClient();
+        var lock = client.lock("java/closed-client");
+        client.close();
+        assertEquals(ErrorKind.LEASE_NOT_FOUND, assertThrows(DEngineException.class, lock::close).getKind());
+        assertTrue(lock.lost().isDone());
+    }
+
+    @Test
+    void aNestedLockWarnsAndWaitsForAnotherThread(DEngineBlocking client) {
+        var warning = new CompletableFuture<String>().orTimeout(1, TimeUnit.MINUTES);
+        var logger = Logger.getLogger("dengine");
+        logger.setFilter(logged -> !warning.complete(logged.getThrown().getMessage()));
+        try {
+            var outer = client.lock("java/nested");
+            warning.whenCompleteAsync((text, error) -> outer.close());
+            client.lock("java/nested").close();
+            assertTrue(warning.join().contains("not reentrant"));
+        } finally {
+            logger.setFilter(null);
         }
     }
 

@@ -2,12 +2,14 @@ package dengine
 
 import dengine.testing.DEngineCluster
 import dengine.testing.DEngineExtension
+import java.io.File
 import java.util.concurrent.TimeUnit
 import kotlinx.coroutines.runBlocking
 import org.junit.jupiter.api.Assertions.assertEquals
 import org.junit.jupiter.api.Test
 import org.junit.jupiter.api.Timeout
 import org.junit.jupiter.api.extension.ExtendWith
+import org.junit.jupiter.api.io.TempDir
 
 /** The examples do what their pages say, each in a process of its own. */
 @ExtendWith(DEngineExtension::class)
@@ -56,10 +58,10 @@ class ExamplesTest {
                 client.put("settings/color", "green")
                 client.delete("settings/color")
             }
-            assertEquals("settings/color is now green", said.readLine())
+            assertEquals("settings/color = green", said.readLine())
             assertEquals("settings/color is gone", said.readLine())
             runBlocking { client.put("settings/size", "7") }
-            assertEquals("settings/size is now 7", said.readLine())
+            assertEquals("settings/size = 7", said.readLine())
 
             // While it is stopped, its connection ends, and the history that it needs next is compacted.
             pause(program.toHandle())
@@ -72,8 +74,26 @@ class ExamplesTest {
             val server = System.getenv("D_ENGINE_PROGRAM") ?: "d-engine"
             execute(server, "compact", "$last", "--endpoints", cluster.endpoints.single())
             execute("kill", "-CONT", "${program.pid()}")
-            assertEquals("settings/color = blue", said.readLine())
+            assertEquals(setOf("settings/color = blue", "settings/size is gone"), setOf(said.readLine(), said.readLine()))
         }
+    }
+
+    @Test
+    fun `the examples of the guide for Java run`(cluster: DEngineCluster, @TempDir directory: File) {
+        val examples = File("../docs/guides/java.md").readText().split("```java").drop(1).map { it.substringBefore("```") }
+        val program = directory.resolve("Guide.java")
+        program.writeText(
+            """
+            import dengine.*; import dengine.javaapi.*; import java.time.*; import java.util.*;
+            class Guide {
+                public static void main(String[] arguments) {
+                    var client = DEngineClient.builder().callTimeout(Duration.ofMinutes(1)).build();
+                    ${examples.joinToString("")}
+                }
+            }
+            """,
+        )
+        cluster.run(program.path) { assertEquals(0, it.waitFor()) }
     }
 
     private fun execute(vararg command: String) {

@@ -1,7 +1,14 @@
 package dengine
 
+import dengine.javaapi.CacheListener
+import dengine.javaapi.DEngineClient
+import dengine.javaapi.LocalCache
+import dengine.javaapi.PutOptions
 import dengine.testing.DEngineCluster
 import java.io.File
+import java.time.Duration
+import java.util.concurrent.CompletableFuture
+import java.util.concurrent.TimeUnit
 import kotlin.time.Duration.Companion.minutes
 import kotlinx.coroutines.runBlocking
 import org.junit.jupiter.api.Assertions.assertEquals
@@ -12,35 +19,72 @@ import org.junit.jupiter.api.io.TempDir
 
 /** Clients that lose a permission. */
 class PermissionsTest {
-    @Test
-    fun `a cache throws once its permission is revoked`(@TempDir directory: File) = DEngineCluster().use { cluster ->
-        val endpoint = cluster.endpoints.single()
-        directory.resolve("password").writeText("sesame\n")
-        fun admin(command: String) {
-            val binary = System.getenv("D_ENGINE_PROGRAM") ?: "d-engine"
-            val arguments = "--endpoints $endpoint --timeout 60s --user root --password-file password $command".split(" ")
-            val process = ProcessBuilder(listOf(binary) + arguments).directory(directory).redirectErrorStream(true).start()
-            val output = process.inputStream.readAllBytes().decodeToString()
-            assertEquals(0, process.waitFor(), output)
-        }
-        admin("user add root --new-password-file password --role root")
-        admin("user add app --new-password-file password --role root")
-        admin("auth enable")
-        admin("kv put a/key old")
+    @TempDir
+    lateinit var directory: File
 
-        val options: ClientOptions.() -> Unit = {
+    private fun DEngineCluster.admin(command: String) {
+        val binary = System.getenv("D_ENGINE_PROGRAM") ?: "d-engine"
+        val arguments = "--endpoints ${endpoints.single()} --timeout 60s --user root --password-file password $command".split(" ")
+        val process = ProcessBuilder(listOf(binary) + arguments).directory(directory).redirectErrorStream(true).start()
+        val output = process.inputStream.readAllBytes().decodeToString()
+        assertEquals(0, process.waitFor(), output)
+    }
+
+    /** Runs a test with the options of the user `app`, who has the role `root` at first. */
+    private fun withUser(test: DEngineCluster.(ClientOptions) -> Unit): Unit = DEngineCluster().use { cluster ->
+        directory.resolve("password").writeText("sesame\n")
+        cluster.admin("user add root --new-password-file password --role root")
+        cluster.admin("user add app --new-password-file password --role root")
+        cluster.admin("auth enable")
+        val options = ClientOptions().apply {
+            endpoints = cluster.endpoints
             user = "app:sesame"
             callTimeout = 1.minutes
         }
-        Client(endpoint, configure = options).use { client ->
+        cluster.test(options)
+    }
+
+    @Test
+    fun `a put with a TTL needs no read permission`() = withUser { options ->
+        admin("role add writer")
+        admin("role grant-permission writer write a/ --prefix")
+        admin("user grant-role app writer")
+        admin("kv put a/key old")
+        val ttl = Duration.ofHours(1)
+        DEngineBlocking(options).use { client ->
+            fun put(key: String) = client.put(key.toByteArray(), "new".toByteArray(), 0, ttl)
+            assertEquals("old", put("a/key").previous?.value?.text)
+            admin("user revoke-role app root")
+            assertEquals(null, put("a/key").previous)
+            assertTrue(assertThrows<DEngineException> { put("b/key") }.isPermissionDenied)
+        }
+        DEngineClient(Client(options), timeout = null).use { it.put("a/key", "new", PutOptions.builder().ttl(ttl).build()) }
+    }
+
+    @Test
+    fun `a cache throws once its permission is revoked`() = withUser { options ->
+        admin("kv put a/key old")
+        Client(options).use { client ->
             val cache = runBlocking { client.cache(Keys.prefix("a/")) }
             assertEquals(1, cache.range().size)
+            val reported = CompletableFuture<Throwable>()
+            val listener = object : CacheListener {
+                override fun onChange(event: Event) {}
+
+                override fun onError(error: Throwable) {
+                    reported.complete(error)
+                }
+            }
+            LocalCache(cache).addListener(listener)
+            assertEquals(null, cache.error)
             admin("user revoke-role app root")
             admin("kv put a/key new")
             assertThrows<DEngineException> { runBlocking { cache.waitFor(Long.MAX_VALUE, 1.minutes) } }
             val denied = assertThrows<DEngineException> { cache["a/key"] }
             assertEquals(ErrorKind.FAILED_PRECONDITION to CacheState.ENDED, denied.kind to cache.state)
             assertTrue(denied.isPermissionDenied, denied.message)
+            assertEquals(denied.message, cache.error?.message)
+            assertEquals(denied.message, reported.get(1, TimeUnit.MINUTES).message)
         }
     }
 }

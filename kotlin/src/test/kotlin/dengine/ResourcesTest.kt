@@ -201,6 +201,19 @@ class ResourcesTest {
     }
 
     @Test
+    fun `closing a lost lock keeps the reason and revokes its lease`(shared: Client) = runBlocking<Unit> {
+        val client = shared.namespace("deleted/")
+        val lock = client.lock("lock", ttl = 10.minutes)
+        client.deleteRange(Keys.all())
+        withTimeout(PATIENCE) {
+            lock.awaitLost()
+            lock.close()
+            while (client.leases().toList().any { it.id == lock.lease }) yield()
+        }
+        assertEquals(HoldState.LOST to LossReason.KEY_DELETED, lock.state to lock.lossReason)
+    }
+
+    @Test
     fun `an election has one leader, and others learn who it is`(client: Client) = runBlocking<Unit> {
         val election = client.election("election")
         val seen = Channel<String?>(Channel.UNLIMITED)

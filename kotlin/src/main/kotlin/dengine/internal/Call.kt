@@ -4,6 +4,7 @@ import dengine.DEngineException
 import kotlinx.coroutines.CoroutineDispatcher
 import kotlinx.coroutines.Dispatchers
 import kotlinx.coroutines.ExecutorCoroutineDispatcher
+import kotlinx.coroutines.ExperimentalCoroutinesApi
 import kotlinx.coroutines.suspendCancellableCoroutine
 import java.util.concurrent.atomic.AtomicReference
 import kotlin.coroutines.Continuation
@@ -66,3 +67,10 @@ internal sealed interface End {
     /** Without an answer: the library has refused the call, or failed. */
     class Failed(val error: DEngineException) : End
 }
+
+/**
+ * A dispatcher that does not count towards the thread limit of [Dispatchers.IO], so that callbacks that block there cannot
+ * delay it. It occupies no thread while it is idle.
+ */
+@OptIn(ExperimentalCoroutinesApi::class)
+internal fun ownDispatcher(): CoroutineDispatcher = Dispatchers.IO.limitedParallelism(1)

@@ -8,6 +8,9 @@ import kotlinx.coroutines.CoroutineScope
 import kotlinx.coroutines.Dispatchers
 import kotlinx.coroutines.launch
 
+/** For problems that must be visible even if the application has set no logger. */
+internal val defaultLogger: System.Logger get() = System.getLogger("dengine")
+
 /** Logs the notices of the client until it is closed. */
 internal fun Queue.logNotices(logger: System.Logger) {
     CoroutineScope(Dispatchers.Default).launch {
@@ -27,10 +30,7 @@ private fun Reader.notice(): Pair<System.Logger.Level, String>? = NoticedMessage
     when (NoticeKindValue.of(kind)) {
         NoticeKindValue.LEADER -> System.Logger.Level.INFO to "the leader is node $node at $address, in term $term"
         NoticeKindValue.WATCH_RESUMED -> System.Logger.Level.INFO to "a watch resumed after an interruption; no event was lost"
-        NoticeKindValue.LEASE_LOST -> {
-            val text = "lease ${lease.toULong()} was lost: it could not be renewed in time, or was revoked"
-            System.Logger.Level.WARNING to text
-        }
+        NoticeKindValue.LEASE_LOST -> System.Logger.Level.WARNING to "lease ${lease.toULong()} was lost: see its lossReason"
         NoticeKindValue.OTHER, null -> null
     }
 }

@@ -4,8 +4,8 @@ import dengine.Client
 import dengine.ClientOptions
 import dengine.Consistency
 import dengine.DEngineBlocking
+import dengine.javaapi.DEngineClient
 import kotlinx.coroutines.runBlocking
-import java.io.File
 import java.net.InetAddress
 import java.net.ServerSocket
 import java.nio.file.Files
@@ -26,10 +26,12 @@ private const val WITH_US = "\"$0\" \"$@\" </dev/null & read _; kill -9 $!; wait
 /**
  * A local cluster on free ports, for tests. It is ready once this returns, and [close] removes it with its data.
  *
- * It needs the `d-engine` binary, at `D_ENGINE_PROGRAM` or on the `PATH`. [DEngineExtension] runs a cluster for JUnit.
+ * It needs the `d-engine` binary, and looks for it at `D_ENGINE_PROGRAM`, in the jar `d-engine-server` on the class path, and
+ * on the `PATH`, in this order. [DEngineExtension] runs a cluster for JUnit.
  */
 public class DEngineCluster @JvmOverloads constructor(nodes: Int = 1) : AutoCloseable {
     private val directory: Path = Files.createTempDirectory("d-engine-testing-")
+    private val binary: String by lazy { serverBinary(directory) }
     private val clients = ConcurrentLinkedQueue<AutoCloseable>()
     private val processes = arrayOfNulls<Process>(nodes)
 
@@ -52,7 +54,10 @@ public class DEngineCluster @JvmOverloads constructor(nodes: Int = 1) : AutoClos
     /** A client of the cluster, which is closed with it. Its requests have a timeout of a minute, for busy machines. */
     public fun client(): Client = Client(options()).also(clients::add)
 
-    /** A blocking client of the cluster, for Java. It is otherwise the same as [client]. */
+    /** A client of the cluster for Java. It is otherwise the same as [client]. */
+    public fun javaClient(): DEngineClient = DEngineClient(client(), timeout = null)
+
+    /** A blocking client of the cluster. It is otherwise the same as [client]. */
     public fun blockingClient(): DEngineBlocking = DEngineBlocking(options()).also(clients::add)
 
     /** Kills a node (numbered from 0) to simulate a crash. */
@@ -67,7 +72,7 @@ public class DEngineCluster @JvmOverloads constructor(nodes: Int = 1) : AutoClos
     public fun restart(node: Int) {
         val members = endpoints.withIndex().joinToString(",") { (other, address) -> "${other + 1}=$address" }
         val command = listOf(
-            "sh", "-c", WITH_US, program(), "server",
+            "sh", "-c", WITH_US, binary, "server",
             "--node-id", "${node + 1}",
             "--listen-address", endpoints[node],
             "--initial-cluster", members,
@@ -96,14 +101,6 @@ public class DEngineCluster @JvmOverloads constructor(nodes: Int = 1) : AutoClos
     }
 
     private fun file(node: Int): Path = directory.resolve("${node + 1}.log")
-}
-
-private fun program(): String {
-    System.getenv("D_ENGINE_PROGRAM")?.takeIf(String::isNotEmpty)?.let { return it }
-    val path = System.getenv("PATH").orEmpty().split(File.pathSeparator).map { File(it, "d-engine") }
-    return checkNotNull(path.find(File::canExecute)) {
-        "the d-engine binary is not on the PATH: run `make install` in a checkout, or set D_ENGINE_PROGRAM"
-    }.path
 }
 
 /**

@@ -1,10 +1,11 @@
 package dengine.conformance
 
-import dengine.Client
 import dengine.DEngineException
+import dengine.FencingToken
 import dengine.Outcome
 import java.util.concurrent.ConcurrentHashMap
 import java.util.concurrent.atomic.AtomicLong
+import kotlin.math.sign
 import kotlin.time.Duration.Companion.milliseconds
 import kotlin.time.TimeSource
 import kotlinx.coroutines.CancellationException
@@ -23,20 +24,20 @@ import kotlinx.serialization.json.put
 import kotlinx.serialization.json.putJsonArray
 
 /**
- * The driver of the Kotlin client for the conformance suite of all languages, tests/conformance. It executes commands,
- * each a line of JSON, in a coroutine for each, and answers each with its id.
+ * The driver for the conformance suite of all languages, tests/conformance. Its argument names the client, `kotlin` or `java`.
+ * It executes commands, each a line of JSON, in a coroutine for each, and answers each with its id.
  */
-fun main() {
-    val driver = Driver()
+fun main(arguments: Array<String>) {
+    val driver = Driver(if (arguments.single() == "java") ::JavaCalls else ::KotlinCalls)
     while (true) {
         val line = readlnOrNull() ?: return
         if (!driver.begin(Json.parseToJsonElement(line).jsonObject)) return
     }
 }
 
-internal class Driver {
+internal class Driver(private val open: (Driver, Args) -> Calls) {
     private val scope = CoroutineScope(Dispatchers.Default)
-    private val clients = ConcurrentHashMap<String, Client>()
+    private val clients = ConcurrentHashMap<String, Calls>()
     private val calls = ConcurrentHashMap<Long, Job>()
     private val opened = ConcurrentHashMap<Long, Any>()
     private val last = AtomicLong()
@@ -79,31 +80,26 @@ internal class Driver {
                 put("schema", 1)
                 putJsonArray("can") { listOf("cancel", "lease_id", "without_session").forEach { add(JsonPrimitive(it)) } }
             }
-            "open" -> clients[said.text("client")] = open(with)
-            "close" -> clients.getValue(said.text("client")).run {
-                if (with.number("within_ms") == 0L) close() else shutdown(with.number("within_ms").milliseconds)
-            }
+            "open" -> clients[said.text("client")] = open(this, with)
+            "token" -> return token(with)
             "cancel" -> calls[with.number("id")]?.cancel()
             "idle" -> {
                 val begun = TimeSource.Monotonic.markNow()
                 while (begun.elapsedNow() < with.number("ms").milliseconds) Thread.onSpinWait()
             }
-            else -> return Calls(this, clients.getValue(said.text("client")), said.timeout()).make(said.text("do"), with)
+            else -> return inSpan(with.text("traceparent")) {
+                clients.getValue(said.text("client")).make(said.text("do"), with, said.timeout())
+            }
         }
         return JsonObject(emptyMap())
     }
+}
 
-    private fun open(with: Args) = Client(*with.texts("endpoints").toTypedArray()) {
-        callTimeout = with.number("call_timeout_ms").takeIf { it != 0L }?.milliseconds
-        onlyEndpoints = with.flag("only_endpoints")
-        sessions = !with.flag("without_session")
-        if (with.has("tls")) {
-            val tls = with.args("tls")
-            tlsCaFile = tls.text("ca_file")
-            tlsCertFile = tls.text("cert_file")
-            tlsKeyFile = tls.text("key_file")
-        }
-    }
+private fun token(with: Args): JsonObject = try {
+    val (token, other) = FencingToken.parse(with.text("text")) to FencingToken.parse(with.text("other"))
+    answer("valid" to true, "text" to "$token", "order" to JsonPrimitive(token.compareTo(other).sign))
+} catch (_: IllegalArgumentException) {
+    answer("valid" to false, "text" to "", "order" to 0L)
 }
 
 private fun failure(error: DEngineException) = buildJsonObject {

@@ -2,13 +2,21 @@ package dengine.conformance
 
 import dengine.Bytes
 import dengine.DeleteResponse
+import dengine.ElectionLeader
 import dengine.Event
 import dengine.FencingToken
+import dengine.GetManyResponse
 import dengine.GetResponse
+import dengine.HoldState
+import dengine.IncrementResponse
 import dengine.KeyValue
+import dengine.Lease
+import dengine.LeaseStatus
+import dengine.LossReason
 import dengine.PutResponse
 import dengine.RangeResponse
 import dengine.Response
+import dengine.SwapResponse
 import dengine.TxnResponse
 import dengine.Update
 import java.math.BigInteger
@@ -71,6 +79,40 @@ private fun json(value: Any?): JsonElement = when (value) {
 
 internal fun held(handle: Long, token: FencingToken, lease: Long) =
     answer("handle" to handle, "epoch" to token.epoch, "revision" to token.revision, "lease" to lease)
+
+/** The empty answer of a command that has no result. */
+internal inline fun done(command: () -> Unit): JsonObject = answer().also { command() }
+
+internal fun state(state: HoldState, reason: LossReason?, isHeld: Boolean): JsonObject =
+    answer("state" to (if (state == HoldState.LOST) "$reason" else "$state").lowercase(), "held" to isHeld)
+
+internal fun elected(leader: ElectionLeader?): JsonObject = answer(
+    "present" to (leader != null), "value" to (leader?.value ?: ""),
+    "epoch" to (leader?.token?.epoch ?: 0L), "revision" to (leader?.token?.revision ?: 0L),
+)
+
+internal fun granted(lease: Lease): JsonObject = answer("lease" to lease.id, "ttl_ms" to lease.ttlMillis)
+
+internal fun revoked(response: DeleteResponse): JsonObject =
+    answer("revision" to response.revision, "deleted" to response.deleted)
+
+internal fun leaseStatus(status: LeaseStatus): JsonObject = status.run {
+    answer("lease" to id, "ttl_ms" to ttlMillis, "remaining_ms" to remainingMillis, "key_count" to keyCount, "keys" to keys)
+}
+
+internal fun many(operation: String, found: GetManyResponse): JsonObject = when (operation) {
+    "get_values" -> answer("values" to found.values)
+    else -> answer("revision" to found.header.revision, "kvs" to found.kvs)
+}
+
+internal fun sum(sum: IncrementResponse): JsonObject =
+    answer("revision" to sum.header.revision, "value" to JsonPrimitive(sum.value))
+
+internal fun swap(response: SwapResponse): JsonObject = answer(
+    "revision" to response.header.revision,
+    "succeeded" to (response is SwapResponse.Swapped),
+    "current" to (response as? SwapResponse.Different)?.current,
+)
 
 internal fun response(response: Response): JsonObject = when (response) {
     is PutResponse -> response.counter?.let { answer("value" to JsonPrimitive(it)) }

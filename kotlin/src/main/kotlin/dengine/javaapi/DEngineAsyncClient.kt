@@ -1,0 +1,238 @@
+package dengine.javaapi
+
+import dengine.Client
+import dengine.DEngineException
+import dengine.DeleteResponse
+import dengine.ElectionLeader
+import dengine.GetManyResponse
+import dengine.GetResponse
+import dengine.IncrementResponse
+import dengine.KeyValue
+import dengine.Keys
+import dengine.Lease
+import dengine.LeaseStatus
+import dengine.Members
+import dengine.NodeStatus
+import dengine.PutResponse
+import dengine.SwapResponse
+import dengine.TxnResponse
+import kotlinx.coroutines.flow.toList
+import java.time.Duration
+import java.util.Optional
+import java.util.concurrent.CompletableFuture
+import kotlin.time.toKotlinDuration
+
+/**
+ * The methods of a [DEngineClient] with futures, from [DEngineClient.async]. A request occupies no thread while it waits.
+ *
+ * A future fails with a [DEngineException]. It completes on a pool of at least 64 daemon threads, so give stages that block for
+ * long an executor of their own.
+ *
+ * `cancel` and `orTimeout` on the returned future cancel the request, and close a lock or other resource that arrives too late.
+ * They do not say whether a write was applied, whereas [DEngineClient.withTimeout] does. Cancelling a dependent stage, or a
+ * timeout of `get`, does not cancel the request.
+ */
+public class DEngineAsyncClient internal constructor(private val client: Client, private val timeout: Duration?) {
+    /** See [DEngineClient.put]. */
+    @JvmOverloads
+    public fun put(
+        key: String,
+        value: String,
+        options: PutOptions = PutOptions.builder().build(),
+    ): CompletableFuture<PutResponse> = put(key.encodeToByteArray(), value.encodeToByteArray(), options)
+
+    /** See [DEngineClient.put]. */
+    @JvmOverloads
+    public fun put(
+        key: String,
+        value: ByteArray,
+        options: PutOptions = PutOptions.builder().build(),
+    ): CompletableFuture<PutResponse> = put(key.encodeToByteArray(), value, options)
+
+    /** See [DEngineClient.put]. */
+    @JvmOverloads
+    public fun put(
+        key: ByteArray,
+        value: ByteArray,
+        options: PutOptions = PutOptions.builder().build(),
+    ): CompletableFuture<PutResponse> = future { options.put(client, key, value, timeout) }
+
+    /** See [DEngineClient.get]. */
+    @JvmOverloads
+    public fun get(key: String, options: GetOptions = GetOptions.builder().build()): CompletableFuture<GetResponse> =
+        get(key.encodeToByteArray(), options)
+
+    /** See [DEngineClient.get]. */
+    @JvmOverloads
+    public fun get(key: ByteArray, options: GetOptions = GetOptions.builder().build()): CompletableFuture<GetResponse> =
+        future { options.get(client, key, timeout) }
+
+    /** See [DEngineClient.getMany]. */
+    @JvmOverloads
+    public fun getMany(
+        keys: List<String>,
+        options: GetOptions = GetOptions.builder().build(),
+    ): CompletableFuture<GetManyResponse> = getMany(keys.encoded(), options)
+
+    /** See [DEngineClient.getMany]. */
+    @JvmOverloads
+    public fun getMany(
+        keys: Array<ByteArray>,
+        options: GetOptions = GetOptions.builder().build(),
+    ): CompletableFuture<GetManyResponse> = future { options.getMany(client, keys, timeout) }
+
+    /** See [DEngineClient.range]. */
+    @JvmOverloads
+    public fun range(keys: Keys, options: RangeOptions = RangeOptions.builder().build()): CompletableFuture<List<KeyValue>> =
+        future { client.pages(options.request(keys), timeout.kotlin).toList() }
+
+    /** See [DEngineClient.count]. */
+    @JvmOverloads
+    public fun count(keys: Keys, options: GetOptions = GetOptions.builder().build()): CompletableFuture<Long> =
+        future { options.count(client, keys, timeout) }
+
+    /** See [DEngineClient.delete]. */
+    @JvmOverloads
+    public fun delete(key: String, options: DeleteOptions = DeleteOptions.builder().build()): CompletableFuture<DeleteResponse> =
+        delete(key.encodeToByteArray(), options)
+
+    /** See [DEngineClient.delete]. */
+    @JvmOverloads
+    public fun delete(
+        key: ByteArray,
+        options: DeleteOptions = DeleteOptions.builder().build(),
+    ): CompletableFuture<DeleteResponse> = future { options.delete(client, key, timeout) }
+
+    /** See [DEngineClient.deleteRange]. */
+    @JvmOverloads
+    public fun deleteRange(
+        keys: Keys,
+        options: DeleteOptions = DeleteOptions.builder().build(),
+    ): CompletableFuture<DeleteResponse> = future { options.delete(client, keys, timeout) }
+
+    /** See [DEngineClient.compareAndSwap]. */
+    @JvmOverloads
+    public fun compareAndSwap(key: String, expected: String?, value: String, lease: Long = 0): CompletableFuture<SwapResponse> =
+        future { client.compareAndSwap(key, expected, value, lease, timeout.kotlin) }
+
+    /** See [DEngineClient.compareAndSwap]. */
+    @JvmOverloads
+    public fun compareAndSwap(
+        key: ByteArray,
+        expected: ByteArray?,
+        value: ByteArray,
+        lease: Long = 0,
+    ): CompletableFuture<SwapResponse> = future { client.compareAndSwap(key, expected, value, lease, timeout.kotlin) }
+
+    /** See [DEngineClient.increment]. */
+    @JvmOverloads
+    public fun increment(
+        key: String,
+        delta: Long,
+        options: IncrementOptions = IncrementOptions.builder().build(),
+    ): CompletableFuture<IncrementResponse> = increment(key.encodeToByteArray(), delta, options)
+
+    /** See [DEngineClient.increment]. */
+    @JvmOverloads
+    public fun increment(
+        key: ByteArray,
+        delta: Long,
+        options: IncrementOptions = IncrementOptions.builder().build(),
+    ): CompletableFuture<IncrementResponse> = future { options.increment(client, key, delta, timeout) }
+
+    /** See [DEngineClient.txn]. */
+    public fun txn(txn: Txn): CompletableFuture<TxnResponse> = future { txn.send(client, timeout) }
+
+    /** See [DEngineClient.watch]. */
+    @JvmOverloads
+    public fun watch(
+        keys: Keys,
+        options: WatchOptions = WatchOptions.builder().build(),
+        listener: WatchListener,
+    ): CompletableFuture<WatchSubscription> =
+        future(discard = Subscription::close) { options.watch(client, keys, timeout).deliverTo(listener) }
+
+    /** See [DEngineClient.cache]. */
+    public fun cache(keys: Keys): CompletableFuture<LocalCache> =
+        future(discard = LocalCache::close) { LocalCache(client.cache(keys, timeout.kotlin)) }
+
+    /** See [DEngineClient.grantLease]. */
+    @JvmOverloads
+    public fun grantLease(ttl: Duration, id: Long = 0): CompletableFuture<Lease> =
+        future { client.grantLease(ttl.toKotlinDuration(), id, timeout.kotlin) }
+
+    /** See [DEngineClient.renewLease]. */
+    public fun renewLease(id: Long): CompletableFuture<Lease> = future { client.renewLease(id, timeout.kotlin) }
+
+    /** See [DEngineClient.revokeLease]. */
+    public fun revokeLease(id: Long): CompletableFuture<DeleteResponse> = future { client.revokeLease(id, timeout.kotlin) }
+
+    /** See [DEngineClient.leaseTimeToLive]. */
+    @JvmOverloads
+    public fun leaseTimeToLive(id: Long, withKeys: Boolean = false): CompletableFuture<LeaseStatus> =
+        future { client.leaseTimeToLive(id, withKeys, timeout.kotlin) }
+
+    /** See [DEngineClient.leases]. */
+    public fun leases(): CompletableFuture<List<LeaseStatus>> = future { client.leases(timeout.kotlin).toList() }
+
+    /** See [DEngineClient.keepLease]. */
+    public fun keepLease(ttl: Duration): CompletableFuture<HeldLease> =
+        future(discard = Hold::discard) { HeldLease(client.keepLease(ttl.toKotlinDuration(), timeout.kotlin)) }
+
+    /** See [DEngineClient.lock]. The lock belongs to no thread, so nesting is not detected. */
+    @JvmOverloads
+    public fun lock(name: String, options: LockOptions = LockOptions.builder().build()): CompletableFuture<HeldLock> =
+        future(discard = Hold::discard) { options.lock(client, name, timeout) }
+
+    /** See [DEngineClient.lockNow]. */
+    @JvmOverloads
+    public fun lockNow(name: String, options: LockOptions = LockOptions.builder().build()): CompletableFuture<HeldLock> =
+        future(discard = Hold::discard) { options.lockNow(client, name, timeout) }
+
+    /** See [DEngineClient.tryLock]. */
+    @JvmOverloads
+    public fun tryLock(
+        name: String,
+        options: LockOptions = LockOptions.builder().build(),
+    ): CompletableFuture<Optional<HeldLock>> = tryLock(name, Duration.ZERO, options)
+
+    /** See [DEngineClient.tryLock]. */
+    @JvmOverloads
+    public fun tryLock(
+        name: String,
+        waitTime: Duration,
+        options: LockOptions = LockOptions.builder().build(),
+    ): CompletableFuture<Optional<HeldLock>> = future(discard = { it.ifPresent(Hold::discard) }) {
+        Optional.ofNullable(options.tryLock(client, name, waitTime, timeout))
+    }
+
+    /** See [DEngineClient.campaign]. */
+    @JvmOverloads
+    public fun campaign(
+        election: String,
+        value: String,
+        options: CampaignOptions = CampaignOptions.builder().build(),
+    ): CompletableFuture<HeldLeadership> = campaign(election, value.encodeToByteArray(), options)
+
+    /** See [DEngineClient.campaign]. */
+    @JvmOverloads
+    public fun campaign(
+        election: String,
+        value: ByteArray,
+        options: CampaignOptions = CampaignOptions.builder().build(),
+    ): CompletableFuture<HeldLeadership> = future(discard = Hold::discard) { options.campaign(client, election, value, timeout) }
+
+    /** See [DEngineClient.observe]. */
+    public fun observe(election: String, listener: LeaderListener): CompletableFuture<Subscription> =
+        future(discard = Subscription::close) { client.election(election).observer(timeout.kotlin).deliverTo(listener) }
+
+    /** See [DEngineClient.leader]. */
+    public fun leader(election: String): CompletableFuture<Optional<ElectionLeader>> =
+        future { Optional.ofNullable(client.election(election).leader(timeout.kotlin)) }
+
+    /** See [DEngineClient.members]. */
+    public fun members(): CompletableFuture<Members> = future { client.members(timeout.kotlin) }
+
+    /** See [DEngineClient.status]. */
+    public fun status(address: String): CompletableFuture<NodeStatus> = future { client.status(address, timeout.kotlin) }
+}

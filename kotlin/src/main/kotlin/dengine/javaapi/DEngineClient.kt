@@ -1,0 +1,300 @@
+package dengine.javaapi
+
+import dengine.Client
+import dengine.DEngineException
+import dengine.DeleteResponse
+import dengine.ElectionLeader
+import dengine.GetManyResponse
+import dengine.GetResponse
+import dengine.IncrementResponse
+import dengine.KeyValue
+import dengine.Keys
+import dengine.Lease
+import dengine.LeaseStatus
+import dengine.Members
+import dengine.NodeStatus
+import dengine.PutResponse
+import dengine.Stats
+import dengine.SwapResponse
+import dengine.TxnResponse
+import dengine.internal.patiently
+import dengine.pagesBlocking
+import dengine.wait
+import kotlinx.coroutines.flow.toList
+import java.time.Duration
+import java.util.Optional
+import java.util.stream.Stream
+import kotlin.streams.asStream
+import kotlin.time.toKotlinDuration
+
+/**
+ * The client for Java. It is thread-safe, and an application needs only one. Its methods block; [async] has variants that return
+ * futures.
+ *
+ * ```java
+ * try (var client = DEngineClient.create("127.0.0.1:9081")) {
+ *     client.put("greeting", "hello", PutOptions.builder().ttl(Duration.ofMinutes(1)).build());
+ * }
+ * ```
+ *
+ * Strings are stored as UTF-8. A failed request throws a [DEngineException], which says whether a write was applied. Interrupting
+ * a thread cancels its request, which then fails with the kind `CANCELLED`; the thread stays interrupted.
+ */
+public class DEngineClient internal constructor(private val client: Client, private val timeout: Duration?) : AutoCloseable {
+    /** Returns a view of this client whose methods return futures. It has the same timeout and namespace. */
+    public fun async(): DEngineAsyncClient = DEngineAsyncClient(client, timeout)
+
+    /** Returns a view of this client with another [timeout] for each request, including the wait for a lock or a leadership. */
+    public fun withTimeout(timeout: Duration): DEngineClient = DEngineClient(client, timeout)
+
+    /** Returns a view of this client that is confined to the keys, locks and elections under [prefix]. */
+    public fun namespace(prefix: String): DEngineClient = DEngineClient(client.namespace(prefix), timeout)
+
+    /** Writes a key, and returns once the write is durable. */
+    @JvmOverloads
+    public fun put(key: String, value: String, options: PutOptions = PutOptions.builder().build()): PutResponse =
+        put(key.encodeToByteArray(), value.encodeToByteArray(), options)
+
+    /** Like the other overload, with arbitrary bytes. */
+    @JvmOverloads
+    public fun put(key: String, value: ByteArray, options: PutOptions = PutOptions.builder().build()): PutResponse =
+        put(key.encodeToByteArray(), value, options)
+
+    /** Like the other overload, with arbitrary bytes. */
+    @JvmOverloads
+    public fun put(key: ByteArray, value: ByteArray, options: PutOptions = PutOptions.builder().build()): PutResponse =
+        wait { options.put(client, key, value, timeout) }
+
+    /** Reads a key. If it does not exist, the value of the response is `null`. */
+    @JvmOverloads
+    public fun get(key: String, options: GetOptions = GetOptions.builder().build()): GetResponse =
+        get(key.encodeToByteArray(), options)
+
+    /** Like the other overload, with arbitrary bytes. */
+    @JvmOverloads
+    public fun get(key: ByteArray, options: GetOptions = GetOptions.builder().build()): GetResponse =
+        wait { options.get(client, key, timeout) }
+
+    /** Reads up to 1024 keys, all as of one revision. */
+    @JvmOverloads
+    public fun getMany(keys: List<String>, options: GetOptions = GetOptions.builder().build()): GetManyResponse =
+        getMany(keys.encoded(), options)
+
+    /** Like the other overload, with arbitrary bytes. */
+    @JvmOverloads
+    public fun getMany(keys: Array<ByteArray>, options: GetOptions = GetOptions.builder().build()): GetManyResponse =
+        wait { options.getMany(client, keys, timeout) }
+
+    /** Reads a range of keys into memory, all as of one revision. The timeout applies to each page. */
+    @JvmOverloads
+    public fun range(keys: Keys, options: RangeOptions = RangeOptions.builder().build()): List<KeyValue> =
+        wait { client.pages(options.request(keys), timeout.kotlin).toList() }
+
+    /** Like [range], but reads page by page as the stream is consumed. Use it for large ranges. */
+    @JvmOverloads
+    public fun stream(keys: Keys, options: RangeOptions = RangeOptions.builder().build()): Stream<KeyValue> =
+        client.pagesBlocking(options.request(keys), timeout.kotlin).asStream()
+
+    /** Counts keys. */
+    @JvmOverloads
+    public fun count(keys: Keys, options: GetOptions = GetOptions.builder().build()): Long =
+        wait { options.count(client, keys, timeout) }
+
+    /** Deletes a key. It is not an error if the key does not exist. */
+    @JvmOverloads
+    public fun delete(key: String, options: DeleteOptions = DeleteOptions.builder().build()): DeleteResponse =
+        delete(key.encodeToByteArray(), options)
+
+    /** Like the other overload, with arbitrary bytes. */
+    @JvmOverloads
+    public fun delete(key: ByteArray, options: DeleteOptions = DeleteOptions.builder().build()): DeleteResponse =
+        wait { options.delete(client, key, timeout) }
+
+    /** Atomically deletes a range of keys. */
+    @JvmOverloads
+    public fun deleteRange(keys: Keys, options: DeleteOptions = DeleteOptions.builder().build()): DeleteResponse =
+        wait { options.delete(client, keys, timeout) }
+
+    /**
+     * Sets [key] to [value], attached to [lease], if its current value is [expected]. An [expected] of `null` requires that the
+     * key does not exist.
+     */
+    @JvmOverloads
+    public fun compareAndSwap(key: String, expected: String?, value: String, lease: Long = 0): SwapResponse =
+        wait { client.compareAndSwap(key, expected, value, lease, timeout.kotlin) }
+
+    /** Like the other overload, with arbitrary bytes. */
+    @JvmOverloads
+    public fun compareAndSwap(key: ByteArray, expected: ByteArray?, value: ByteArray, lease: Long = 0): SwapResponse =
+        wait { client.compareAndSwap(key, expected, value, lease, timeout.kotlin) }
+
+    /**
+     * Atomically adds [delta], which may be negative, to a counter, exactly once. A missing key counts as 0. Nothing changes if
+     * it fails with `OUT_OF_BOUNDS`, `NOT_A_NUMBER` or `COUNTER_OVERFLOW`.
+     */
+    @JvmOverloads
+    public fun increment(
+        key: String,
+        delta: Long,
+        options: IncrementOptions = IncrementOptions.builder().build(),
+    ): IncrementResponse = increment(key.encodeToByteArray(), delta, options)
+
+    /** Like the other overload, with arbitrary bytes. */
+    @JvmOverloads
+    public fun increment(
+        key: ByteArray,
+        delta: Long,
+        options: IncrementOptions = IncrementOptions.builder().build(),
+    ): IncrementResponse = wait { options.increment(client, key, delta, timeout) }
+
+    /** Applies a transaction, atomically and at one revision. A transaction without writes is served as a read. */
+    public fun txn(txn: Txn): TxnResponse = wait { txn.send(client, timeout) }
+
+    /**
+     * Passes every change after this returns to [listener]. The watch survives outages. It ends with `COMPACTED` if the changes
+     * that it needs next are no longer in the history; a [cache] recovers from that, too.
+     */
+    @JvmOverloads
+    public fun watch(
+        keys: Keys,
+        options: WatchOptions = WatchOptions.builder().build(),
+        listener: WatchListener,
+    ): WatchSubscription = wait { options.watch(client, keys, timeout) }.deliverTo(listener)
+
+    /** Opens a local copy of keys, and returns once it is loaded. */
+    public fun cache(keys: Keys): LocalCache = wait { LocalCache(client.cache(keys, timeout.kotlin)) }
+
+    /** Grants a lease that expires after [ttl] (100 ms to one year) unless it is renewed. By default it gets a new [id]. */
+    @JvmOverloads
+    public fun grantLease(ttl: Duration, id: Long = 0): Lease =
+        wait { client.grantLease(ttl.toKotlinDuration(), id, timeout.kotlin) }
+
+    /** Renews a lease once, which resets its TTL. */
+    public fun renewLease(id: Long): Lease = wait { client.renewLease(id, timeout.kotlin) }
+
+    /** Revokes a lease and atomically deletes its keys. */
+    public fun revokeLease(id: Long): DeleteResponse = wait { client.revokeLease(id, timeout.kotlin) }
+
+    /** Returns the remaining TTL of a lease and, if [withKeys] is true, the keys attached to it. */
+    @JvmOverloads
+    public fun leaseTimeToLive(id: Long, withKeys: Boolean = false): LeaseStatus =
+        wait { client.leaseTimeToLive(id, withKeys, timeout.kotlin) }
+
+    /** Lists all leases, ordered by ID. */
+    public fun leases(): List<LeaseStatus> = wait { client.leases(timeout.kotlin).toList() }
+
+    /** Grants a lease, and keeps it alive until it is closed, or the client or the process ends. */
+    public fun keepLease(ttl: Duration): HeldLease = wait { HeldLease(client.keepLease(ttl.toKotlinDuration(), timeout.kotlin)) }
+
+    /**
+     * Acquires a lock or a permit of a semaphore, and waits for it, by default without a timeout. Waiters acquire it in arrival
+     * order.
+     *
+     * @throws IllegalStateException if there is no timeout, and this thread has already acquired the lock, or all permits, from
+     *   this client. Locks are not reentrant. Use [async] for a lock that another thread will release.
+     */
+    @JvmOverloads
+    public fun lock(name: String, options: LockOptions = LockOptions.builder().build()): HeldLock {
+        val holder = client.holder(name)
+        check(timeout != null || !holder.holdsAll(options.permits)) { "deadlock: ${holder.nestingProblem}" }
+        return wait { options.lock(client, name, timeout) }.also { it.held.holder = holder }
+    }
+
+    /** Acquires a lock if it is free, and otherwise fails with `LOCKED` and a message that names the holder. */
+    @JvmOverloads
+    public fun lockNow(name: String, options: LockOptions = LockOptions.builder().build()): HeldLock =
+        wait { options.lockNow(client, name, timeout) }.also { it.held.holder = client.holder(name) }
+
+    /** Acquires a lock if it is free. The result is empty if the lock is already held. */
+    @JvmOverloads
+    public fun tryLock(name: String, options: LockOptions = LockOptions.builder().build()): Optional<HeldLock> =
+        tryLock(name, Duration.ZERO, options)
+
+    /** Waits for a lock. The result is empty if the lock was not acquired within [waitTime], also because of an outage. */
+    @JvmOverloads
+    public fun tryLock(
+        name: String,
+        waitTime: Duration,
+        options: LockOptions = LockOptions.builder().build(),
+    ): Optional<HeldLock> {
+        val lock = wait { options.tryLock(client, name, waitTime, timeout) }
+        return Optional.ofNullable(lock?.also { it.held.holder = client.holder(name) })
+    }
+
+    /** Waits until this candidate is elected, by default without a timeout. Other clients can see its [value]. */
+    @JvmOverloads
+    public fun campaign(
+        election: String,
+        value: String,
+        options: CampaignOptions = CampaignOptions.builder().build(),
+    ): HeldLeadership = campaign(election, value.encodeToByteArray(), options)
+
+    /** Like the other overload, with arbitrary bytes. */
+    @JvmOverloads
+    public fun campaign(
+        election: String,
+        value: ByteArray,
+        options: CampaignOptions = CampaignOptions.builder().build(),
+    ): HeldLeadership = wait { options.campaign(client, election, value, timeout) }
+
+    /**
+     * Campaigns in the background, and again whenever its leadership has ended, until the subscription is closed or a campaign
+     * fails. Outages and this client's timeout do not fail a campaign.
+     */
+    @JvmOverloads
+    public fun joinElection(
+        election: String,
+        value: String,
+        options: CampaignOptions = CampaignOptions.builder().build(),
+        listener: CandidateListener,
+    ): Subscription = subscribe(listener) {
+        while (true) {
+            val leadership = patiently { options.campaign(client, election, value.encodeToByteArray(), timeout = null) }
+            leadership.held.use { held ->
+                try {
+                    listener.onElected(leadership)
+                    held.awaitLost()
+                } finally {
+                    listener.onDeposed(leadership)
+                }
+            }
+        }
+    }
+
+    /** Passes the leaders of an election to [listener]. */
+    public fun observe(election: String, listener: LeaderListener): Subscription =
+        wait { client.election(election).observer(timeout.kotlin) }.deliverTo(listener)
+
+    /** The leader of an election, if there is one. */
+    public fun leader(election: String): Optional<ElectionLeader> =
+        wait { Optional.ofNullable(client.election(election).leader(timeout.kotlin)) }
+
+    /** The members of the cluster, as one of its nodes knows them. */
+    public fun members(): Members = wait { client.members(timeout.kotlin) }
+
+    /** Asks the node at [address], `host:port`, for its status, whether or not it is a member. It does not retry. */
+    public fun status(address: String): NodeStatus = wait { client.status(address, timeout.kotlin) }
+
+    /** Statistics of the client. */
+    public val stats: Stats get() = client.stats
+
+    /**
+     * Closes the client and all of its views. Requests in flight fail and report their outcome. Locks and leaderships are
+     * released, which may take five seconds, and count as lost. The keys of a kept lease stay until its TTL has passed.
+     */
+    override fun close(): Unit = client.close()
+
+    /** Like [close], but lets requests in flight finish for up to [timeout]. Returns true if none was interrupted. */
+    public fun shutdown(timeout: Duration): Boolean = wait { client.shutdown(timeout.toKotlinDuration()) }
+
+    /** Creates clients. */
+    public companion object {
+        /** Creates a client for the nodes at [endpoints], with the defaults of [DEngineClientBuilder]. */
+        @JvmStatic
+        public fun create(vararg endpoints: String): DEngineClient = builder().endpoints(*endpoints).build()
+
+        /** Returns a builder for a client with other options. */
+        @JvmStatic
+        public fun builder(): DEngineClientBuilder = DEngineClientBuilder()
+    }
+}

@@ -1,0 +1,66 @@
+package dengine.javaapi
+
+import dengine.DEngineException
+import dengine.ElectionLeader
+import dengine.ErrorKind
+import dengine.Event
+import dengine.Update
+import dengine.internal.defaultLogger
+import java.util.Optional
+
+/**
+ * What all listeners have in common. The methods of a listener are called one at a time and in order, on daemon threads of the
+ * client. They may block and use the client: a slow listener delays only its own events.
+ */
+public interface Listener {
+    /**
+     * Called once if the [Subscription] ends for any other reason than its `close`. No method is called afterwards. An outage
+     * does not end a subscription. By default, this logs the error, unless the client or the cache was closed.
+     *
+     * @param error a [DEngineException], or what another method of this listener has thrown
+     */
+    public fun onError(error: Throwable) {
+        if ((error as? DEngineException)?.kind == ErrorKind.CLOSED) return
+        defaultLogger.log(System.Logger.Level.ERROR, "a listener receives no further events", error)
+    }
+}
+
+/** Receives every change of the watched keys exactly once, in order. */
+public fun interface WatchListener : Listener {
+    /** Called with the changes of one or more complete revisions. */
+    public fun onUpdate(update: Update)
+}
+
+/** Receives the contents of a [LocalCache], and then its changes. */
+public fun interface CacheListener : Listener {
+    /**
+     * Called with a put for each key that the cache has when the listener is added, and then for each change. The cache already
+     * includes the change, and may include later ones. Several changes of a key are merged into one if the listener falls far
+     * behind, or if the cache reloads after a compaction.
+     */
+    public fun onChange(event: Event)
+
+    /** Called once, after the keys that the cache had when the listener was added. */
+    public fun onInitialized() {}
+}
+
+/** Observes an election. */
+public fun interface LeaderListener : Listener {
+    /**
+     * Called with the current leader, and then for each new leader or value. [leader] is empty while there is no leader. A leader
+     * that was replaced quickly may be skipped.
+     */
+    public fun onLeader(leader: Optional<ElectionLeader>)
+}
+
+/** Starts and stops the work of a candidate: see [DEngineClient.joinElection]. */
+public interface CandidateListener : Listener {
+    /** Called when this candidate is elected. Start the work on another thread and return, because [onDeposed] waits for this. */
+    public fun onElected(leadership: HeldLeadership)
+
+    /**
+     * Called once after each [onElected]: stop the work. If the subscription was closed, the candidate resigns when this returns.
+     * If the leadership was lost, [Hold.lossReason] says why, and another candidate may already lead.
+     */
+    public fun onDeposed(leadership: HeldLeadership)
+}

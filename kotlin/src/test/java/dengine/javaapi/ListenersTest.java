@@ -1,0 +1,145 @@
+package dengine.javaapi;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import dengine.DEngineException;
+import dengine.Event;
+import dengine.Keys;
+import dengine.Update;
+import dengine.testing.DEngineExtension;
+import java.time.Duration;
+import java.util.List;
+import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.TimeUnit;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.api.extension.ExtendWith;
+
+@ExtendWith(DEngineExtension.class)
+@Timeout(value = 2, unit = TimeUnit.MINUTES, threadMode = Timeout.ThreadMode.SEPARATE_THREAD)
+class ListenersTest {
+    private static final CampaignOptions LONG = CampaignOptions.builder().ttl(Duration.ofHours(1)).build();
+
+    private final BlockingQueue<String> calls = new LinkedBlockingQueue<>();
+
+    private class Recorder implements WatchListener, CacheListener, CandidateListener {
+        volatile HeldLeadership latest;
+
+        @Override
+        public void onUpdate(Update update) {
+            throw new IllegalStateException("a bug in the listener");
+        }
+
+        @Override
+        public void onChange(Event event) {
+            Object before = event.getPrevious() == null ? null : event.getPrevious().getValue();
+            calls.add(event.getKey() + ": " + before + " to " + (event instanceof Event.Put put ? put.getKv().getValue() : null));
+        }
+
+        @Override
+        public void onInitialized() {
+            calls.add("initialized");
+        }
+
+        @Override
+        public void onElected(HeldLeadership leadership) {
+            latest = leadership;
+            calls.add("elected");
+        }
+
+        @Override
+        public void onDeposed(HeldLeadership leadership) {
+            calls.add("deposed while " + leadership.getState());
+        }
+
+        @Override
+        public void onError(Throwable error) {
+            calls.add(error instanceof DEngineException failed ? failed.getKind().name() : error.getMessage());
+        }
+    }
+
+    private void expect(String... expected) throws InterruptedException {
+        for (String call : expected) {
+            assertEquals(call, calls.take());
+        }
+    }
+
+    @Test
+    void anExceptionOfAListenerEndsItsSubscription(DEngineClient client) throws Exception {
+        var subscription = client.async().watch(Keys.key("failing"), new Recorder()).join();
+        client.put("failing", "");
+        subscription.ended().get();
+        assertEquals(List.of("a bug in the listener"), List.copyOf(calls));
+    }
+
+    @Test
+    void closingASubscriptionIsNoError(DEngineClient client) throws Exception {
+        var subscription = client.watch(Keys.key("quiet"), new Recorder());
+        subscription.close();
+        subscription.ended().get();
+        assertEquals(List.of(), List.copyOf(calls));
+    }
+
+    @Test
+    void blockedListenersDelayNothingElse(DEngineClient client) throws Exception {
+        // More than the threads of the pool that completes futures.
+        var blocked = new CountDownLatch(70);
+        var proceed = new CompletableFuture<Void>();
+        for (long left = blocked.getCount(); left > 0; left--) {
+            client.watch(Keys.key("blocking"), update -> {
+                blocked.countDown();
+                proceed.join();
+            });
+        }
+        client.put("blocking", "");
+        blocked.await();
+        client.async().get("blocking").get();
+        proceed.complete(null);
+    }
+
+    @Test
+    void aCacheListenerGetsTheContentsAndThenTheChanges(DEngineClient root) throws Exception {
+        var client = root.namespace("cached/");
+        client.put("a", "1");
+        try (var cache = client.cache(Keys.all())) {
+            cache.addListener(new Recorder());
+            client.put("a", "2");
+            client.delete("a");
+            expect("a: null to 1", "initialized", "a: 1 to 2", "a: 2 to null");
+            assertTrue(cache.get("a").isEmpty());
+        }
+        expect("CLOSED");
+    }
+
+    @Test
+    void anObserverSeesEachLeader(DEngineClient client) throws Exception {
+        client.observe("observed", leader -> calls.add(leader.map(it -> it.getValue().getText()).orElse("none")));
+        expect("none");
+        try (var leadership = client.campaign("observed", "one", LONG)) {
+            expect("one");
+            leadership.proclaimAsync("two").get();
+            expect("two");
+        }
+        expect("none");
+    }
+
+    @Test
+    void aCandidateCampaignsAgainAndResignsWhenClosed(DEngineClient client) throws Exception {
+        var recorder = new Recorder();
+        try (var candidate = client.joinElection("joined", "one", LONG, recorder)) {
+            expect("elected");
+            client.revokeLease(recorder.latest.getLease());
+            expect("deposed while LOST", "elected");
+        }
+        expect("deposed while HELD");
+
+        client.joinElection("joined", "two", LONG, recorder);
+        expect("elected");
+        client.close();
+        expect("deposed while LOST", "CLOSED");
+    }
+}

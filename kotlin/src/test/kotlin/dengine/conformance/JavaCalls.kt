@@ -1,0 +1,151 @@
+package dengine.conformance
+
+import dengine.Update
+import dengine.javaapi.CampaignOptions
+import dengine.javaapi.DEngineClient
+import dengine.javaapi.DeleteOptions
+import dengine.javaapi.GetOptions
+import dengine.javaapi.HeldLeadership
+import dengine.javaapi.Hold
+import dengine.javaapi.IncrementOptions
+import dengine.javaapi.LockOptions
+import dengine.javaapi.PutOptions
+import dengine.javaapi.RangeOptions
+import dengine.javaapi.Txn
+import dengine.javaapi.WatchListener
+import dengine.javaapi.WatchOptions
+import java.nio.file.Path
+import java.time.Duration
+import java.util.concurrent.SynchronousQueue
+import kotlin.jvm.optionals.getOrNull
+import kotlin.time.toJavaDuration
+import kotlinx.coroutines.Dispatchers
+import kotlinx.coroutines.runInterruptible
+import kotlinx.serialization.json.JsonObject
+
+/** Makes the calls of commands with the client for Java. Each blocks a thread, and is cancelled by an interrupt. */
+internal class JavaCalls(private val driver: Driver, options: Args) : Calls {
+    private val client = DEngineClient.builder().apply {
+        endpoints(options.texts("endpoints")).onlyEndpoints(options.flag("only_endpoints"))
+        sessions(!options.flag("without_session")).user(options.text("user")).password(options.text("password"))
+        options.time("call_timeout_ms")?.let(::callTimeout)
+        if (options.has("tls")) {
+            val (ca, certificate, key) = listOf("ca_file", "cert_file", "key_file").map { Path.of(options.args("tls").text(it)) }
+            tlsCa(ca).tlsIdentity(certificate, key)
+        }
+    }.build()
+
+    override suspend fun make(operation: String, with: Args, timeout: kotlin.time.Duration?): JsonObject =
+        runInterruptible(Dispatchers.IO) {
+            val limit = timeout?.toJavaDuration()
+            val timed = limit?.let(client::withTimeout) ?: client
+            if (with.has("handle")) use(operation, with, limit) else timed.call(operation, with)
+        }
+
+    private fun DEngineClient.call(operation: String, with: Args): JsonObject = when (operation) {
+        "close" -> done { with.time("within_ms")?.let(::shutdown) ?: close() }
+        "put" -> {
+            val options = PutOptions.builder().lease(with.number("lease")).returnPrevious(with.flag("return_previous"))
+            with.time("ttl_ms")?.let(options::ttl)
+            response(put(with.bytes("key"), with.bytes("value"), options.build()))
+        }
+        "get" -> response(get(with.bytes("key"), with.getOptions()))
+        "get_many", "get_values" -> many(operation, getMany(with.manyKeys(), with.getOptions()))
+        "range" -> {
+            val options = RangeOptions.builder().minRevision(with.number("min_revision")).revision(with.number("revision"))
+            options.limit(with.number("limit")).descending(with.flag("descending")).keysOnly(with.flag("keys_only"))
+            with.consistency()?.let(options::consistency)
+            answer("kvs" to stream(with.keys(), options.build()).toList())
+        }
+        "count" -> answer("count" to count(with.keys(), with.getOptions()))
+        "delete" -> response(delete(with.bytes("key"), with.deleteOptions()))
+        "delete_range" -> response(deleteRange(with.keys(), with.deleteOptions()))
+        "compare_and_swap" -> swap(compareAndSwap(with.bytes("key"), with.expected(), with.bytes("value")))
+        "increment" -> {
+            val options = IncrementOptions.builder()
+            with.signed("min")?.let(options::min)
+            with.signed("max")?.let(options::max)
+            with.time("ttl_ms")?.let(options::ttl)
+            sum(increment(with.bytes("key"), checkNotNull(with.signed("delta")), options.build()))
+        }
+        "txn" -> {
+            val txn = Txn.builder().`when`(*conditions(with).toTypedArray()).then(*operations(with, "then").toTypedArray())
+            response(txn(txn.otherwise(*operations(with, "otherwise").toTypedArray()).build()))
+        }
+        "lease_grant" -> granted(grantLease(checkNotNull(with.time("ttl_ms")), with.number("lease")))
+        "lease_renew" -> granted(renewLease(with.number("lease")))
+        "lease_revoke" -> revoked(revokeLease(with.number("lease")))
+        "lease_time_to_live" -> leaseStatus(leaseTimeToLive(with.number("lease"), true))
+        "leader" -> elected(leader(with.text("name")).getOrNull())
+        else -> open(operation, with)
+    }
+
+    private fun DEngineClient.open(operation: String, with: Args): JsonObject = when (operation) {
+        "watch" -> {
+            val options = WatchOptions.builder().fromRevision(with.number("from_revision")).previous(with.flag("previous"))
+            options.puts(!with.flag("no_puts")).deletes(!with.flag("no_deletes"))
+            val updates = Updates()
+            answer("handle" to driver.keep(updates), "revision" to watch(with.keys(), options.build(), updates).startRevision)
+        }
+        "keep_lease" -> keepLease(checkNotNull(with.time("ttl_ms")))
+            .let { answer("handle" to keep(it, with), "lease" to it.id, "ttl_ms" to it.ttl.toMillis()) }
+        "lock" -> {
+            val options = LockOptions.builder().label(with.text("label"))
+            with.time("ttl_ms")?.let(options::ttl)
+            with.signed("permits")?.let { options.permits(it.toInt()) }
+            val name = with.text("name")
+            val lock = if (with.flag("now")) lockNow(name, options.build()) else lock(name, options.build())
+            // The pool reuses this thread for commands that stand for other threads.
+            lock.held.holder = null
+            held(keep(lock, with), lock.token, lock.lease)
+        }
+        "campaign" -> {
+            val options = CampaignOptions.builder()
+            with.time("ttl_ms")?.let(options::ttl)
+            campaign(with.text("name"), with.bytes("value"), options.build()).let { held(keep(it, with), it.token, it.lease) }
+        }
+        else -> error("no operation is called $operation")
+    }
+
+    private fun keep(hold: Hold, with: Args): Long = driver.keep(Kept(hold, with.flag("block")))
+
+    private fun use(operation: String, with: Args, timeout: Duration?): JsonObject {
+        val resource = driver.find(with.number("handle"))
+        if (operation == "next") return update((resource as Updates).next())
+        val (hold, isBlock) = resource as Kept
+        return when (operation) {
+            "proclaim" -> done { (hold as HeldLeadership).proclaim(with.bytes("value"), timeout) }
+            "state" -> state(hold.state, hold.lossReason.getOrNull(), !hold.lost().isDone)
+            "lost" -> done { hold.lost().get() }
+            // A try-with-resources block ends with `close`.
+            "release" -> done { if (isBlock) hold.close() else hold.release(timeout) }
+            else -> error("no operation is called $operation")
+        }
+    }
+
+    private data class Kept(val hold: Hold, val isBlock: Boolean)
+}
+
+/** Hands each update to one `next` command, and blocks until then, as a slow listener does. */
+private class Updates : WatchListener {
+    private val results = SynchronousQueue<Result<Update>>()
+
+    override fun onUpdate(update: Update) = results.put(Result.success(update))
+
+    override fun onError(error: Throwable) {
+        // Every further command gets the error, too.
+        while (true) results.put(Result.failure(error))
+    }
+
+    fun next(): Update = results.take().getOrThrow()
+}
+
+private fun Args.time(name: String): Duration? = duration(name)?.toJavaDuration()
+
+private fun Args.getOptions(): GetOptions {
+    val options = GetOptions.builder().minRevision(number("min_revision")).revision(number("revision"))
+    consistency()?.let(options::consistency)
+    return options.build()
+}
+
+private fun Args.deleteOptions(): DeleteOptions = DeleteOptions.builder().returnPrevious(flag("return_previous")).build()

@@ -1,0 +1,132 @@
+package dengine.conformance
+
+import dengine.Client
+import dengine.Held
+import dengine.KeptLease
+import dengine.Leadership
+import dengine.Lock
+import dengine.Watch
+import kotlin.time.Duration
+import kotlinx.coroutines.CompletableDeferred
+import kotlinx.coroutines.CoroutineScope
+import kotlinx.coroutines.Dispatchers
+import kotlinx.coroutines.async
+import kotlinx.coroutines.flow.toList
+import kotlinx.serialization.json.JsonObject
+
+/** Makes the calls of commands with the client for Kotlin. */
+internal class KotlinCalls(private val driver: Driver, options: Args) : Calls {
+    private val client = Client(*options.texts("endpoints").toTypedArray()) {
+        callTimeout = options.duration("call_timeout_ms")
+        onlyEndpoints = options.flag("only_endpoints")
+        sessions = !options.flag("without_session")
+        user = options.text("user")
+        password = options.text("password")
+        if (options.has("tls")) {
+            val tls = options.args("tls")
+            tlsCaFile = tls.text("ca_file")
+            tlsCertFile = tls.text("cert_file")
+            tlsKeyFile = tls.text("key_file")
+        }
+    }
+
+    override suspend fun make(operation: String, with: Args, timeout: Duration?): JsonObject {
+        val consistency = with.consistency()
+        val (minRevision, revision) = with.number("min_revision") to with.number("revision")
+        val (lease, ttl) = with.number("lease") to with.duration("ttl_ms")
+        return when (operation) {
+            "close" -> done { with.duration("within_ms")?.let { client.shutdown(it) } ?: client.close() }
+            "put" ->
+                response(client.put(with.bytes("key"), with.bytes("value"), lease, ttl, with.flag("return_previous"), timeout))
+            "get" -> response(client.get(with.bytes("key"), consistency, minRevision, revision, timeout))
+            "get_many", "get_values" ->
+                many(operation, client.getMany(keys = with.manyKeys(), consistency, minRevision, revision, timeout))
+            "range" -> {
+                val (descending, keysOnly) = with.flag("descending") to with.flag("keys_only")
+                val limit = with.number("limit")
+                val found = client.range(with.keys(), limit, descending, keysOnly, consistency, minRevision, revision, timeout)
+                answer("kvs" to found.toList())
+            }
+            "count" -> answer("count" to client.count(with.keys(), consistency, minRevision, revision, timeout))
+            "delete" -> response(client.delete(with.bytes("key"), with.flag("return_previous"), timeout))
+            "delete_range" -> response(client.deleteRange(with.keys(), with.flag("return_previous"), timeout))
+            "compare_and_swap" ->
+                swap(client.compareAndSwap(with.bytes("key"), with.expected(), with.bytes("value"), timeout = timeout))
+            "increment" -> {
+                val delta = checkNotNull(with.signed("delta"))
+                sum(client.increment(with.bytes("key"), delta, with.signed("min"), with.signed("max"), ttl, timeout))
+            }
+            "txn" -> response(client.txn(conditions(with), operations(with, "then"), operations(with, "otherwise"), timeout))
+            "lease_grant" -> granted(client.grantLease(checkNotNull(ttl), lease, timeout))
+            "lease_renew" -> granted(client.renewLease(lease, timeout))
+            "lease_revoke" -> revoked(client.revokeLease(lease, timeout))
+            "lease_time_to_live" -> leaseStatus(client.leaseTimeToLive(lease, keys = true, timeout))
+            "leader" -> elected(client.election(with.text("name")).leader(timeout))
+            "watch" -> {
+                val (puts, deletes) = !with.flag("no_puts") to !with.flag("no_deletes")
+                val previous = with.flag("previous")
+                val watch = client.watch(with.keys(), with.number("from_revision"), previous, puts, deletes, timeout = timeout)
+                answer("handle" to driver.keep(watch), "revision" to watch.cursor)
+            }
+            "next" -> update((driver.find(with.number("handle")) as Watch).next(timeout))
+            "keep_lease", "lock", "campaign" ->
+                keep(if (with.flag("block")) enter(operation, with, timeout) else acquire(operation, with, timeout))
+            else -> use(operation, with, timeout)
+        }
+    }
+
+    private suspend fun acquire(operation: String, with: Args, timeout: Duration?): Kept {
+        val (name, ttl) = with.text("name") to with.duration("ttl_ms")
+        val (permits, label) = with.signed("permits")?.toInt() to with.text("label")
+        return when (operation) {
+            "keep_lease" -> client.keepLease(checkNotNull(ttl), timeout).let { Kept(it, it::revoke) }
+            "campaign" -> client.election(name).campaign(with.bytes("value"), ttl, timeout).let { Kept(it, it::resign) }
+            else -> when {
+                with.flag("now") -> client.lockNow(name, ttl, timeout, permits ?: 1, label)
+                permits != null -> client.semaphore(name, permits, ttl, timeout, label)
+                else -> client.lock(name, ttl, timeout, label = label)
+            }.let { Kept(it, it::release) }
+        }
+    }
+
+    /** Enters a block, whose body waits for the `release` command. */
+    private suspend fun enter(operation: String, with: Args, timeout: Duration?): Kept {
+        val (name, ttl) = with.text("name") to with.duration("ttl_ms")
+        val (entered, leave) = CompletableDeferred<Held>() to CompletableDeferred<Unit>()
+        val body: suspend (Held) -> Unit = {
+            entered.complete(it)
+            leave.await()
+        }
+        val block = CoroutineScope(Dispatchers.Default).async {
+            when (operation) {
+                "keep_lease" -> client.withLease(checkNotNull(ttl), body)
+                "campaign" -> client.election(name).lead(with.text("value"), ttl, timeout, body)
+                else -> client.withLock(name, ttl, timeout, with.signed("permits")?.toInt() ?: 1, with.text("label"), body)
+            }
+        }
+        block.invokeOnCompletion { it?.let(entered::completeExceptionally) }
+        return Kept(entered.await()) {
+            leave.complete(Unit)
+            block.await()
+        }
+    }
+
+    private fun keep(kept: Kept): JsonObject = when (val it = kept.held) {
+        is KeptLease -> answer("handle" to driver.keep(kept), "lease" to it.id, "ttl_ms" to it.ttlMillis)
+        is Lock -> held(driver.keep(kept), it.token, it.lease)
+        else -> held(driver.keep(kept), (it as Leadership).token, it.lease)
+    }
+
+    private suspend fun use(operation: String, with: Args, timeout: Duration?): JsonObject {
+        val (held, release) = driver.find(with.number("handle")) as Kept
+        return when (operation) {
+            "proclaim" -> done { (held as Leadership).proclaim(with.bytes("value"), timeout) }
+            "state" -> state(held.state, held.lossReason, held.isHeld)
+            "lost" -> done { held.awaitLost() }
+            "release" -> done { release(timeout) }
+            else -> error("no operation is called $operation")
+        }
+    }
+
+    private data class Kept(val held: Held, val release: suspend (timeout: Duration?) -> Unit)
+}
