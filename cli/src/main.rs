@@ -40,6 +40,7 @@ mod txn;
 mod umask;
 mod watch;
 
+use std::io::Write;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -60,14 +61,24 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
     if let Some(etcd) = etcd::EtcdArgs::of_process() {
-        return etcd::run(etcd, OutputFormat::Table)
-            .map_or_else(|failure| failure.report_with(""), |()| ExitCode::SUCCESS);
+        exit_server(etcd::run(etcd, OutputFormat::Table), |failure| failure.report_with(""));
     }
     let Cli { client, command } = Cli::try_parse().unwrap_or_else(|error| refuse(&error));
     match run(command, &client) {
         Ok(code) => code,
         Err(failure) => failure.report(&client),
     }
+}
+
+/// Ends a process that may have run a node. A thread may still be in RocksDB, loading data or waiting for the disk, so
+/// exit handlers must not run.
+fn exit_server(result: Result<(), Failure>, report: impl FnOnce(&Failure) -> ExitCode) -> ! {
+    let code = result.err().map_or(0, |failure| {
+        report(&failure);
+        failure.exit_code()
+    });
+    let _ = std::io::stdout().flush();
+    d_engine_server::node::exit_immediately(code.into())
 }
 
 /// Reports the error and exits as clap does, but shows invisible characters and hides secrets.
@@ -89,10 +100,11 @@ fn refuse(error: &clap::Error) -> ! {
 }
 
 fn run(command: Command, args: &ClientArgs) -> Result<ExitCode, Failure> {
+    let report = |failure: &Failure| failure.report(args);
     let done = match command {
-        Command::Server(server) => server::run(&server, args.output),
-        Command::Etcd(etcd) => etcd::run(etcd, args.output),
-        Command::Kubernetes(command) => kubernetes::run(command, args),
+        Command::Server(server) => exit_server(server::run(&server, args.output), report),
+        Command::Etcd(etcd) => exit_server(etcd::run(etcd, args.output), report),
+        Command::Kubernetes(command) => exit_server(kubernetes::run(command, args), report),
         Command::Completion { shell } => output::bytes(completion::script(shell).as_bytes()),
         Command::Manual(command) => manual::run(&command),
         Command::Kv(command) => block_on(kv::run(command, args)),

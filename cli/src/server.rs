@@ -13,6 +13,7 @@ use d_engine_common::text;
 use d_engine_server::config::{ConfigError, InitialMember, RaftNodeConfig};
 use d_engine_server::consensus::{MembershipRefused, StartError};
 use d_engine_server::engine::Engine;
+use d_engine_server::limits::ABANDON_TIMEOUT;
 use d_engine_server::node::{self, Node, NodeError};
 use d_engine_server::services::raise_open_files_limit;
 use d_engine_server::tls::Tls;
@@ -35,9 +36,9 @@ const DEV_DIRECTORY_PREFIX: &str = "d-engine-dev-";
 /// The time between two checks whether the node has become ready.
 const READY_PERIOD: Duration = Duration::from_millis(20);
 
-/// How long threads may take to end after a fault.
+/// How long threads may take to end after the node.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long they may take to close the data of a node that was told to stop.
+/// How long a node may take to close its data after it was told to stop.
 const CLOSING_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How the server logs.
@@ -244,7 +245,12 @@ pub(crate) fn serve(config: &RaftNodeConfig, startup: &Startup, format: OutputFo
             }
         }
         tokio::spawn(reload_when_asked(reloads, node.all_tls().cloned().collect(), node.engine().cloned()));
-        node.run_until(told_to_stop).await.map_err(|error| match error {
+        let ended = run_bounded(node, told_to_stop).await.ok_or_else(|| {
+            Failure::Server(format!(
+                "the node did not stop within {CLOSING_TIMEOUT:?}: check its disk; the next start replays the log"
+            ))
+        })?;
+        ended.map_err(|error| match error {
             NodeError::Consensus(StartError::Refused(MembershipRefused::LostDirectory { node_id, .. })) if startup.is_etcd => {
                 Failure::Server(format!(
                     "stopped: the cluster knows member {node_id:x} by a data directory that this node does not have, and a \
@@ -262,14 +268,35 @@ pub(crate) fn serve(config: &RaftNodeConfig, startup: &Startup, format: OutputFo
     drop(export);
     // Threads that a fault left behind, that still load the data, or that wait for a hung disk must not keep the process
     // alive.
-    let was_told_to_stop = started && ended.is_ok();
-    runtime.shutdown_timeout(if was_told_to_stop { CLOSING_TIMEOUT } else { SHUTDOWN_TIMEOUT });
+    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     if started && ended.is_err() && node::recovers_by_restart(config) {
         tracing::warn!("self-replacement: restarting to move the corrupt data aside");
         drop(logging);
         restart();
     }
     ended
+}
+
+/// As [`Node::run_until`], but does not wait for a hung disk. `None` if the node was told to stop and did not in time.
+async fn run_bounded(node: Node, told_to_stop: impl Future<Output = ()>) -> Option<Result<(), NodeError>> {
+    let failure = node.engine().map(|engine| engine.consensus().failure());
+    let abandoned = async {
+        let failure =
+            failure?.wait_for(|failure| !matches!(failure, None | Some(StartError::Stopped))).await.ok()?.clone();
+        tokio::time::sleep(ABANDON_TIMEOUT).await;
+        failure
+    };
+    let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
+    let overdue = async {
+        told_to_stop.await;
+        drop(stop);
+        tokio::time::sleep(CLOSING_TIMEOUT).await;
+    };
+    tokio::select! {
+        ended = node.run_until(async { stopped.await.unwrap_or(()) }) => Some(ended),
+        Some(failure) = abandoned => Some(Err(failure.into())),
+        () = overdue => None,
+    }
 }
 
 /// Runs the same command again in this process, so that nothing of the failed node stays in memory. Returns only if
@@ -317,7 +344,7 @@ fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
         }
-        std::process::exit(130);
+        node::exit_immediately(130);
     });
     Ok(async move {
         let _ = stopped.await;

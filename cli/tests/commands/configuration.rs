@@ -196,11 +196,13 @@ fn an_unusable_setting_is_reported_with_where_it_was_set() {
     by_variable.args(free).env("D_ENGINE__MONITORING__LISTEN_ADDRESS", &address);
     let mut without_tls = server(root.path());
     without_tls.args(config).args(free).env("D_ENGINE__TLS__ENABLED", "false");
+    let gone = root.path().canonicalize().unwrap().join("gone.pem");
+    let unreadable = format!("n1.toml:5: tls.cert_file = {}: cannot be read", gone.display());
     for (command, told) in [
         (server(root.path()).args(config), "n1.toml:2: cluster.listen_address: cannot listen on"),
         (server(root.path()).args(["--listen-address", &address]), "--listen-address: cluster.listen_address: cannot"),
         (&mut by_variable, "D_ENGINE__MONITORING__LISTEN_ADDRESS: monitoring.listen_address: cannot listen on"),
-        (server(root.path()).args(config).args(free), "n1.toml:5: tls.cert_file = gone.pem: cannot be read"),
+        (server(root.path()).args(config).args(free), unreadable.as_str()),
         (&mut without_tls, "n1.toml:3: cluster.db_root_dir: "),
         (
             server(root.path()).env("D_ENGINE__CLUSTER__LOG_DIR", "n1.toml"),

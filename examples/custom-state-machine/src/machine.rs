@@ -54,6 +54,8 @@ impl JobQueue {
     /// When the directory cannot be used, or what is in it is damaged.
     pub fn open(directory: impl Into<PathBuf>) -> Result<Self, StorageError> {
         let directory = directory.into();
+        // The application may change its working directory later.
+        let directory = std::path::absolute(&directory).map_err(|error| io("resolve", &directory, &error))?;
         std::fs::create_dir_all(&directory).map_err(|error| io("create", &directory, &error))?;
         let state = match std::fs::read(directory.join(FILE)) {
             Ok(content) => restored(&content).map_err(|message| corrupt(&directory, message))?,
@@ -76,6 +78,10 @@ impl JobQueue {
 }
 
 impl StateMachine for JobQueue {
+    fn state_machine_name(&self) -> &'static str {
+        "job-queue"
+    }
+
     fn applied(&self) -> AppliedState {
         self.state.lock().applied.clone()
     }

@@ -65,7 +65,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
                 // restart it.
                 _ = engine.ended() => {}
             }
-            // Stop the engine first: it transfers leadership, and forwards writes to the new leader meanwhile. It
+            // Stop the engine first, so that leadership moves at once. Requests that still arrive here get 503. It
             // returns the fault.
             engine.stop().await?;
             drop(stop);

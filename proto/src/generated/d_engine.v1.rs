@@ -5371,6 +5371,12 @@ pub struct HelloResponse {
     /// Why the responding node, as the leader, last rejected a request to replace the sender's id; empty: it did not.
     #[prost(string, tag = "24")]
     pub replacement_rejection: ::prost::alloc::string::String,
+    /// The name of the responding node's state machine; empty: it is of a release up to 0.4.0.
+    #[prost(string, tag = "30")]
+    pub state_machine: ::prost::alloc::string::String,
+    /// The last log entry that the responding node has applied; unset: it is of a release up to 0.4.0.
+    #[prost(uint64, optional, tag = "31")]
+    pub applied_index: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogId {
@@ -5555,6 +5561,9 @@ pub struct SnapshotBegin {
     pub manifest: ::prost::bytes::Bytes,
     #[prost(fixed32, tag = "4")]
     pub manifest_crc32c: u32,
+    /// As HelloResponse.state_machine, of the sender.
+    #[prost(string, tag = "5")]
+    pub state_machine: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotChunk {

@@ -4,6 +4,33 @@ use std::path::{Path, PathBuf};
 
 use d_engine_common::{secret, text};
 
+use super::RaftNodeConfig;
+
+impl RaftNodeConfig {
+    /// Makes the paths that a running node uses absolute: its application may change the working directory.
+    pub(crate) fn resolve_paths(&mut self) {
+        let Self { cluster, tls, peer, access, .. } = self;
+        let files = [
+            &mut tls.cert_file,
+            &mut tls.key_file,
+            &mut tls.client_ca_file,
+            &mut tls.peer_ca_file,
+            &mut tls.access_file,
+            &mut peer.cert_file,
+            &mut peer.key_file,
+            &mut peer.ca_file,
+            &mut access.audit_file,
+            &mut access.jwt_key_file,
+        ];
+        for path in files.into_iter().flatten().chain([&mut cluster.db_root_dir]) {
+            // Otherwise the first use fails, and names the setting.
+            if let Ok(absolute) = std::path::absolute(&path) {
+                *path = absolute;
+            }
+        }
+    }
+}
+
 /// The path without the white space around it. If there is a file or directory with the name exactly as written, that
 /// is used: earlier versions kept every character, and created directories with such names.
 pub(super) fn trimmed(path: &Path) -> &Path {

@@ -49,6 +49,7 @@ mod start;
 mod tests;
 mod types;
 
+pub(crate) use election::publish_new;
 pub use election::{LeaderInfo, Role, Stamp, TransferError};
 pub use failure::{MembershipRefused, Poison, StartError};
 pub use handle::{Consensus, RaftProgress};

@@ -55,6 +55,11 @@ impl EmbeddedClient {
         self.door.store(None);
     }
 
+    /// As [`close`](Self::close), for an engine that is told to stop. One that has failed keeps saying why.
+    pub(super) fn stop(&self) {
+        self.close(self.door().err().unwrap_or(LocalClientError::Stopped));
+    }
+
     pub(super) fn door(&self) -> Result<Arc<Door>, LocalClientError> {
         match self.door.load_full() {
             None => Err(self.closed.get().cloned().unwrap_or(LocalClientError::Stopped)),

@@ -1,18 +1,22 @@
 //! The life of an embedded engine: started, ready, leading or not, stopped.
 
 use std::fmt;
+use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::life::{self, Ended, Life};
+use super::leader::LeaderPublisher;
+use super::life::{Ended, Life, Tenant};
 use super::{EmbeddedClient, EmbeddedError, InProcessEndpoint, LocalClientError};
 use crate::config::RaftNodeConfig;
-use crate::consensus::{Consensus, LeaderInfo, Membership};
+use crate::consensus::{Consensus, LeaderInfo, Membership, StartError};
 use crate::node::{NodeBuilder, NodeError, StateMachineHandle, StorageHandle};
 
 /// A node that runs inside this process. Clones share the same node.
@@ -60,7 +64,11 @@ struct Inner {
     leader: watch::Receiver<Option<LeaderInfo>>,
     membership: watch::Receiver<Membership>,
     stop: watch::Sender<bool>,
+    /// Closes the clients of the in-process transport, and the leader channel.
+    stopped: CancellationToken,
     ended: watch::Receiver<Option<Ended>>,
+    /// Closed once the node has nothing open.
+    presence: watch::Receiver<()>,
 }
 
 impl EmbeddedEngine {
@@ -142,6 +150,8 @@ impl EmbeddedEngine {
     /// With a state machine other than the key-value store, the client supports only
     /// [`propose`](EmbeddedClient::propose) and [`query`](EmbeddedClient::query), and the gRPC port serves only peers.
     ///
+    /// The node still keeps its snapshots in `cluster.db_root_dir`, so each engine needs its own.
+    ///
     /// # Errors
     /// As [`start`](Self::start).
     pub async fn start_custom(
@@ -168,7 +178,6 @@ impl EmbeddedEngine {
         let (node_id, call_timeout) = (config.cluster.node_id, config.network.call_timeout);
         let (stop, told_to_stop) = watch::channel(false);
         let (ending, ended) = watch::channel(None);
-        life::wait_for_turn(&config.cluster.db_root_dir, &told_to_stop, &ended).await;
         let told = config.clone();
         let mut builder = NodeBuilder::new(config);
         if let Some(storage) = storage {
@@ -177,9 +186,15 @@ impl EmbeddedEngine {
         if let Some(state_machine) = state_machine {
             builder = builder.state_machine(state_machine);
         }
+        let present = builder.presence();
+        let (directory, presence) = (told.cluster.db_root_dir.clone(), present.subscribe());
+        let tenant =
+            Tenant { directory, told_to_stop: told_to_stop.clone(), ended: ended.clone(), presence: presence.clone() };
+        tenant.wait_for_turn().await;
         // In a task, so that a start whose future is dropped is completed, and the node then stops.
         let (answer, started) = oneshot::channel();
         tokio::spawn(async move {
+            let _present = present;
             let node = match builder.start_serving(serves).await {
                 Ok(node) => node,
                 Err(error) => {
@@ -190,19 +205,37 @@ impl EmbeddedEngine {
             };
             let client = Arc::new(EmbeddedClient::new(node.door().clone(), call_timeout));
             let consensus = node.door().consensus();
-            let following = (consensus.leader_changes(), consensus.membership_changes());
             let addresses = (node.listen_address(), node.monitoring_address());
             let stopped = CancellationToken::new();
+            let (publisher, leader) = match LeaderPublisher::start(consensus.clone(), stopped.clone()) {
+                Ok(started) => started,
+                Err(error) => {
+                    node.stop().await;
+                    return drop(answer.send(Err(StartError::Raft(format!("cannot start a thread: {error}")).into())));
+                }
+            };
+            let following = (leader, consensus.membership_changes());
             let endpoint = Arc::new(InProcessEndpoint::new(client.clone(), call_timeout, stopped.clone()));
-            let life = Life::new(client.clone(), stopped, ending);
+            let life = Life::new(client.clone(), stopped.clone(), publisher, ending);
             // If nobody receives it, the sender of `told_to_stop` is gone too.
-            let _ = answer.send(Ok((client, endpoint, following, addresses)));
+            let _ = answer.send(Ok((client, endpoint, stopped, following, addresses)));
             life.run(node, told_to_stop).await;
         });
-        let (client, endpoint, (leader, membership), (listen_address, monitoring_address)) =
+        let (client, endpoint, stopped, (leader, membership), (listen_address, monitoring_address)) =
             started.await.unwrap_or(Err(NodeError::Panicked { what: "node startup" }))?;
-        let inner =
-            Inner { node_id, listen_address, monitoring_address, client, endpoint, leader, membership, stop, ended };
+        let inner = Inner {
+            node_id,
+            listen_address,
+            monitoring_address,
+            client,
+            endpoint,
+            leader,
+            membership,
+            stop,
+            stopped,
+            ended,
+            presence,
+        };
         Ok(Self { inner: Arc::new(inner) })
     }
 
@@ -218,7 +251,11 @@ impl EmbeddedEngine {
         let mut ended = self.inner.ended.clone();
         let serving = async {
             // Another task publishes it, which may run later than the one that publishes the leader.
-            membership.wait_for(|membership| !membership.members.is_empty()).await.ok()?;
+            if membership.wait_for(|membership| !membership.members.is_empty()).await.is_err() {
+                // Raft has ended, but the cause may not be recorded yet.
+                self.inner.stopped.cancelled().await;
+                return None;
+            }
             if let Ok(engine) = self.inner.client.engine() {
                 engine.until_joined().await;
             }
@@ -271,14 +308,49 @@ impl EmbeddedEngine {
     }
 
     /// Subscribes to leader changes. The latest state is always delivered, and each period of leadership has its own
-    /// term. If the leader loses quorum, the value becomes `None` by the time its leader lease expires.
-    /// [`is_leader`](Self::is_leader) reads the clock and is therefore never stale.
+    /// term. The value becomes `None` when this node's leader lease expires, even if the runtime is blocked. When the
+    /// engine stops, the value becomes `None` and the channel closes.
+    ///
+    /// The value can be stale for a moment, for example just after the process was paused. To act as the leader, use
+    /// [`while_leader`](Self::while_leader) or [`is_leader`](Self::is_leader), which read the clock.
     ///
     /// Copy the borrowed value, as in `let leader = *receiver.borrow();`, before you await anything or call the engine.
-    /// While you hold the borrow, the node cannot publish a change and is blocked.
+    /// While you hold the borrow, no change is published and the engine cannot stop.
     #[must_use]
     pub fn leader_change_notifier(&self) -> watch::Receiver<Option<LeaderInfo>> {
         self.inner.leader.clone()
+    }
+
+    /// Waits until this node is the leader, and runs `work` for as long as it stays the leader in that term. Returns the
+    /// output of `work`, or `None` if leadership ended first; `work` is then dropped, as it is with this future.
+    ///
+    /// The leader lease is checked against the clock each time before `work` is polled, so `work` never resumes from an
+    /// `await` on a deposed leader. Code between two awaits, and tasks that `work` spawns, are not interrupted: protect
+    /// their side effects with a fencing token.
+    ///
+    /// # Errors
+    /// [`LocalClientError::Stopped`] or [`LocalClientError::Failed`], if the engine ends before `work` has begun.
+    pub async fn while_leader<F: Future>(&self, work: F) -> Result<Option<F::Output>, LocalClientError> {
+        let mut changes = self.leader_change_notifier();
+        let leadership = loop {
+            let is_this_node = |info: &Option<LeaderInfo>| info.is_some_and(|info| info.leader_id == self.node_id());
+            let published = changes.wait_for(is_this_node).await.map(|info| *info);
+            let consensus = self.consensus()?;
+            let published = published.map_err(|_| LocalClientError::Stopped)?;
+            if published == consensus.leader() {
+                break published;
+            }
+            consensus.lease_may_have_changed(false).await;
+        };
+        let mut work = pin!(work);
+        let checked = poll_fn(|context| match self.leader_info() == leadership {
+            true => work.as_mut().poll(context).map(Some),
+            false => Poll::Ready(None),
+        });
+        tokio::select! {
+            output = checked => Ok(output),
+            _ = changes.wait_for(|now| *now != leadership) => Ok(None),
+        }
     }
 
     /// Subscribes to membership changes. The latest committed membership is always delivered; intermediate ones may be
@@ -395,18 +467,25 @@ impl EmbeddedEngine {
     }
 
     /// Stops the node: transfers leadership, flushes all data and releases the data directories before it returns, even
-    /// if clients, watches or unfinished requests remain. From the moment it is called, clients return
+    /// if clients, watches or unfinished requests remain. From the moment it is first polled, clients return
     /// [`LocalClientError::Stopped`]. Calling it again, on any clone, waits for the same shutdown. Dropping the future
     /// does not cancel the shutdown.
     ///
+    /// On return, even with an error, no call into the state machine or the storage engine is running, and none follows.
+    /// So it waits for as long as one of them hangs. To bound the shutdown, use a timeout and then
+    /// [`exit_immediately`](crate::node::exit_immediately).
+    ///
     /// # Errors
-    /// The error that stopped the node, if it failed; [`EmbeddedError::Stopped`] if its runtime shut down first.
+    /// The error that stopped the node, if it failed; the error of the last sync of the log or flush of the state
+    /// machine; [`EmbeddedError::Stopped`] if its runtime shut down first.
     pub async fn stop(&self) -> Result<(), EmbeddedError> {
-        self.inner.stop.send_replace(true);
+        self.inner.begin_stop();
+        let _ = self.inner.presence.clone().changed().await;
         self.ended().await
     }
 
     /// Waits until the node has stopped, through [`stop`](Self::stop) or a failure. Dropping the future has no effect.
+    /// Unlike `stop`, it returns a failure after 10 seconds even if the shutdown hangs.
     ///
     /// ```
     /// # use d_engine_server::embedded::EmbeddedEngine;
@@ -449,6 +528,14 @@ impl fmt::Debug for EmbeddedEngine {
     }
 }
 
+impl Inner {
+    fn begin_stop(&self) {
+        self.stop.send_replace(true);
+        self.client.stop();
+        self.stopped.cancel();
+    }
+}
+
 impl Drop for Inner {
     fn drop(&mut self) {
         if self.ended.borrow().is_none() && !*self.stop.borrow() {
@@ -457,8 +544,7 @@ impl Drop for Inner {
                 "the embedded engine was dropped without stop(): it shuts down in the background, and the process may \
                  exit before the shutdown completes"
             );
-            self.client.close(LocalClientError::Stopped);
-            self.stop.send_replace(true);
+            self.begin_stop();
         }
     }
 }

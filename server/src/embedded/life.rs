@@ -3,13 +3,16 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use d_engine_common::text;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::leader::LeaderPublisher;
 use super::{EmbeddedClient, EmbeddedError, LocalClientError};
+use crate::consensus::StartError;
 use crate::limits::ABANDON_TIMEOUT;
-use crate::node::Node;
+use crate::node::{Node, NodeError};
 
 /// How the node ended.
 pub(super) type Ended = Result<(), EmbeddedError>;
@@ -17,8 +20,10 @@ pub(super) type Ended = Result<(), EmbeddedError>;
 /// Tells clients, and callers that wait for it, of the end of a node; also when the runtime ends, which drops this.
 pub(super) struct Life {
     client: Arc<EmbeddedClient>,
-    /// Closes the clients of the in-process transport.
+    /// Closes the clients of the in-process transport, and the leader channel.
     stopped: CancellationToken,
+    /// `None` once the leader channel is closed.
+    leader: Option<LeaderPublisher>,
     ending: watch::Sender<Option<Ended>>,
 }
 
@@ -26,24 +31,28 @@ impl Life {
     pub(super) fn new(
         client: Arc<EmbeddedClient>,
         stopped: CancellationToken,
+        leader: LeaderPublisher,
         ending: watch::Sender<Option<Ended>>,
     ) -> Self {
-        Self { client, stopped, ending }
+        Self { client, stopped, leader: Some(leader), ending }
     }
 
     /// Runs the node until it is told to stop, or cannot go on.
-    pub(super) async fn run(self, node: Node, mut told_to_stop: watch::Receiver<bool>) {
+    pub(super) async fn run(mut self, node: Node, mut told_to_stop: watch::Receiver<bool>) {
         let closing = async {
             // A dropped sender means the same.
             let _ = told_to_stop.wait_for(|stop| *stop).await;
             self.client.close(LocalClientError::Stopped);
         };
         let mut failure = node.door().consensus().failure();
-        // A node that has failed must not serve anything while it shuts down. One that was told to stop finishes the
-        // requests in flight.
+        // A node that has failed must not serve anything while it shuts down.
         let close_on_failure = async {
-            if failure.wait_for(Option::is_some).await.is_ok() {
-                self.stopped.cancel();
+            let failure = failure.wait_for(Option::is_some).await.ok().and_then(|failure| failure.clone());
+            self.stopped.cancel();
+            // The application must learn of a failure even if the shutdown hangs.
+            if let Some(failure) = failure.filter(|failure| !matches!(failure, StartError::Stopped)) {
+                tokio::time::sleep(ABANDON_TIMEOUT).await;
+                self.ending.send_replace(Some(Err(NodeError::from(failure).into())));
             }
             std::future::pending().await
         };
@@ -60,6 +69,7 @@ impl Life {
             }
         });
         self.stopped.cancel();
+        self.leader = None;
         self.ending.send_replace(Some(result.map_err(EmbeddedError::from)));
     }
 }
@@ -68,6 +78,7 @@ impl Drop for Life {
     fn drop(&mut self) {
         self.client.close(LocalClientError::Stopped);
         self.stopped.cancel();
+        self.leader = None;
         self.ending.send_if_modified(|ended| {
             let cut_off = ended.is_none();
             ended.get_or_insert(Err(EmbeddedError::Stopped));
@@ -77,43 +88,48 @@ impl Drop for Life {
 }
 
 /// An engine of this process whose directory may still be open.
-struct Tenant {
-    directory: PathBuf,
-    told_to_stop: watch::Receiver<bool>,
-    ended: watch::Receiver<Option<Ended>>,
-}
-
-impl Tenant {
-    fn has_left(&self) -> bool {
-        self.ended.borrow().is_some() || self.ended.has_changed().is_err()
-    }
-
-    /// A dropped sender means the same.
-    fn is_leaving(&self) -> bool {
-        *self.told_to_stop.borrow() || self.told_to_stop.has_changed().is_err()
-    }
+#[derive(Clone)]
+pub(super) struct Tenant {
+    pub(super) directory: PathBuf,
+    pub(super) told_to_stop: watch::Receiver<bool>,
+    pub(super) ended: watch::Receiver<Option<Ended>>,
+    /// Closed once the engine has nothing open.
+    pub(super) presence: watch::Receiver<()>,
 }
 
 static TENANTS: Mutex<Vec<Tenant>> = Mutex::new(Vec::new());
 
-/// Waits for an engine of this process that has `directory` open and was told to stop, or was dropped. It does not wait
-/// for one that goes on: the start then fails, because the directory is locked.
-pub(super) async fn wait_for_turn(
-    directory: &Path,
-    told_to_stop: &watch::Receiver<bool>,
-    ended: &watch::Receiver<Option<Ended>>,
-) {
-    let directory = std::path::absolute(directory).unwrap_or_else(|_| directory.to_owned());
-    let leaving: Vec<_> = {
-        let mut tenants = TENANTS.lock();
-        tenants.retain(|tenant| !tenant.has_left());
-        let here = tenants.iter().filter(|tenant| tenant.directory == directory && tenant.is_leaving());
-        let leaving = here.map(|tenant| tenant.ended.clone()).collect();
-        tenants.push(Tenant { directory, told_to_stop: told_to_stop.clone(), ended: ended.clone() });
-        leaving
-    };
-    for mut ended in leaving {
-        // If it does not end in time, the start finds the directory locked. A dropped sender means that it has ended.
-        let _ = tokio::time::timeout(ABANDON_TIMEOUT, ended.wait_for(Option::is_some)).await;
+impl Tenant {
+    /// Waits for every engine of this process that has the same directory open and is shutting down. It does not wait
+    /// for one that goes on: the start then fails, because the directory is locked.
+    pub(super) async fn wait_for_turn(mut self) {
+        self.directory = std::path::absolute(&self.directory).unwrap_or(self.directory);
+        let leaving: Vec<_> = {
+            let mut tenants = TENANTS.lock();
+            tenants.retain(|tenant| tenant.presence.has_changed().is_ok());
+            let leaving = tenants.iter().filter(|tenant| tenant.is_leaving()).cloned().collect();
+            tenants.push(self.clone());
+            leaving
+        };
+        for mut tenant in leaving {
+            if !is_same_directory(&tenant.directory, &self.directory) {
+                continue;
+            }
+            while tokio::time::timeout(ABANDON_TIMEOUT, tenant.presence.changed()).await.is_err() {
+                tracing::warn!(
+                    directory = %text::path(&self.directory),
+                    "the start waits for the previous engine to stop: its disk, state machine or runtime may be hung"
+                );
+            }
+        }
     }
+
+    /// A dropped sender means the same.
+    fn is_leaving(&self) -> bool {
+        *self.told_to_stop.borrow() || self.told_to_stop.has_changed().is_err() || self.ended.borrow().is_some()
+    }
+}
+
+fn is_same_directory(a: &Path, b: &Path) -> bool {
+    a == b || a.canonicalize().is_ok_and(|a| b.canonicalize().is_ok_and(|b| a == b))
 }

@@ -18,6 +18,7 @@ mod client;
 mod endpoint;
 mod engine;
 mod error;
+mod leader;
 mod life;
 mod watch;
 

@@ -281,6 +281,14 @@ impl Engine {
         self.inner.tasks.lock().abort_all();
     }
 
+    /// Ends the threads that have files open: that of a backup, and that of the audit log. Blocks.
+    pub(crate) fn close_files(&self) {
+        self.inner.backups.close();
+        if let Some(audit) = self.inner.audit.get() {
+            audit.close();
+        }
+    }
+
     /// Accepts tokens of this issuer. Only the first call counts.
     pub(crate) fn trust(&self, issuer: Issuer) {
         let _ = self.inner.issuer.set(issuer);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use super::{Machine, Node, NodeError, Parts, self_replacement};
+use super::{Machine, Node, NodeError, Parts, Presence, self_replacement};
 use crate::config::RaftNodeConfig;
 use crate::state_machine::StateMachine;
 use crate::state_machine::kv::KvStateMachine;
@@ -83,9 +83,10 @@ pub struct NodeBuilder {
 
 impl NodeBuilder {
     /// A node with a validated configuration. By default it keeps the key-value store in RocksDB and the log
-    /// as `raft.persistence.engine` says, below `cluster.db_root_dir`.
+    /// as `raft.persistence.engine` says, below `cluster.db_root_dir`. Relative paths are resolved here, once.
     #[must_use]
-    pub fn new(config: RaftNodeConfig) -> Self {
+    pub fn new(mut config: RaftNodeConfig) -> Self {
+        config.resolve_paths();
         Self { config, parts: Parts::default(), told_to_stop: None }
     }
 
@@ -114,6 +115,11 @@ impl NodeBuilder {
         self
     }
 
+    /// What the node holds until it has closed everything.
+    pub(crate) fn presence(&self) -> Presence {
+        self.parts.presence.clone()
+    }
+
     /// Starts the node: it serves its port and takes part in its cluster when this returns.
     ///
     /// # Errors
@@ -125,7 +131,7 @@ impl NodeBuilder {
     /// As [`start`](Self::start); with a port only if it `serves`.
     pub(crate) async fn start_serving(self, serves: bool) -> Result<Node, NodeError> {
         let mut node = match self.parts.are_built_in() {
-            true => self_replacement::start(self.config, serves).await?,
+            true => self_replacement::start(self.config, self.parts.presence, serves).await?,
             false => Node::assemble(self.config, self.parts, serves).await?,
         };
         if let Some(told_to_stop) = self.told_to_stop {

@@ -25,6 +25,8 @@ use crate::storage::layout::{etcd_marker, has_node_data};
 /// The first error that [`Node::start`](super::Node::start) would return for these files, or that `cluster.log_dir`
 /// cannot be written.
 pub fn check(config: &RaftNodeConfig) -> Result<Vec<String>, NodeError> {
+    let config = &mut config.clone();
+    config.resolve_paths();
     crate::tls::check(&config.tls)?;
     crate::tls::check_peer_port(config)?;
     if let Some(directory) = &config.cluster.log_dir {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use d_engine_proto::v1;
 use futures_util::future::BoxFuture;
 
-use super::{Node, NodeError, Parts, blocking};
+use super::{Node, NodeError, Parts, Presence, blocking};
 use crate::clock::Moment;
 use crate::config::{MemberStatus, RaftNodeConfig};
 use crate::consensus::{AddressBook, Inquiry, StartError};
@@ -39,11 +39,15 @@ pub(super) fn may_quarantine(config: &RaftNodeConfig) -> bool {
 }
 
 /// Starts a node that keeps its log and its state in its data directory. Boxed for the same reason as `Node::assemble`.
-pub(super) fn start(config: RaftNodeConfig, serves: bool) -> BoxFuture<'static, Result<Node, NodeError>> {
+pub(super) fn start(
+    config: RaftNodeConfig,
+    presence: Presence,
+    serves: bool,
+) -> BoxFuture<'static, Result<Node, NodeError>> {
     Box::pin(async move {
         let root = config.cluster.db_root_dir.clone();
-        let assemble =
-            |was_quarantined| Node::assemble(config.clone(), Parts { was_quarantined, ..Parts::default() }, serves);
+        let parts = |was_quarantined| Parts { was_quarantined, presence: presence.clone(), ..Parts::default() };
+        let assemble = |was_quarantined| Node::assemble(config.clone(), parts(was_quarantined), serves);
         // Even if the setting was disabled since.
         if quarantine::is_unfinished(&root) {
             blocking(TASK, move || quarantine::resume(&root)).await??;

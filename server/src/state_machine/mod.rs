@@ -91,12 +91,35 @@ pub struct AppliedState {
     pub membership: Option<(LogPosition, Bytes)>,
 }
 
+/// The name of the key-value store.
+const KEY_VALUE: &str = "d-engine-kv";
+/// The name of a state machine that does not choose one.
+const UNNAMED: &str = "custom";
+
+/// Whether state machines with these [names](StateMachine::state_machine_name) may share a log and snapshots. Releases
+/// up to 0.4.0 report an empty name, and an application may introduce its name in a rolling upgrade.
+pub(crate) fn are_compatible(ours: &str, theirs: &str) -> bool {
+    let names = [ours, theirs];
+    ours == theirs || names.contains(&"") || (names.contains(&UNNAMED) && !names.contains(&KEY_VALUE))
+}
+
 /// What an application replicates. Implementations must be deterministic: the same entries give the same answers
 /// and the same state on every node, whatever the machine, its clock or its load.
 ///
 /// Effects, position, store time and membership of an entry become durable together or not at all. They may become
 /// durable late: after a crash the entries after [`applied`](Self::applied) are handed over again.
+///
+/// A panic in a method that returns a `Result` counts as the error [`StorageError::Panicked`].
 pub trait StateMachine: Send + Sync + 'static {
+    /// Names the commands and snapshots that this state machine understands, such as `"job-queue"`. A node joins no
+    /// cluster, opens no data directory and installs no snapshot that has another name, so keep the name across
+    /// versions. A wrapper returns the name of what it wraps.
+    ///
+    /// The default, `"custom"`, matches every name except that of the key-value store. An empty name matches all.
+    fn state_machine_name(&self) -> &'static str {
+        UNNAMED
+    }
+
     /// How far this state machine has come; right after opening, what had become durable.
     fn applied(&self) -> AppliedState;
 
@@ -152,6 +175,7 @@ pub trait StateMachine: Send + Sync + 'static {
     /// `directory` is not changed, and not needed afterwards. Never runs while `apply` does.
     ///
     /// # Errors
-    /// When the disk refuses or the copy makes no sense: the node stops, with the old state or the new one.
+    /// When the disk refuses or the copy makes no sense: the node stops, with the old state or the new one, and keeps
+    /// its log. The next start tries again.
     fn restore(&self, directory: &Path) -> Result<(), StorageError>;
 }

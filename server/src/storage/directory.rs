@@ -182,7 +182,7 @@ impl Directory {
 
 /// The lock on a directory, against other processes and other claims of this one. Released when dropped.
 #[derive(Debug)]
-pub(super) struct DirectoryLock(File);
+pub(crate) struct DirectoryLock(File);
 
 impl Drop for DirectoryLock {
     fn drop(&mut self) {
@@ -193,7 +193,12 @@ impl Drop for DirectoryLock {
     }
 }
 
-pub(super) fn lock_directory(path: &Path) -> Result<DirectoryLock, StorageError> {
+/// Resolves a path against the working directory, which the application may change later.
+pub(super) fn resolve(path: &Path) -> Result<PathBuf, StorageError> {
+    std::path::absolute(path).map_err(|error| io_error("resolve", path, &error))
+}
+
+pub(crate) fn lock_directory(path: &Path) -> Result<DirectoryLock, StorageError> {
     let handle = File::open(path).map_err(|error| io_error("open directory", path, &error))?;
     match handle.try_lock() {
         Ok(()) => Ok(DirectoryLock(handle)),

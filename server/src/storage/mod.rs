@@ -9,11 +9,13 @@
 
 pub(crate) mod crash_points;
 mod directory;
+mod file_access;
 pub(crate) mod file_checksum;
 pub(crate) mod layout;
 pub(crate) mod log_engine;
 mod log_state;
 mod memory;
+pub(crate) mod owner_file;
 pub(crate) mod quarantine;
 mod record;
 mod rocksdb_engine;
@@ -32,7 +34,8 @@ use d_engine_common::text;
 use d_engine_proto::{LogIndex, NodeId, Term};
 
 pub use directory::disk_bytes;
-pub(crate) use directory::{DiskSpace, create_durably, disk_space, io_error};
+pub(crate) use directory::{DirectoryLock, DiskSpace, create_durably, disk_space, io_error, lock_directory};
+pub(crate) use file_access::FileAccess;
 pub use layout::{allow_new_cluster, has_log};
 pub use log_engine::read_log_state;
 pub use memory::MemoryStorageEngine;
@@ -273,5 +276,13 @@ pub enum StorageError {
     Locked {
         /// The directory.
         path: PathBuf,
+    },
+    /// A method of the state machine or of the storage engine panicked.
+    #[error("{method} panicked: {message}; this is a bug in that method")]
+    Panicked {
+        /// The method, such as `StateMachine::save`.
+        method: &'static str,
+        /// The message of the panic.
+        message: String,
     },
 }

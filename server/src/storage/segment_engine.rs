@@ -146,7 +146,7 @@ impl SegmentStorageEngine {
     /// # Errors
     /// Any [`StorageError`]. What was in the directory is still there then, so it can be examined or copied.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, StorageError> {
-        Self::open_sized(path.as_ref(), SIZES)
+        Self::open_sized(&super::directory::resolve(path.as_ref())?, SIZES)
     }
 
     fn open_sized(path: &Path, sizes: Sizes) -> Result<Self, StorageError> {

@@ -85,6 +85,10 @@ impl Held {
 }
 
 impl StateMachine for Held {
+    fn state_machine_name(&self) -> &'static str {
+        self.kv.state_machine_name()
+    }
+
     fn applied(&self) -> AppliedState {
         self.kv.applied()
     }

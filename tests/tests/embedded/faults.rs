@@ -136,7 +136,7 @@ async fn is_refused(client: &EmbeddedClient, reason: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_engine_whose_disk_fails_or_whose_task_panics_says_so_to_every_call() {
-    for (fault, reason) in [(FAILS, "no space left on device"), (PANICS, "the log writer panicked")] {
+    for (fault, reason) in [(FAILS, "no space left on device"), (PANICS, "StorageEngine::write panicked")] {
         let fleet = Fleet::prepared(1);
         let data = fleet.config(1).with_file_name("data");
         let state = Arc::new(AtomicU8::new(WELL));

@@ -4,5 +4,9 @@
 mod application;
 mod connect;
 mod faults;
+mod leadership;
 mod lifetimes;
+mod ownership;
+mod parts;
 mod portable;
+mod stopping;

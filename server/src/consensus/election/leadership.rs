@@ -46,7 +46,7 @@ use d_engine_proto::{Term, v1};
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use crate::clock::Moment;
@@ -60,6 +60,9 @@ use crate::state_machine::StoreTime;
 /// How far behind a member may be and still count as caught up. On a busy cluster something is always under way, and
 /// busy disks stall for a second or two.
 const LAG_MAX: Duration = Duration::from_secs(2);
+
+/// How often a leader without a valid lease is checked for a renewal, which nothing announces.
+const RENEWAL_CHECK_PERIOD: Duration = Duration::from_millis(5);
 
 /// The leader of a reign. Every reign has its own term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -95,6 +98,8 @@ pub(crate) struct Leadership {
     term: AtomicU64,
     /// End of the read lease as nanoseconds of [`Moment`]; 0: none. Read without a lock on every lease read.
     lease_end: AtomicU64,
+    /// Notified when the lease is given up or shortened.
+    lease_cut: Notify,
     /// Store time minus [`Moment`], in nanoseconds. Read without a lock on every read; changed under `reign`.
     store_clock: AtomicI64,
     /// The store time at which the clock stops without a further acknowledgement, in nanoseconds; [`NO_REIGN`] outside
@@ -141,6 +146,7 @@ impl Leadership {
             role: AtomicU8::new(0),
             term: AtomicU64::new(0),
             lease_end: AtomicU64::new(0),
+            lease_cut: Notify::new(),
             store_clock: AtomicI64::new(0),
             store_time_max: AtomicU64::new(NO_REIGN),
             reigning: watch::Sender::new(false),
@@ -171,6 +177,18 @@ impl Leadership {
         Duration::from_nanos(end.saturating_sub(nanoseconds(Moment::now())))
     }
 
+    fn set_lease_end(&self, end: u64) {
+        if self.lease_end.swap(end, Ordering::AcqRel) > end {
+            self.lease_cut.notify_waiters();
+        }
+    }
+
+    /// Waits until [`lease_is_valid`](Self::lease_is_valid) may differ from `was_valid`.
+    pub(crate) async fn lease_may_have_changed(&self, was_valid: bool) {
+        let cut = self.lease_cut.notified();
+        let _ = tokio::time::timeout(if was_valid { self.lease_left() } else { RENEWAL_CHECK_PERIOD }, cut).await;
+    }
+
     pub(crate) fn term(&self) -> Term {
         Term(self.term.load(Ordering::Relaxed))
     }
@@ -186,7 +204,7 @@ impl Leadership {
         let mut reign = self.reign.lock();
         reign.renounced = Some(term);
         reign.transfers += 1;
-        self.lease_end.store(0, Ordering::Release);
+        self.set_lease_end(0);
         Renounced(self.clone())
     }
 
@@ -196,7 +214,7 @@ impl Leadership {
         let reign = self.reign.lock();
         let given_up = |info: &LeaderInfo| reign.transfers > 0 || reign.renounced == Some(info.term);
         let info = info.filter(|info| info.leader_id != me || !given_up(info));
-        self.lease_end.store(if info.is_some() { lease_end } else { 0 }, Ordering::Release);
+        self.set_lease_end(if info.is_some() { lease_end } else { 0 });
         info
     }
 

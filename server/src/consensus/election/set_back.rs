@@ -24,7 +24,7 @@ use crate::config::consensus::Persistence;
 use crate::consensus::failure::StartError;
 use crate::consensus::types::{LogId, from_position, to_position};
 use crate::storage::rollback_file::RollbackFile;
-use crate::storage::{LogPosition, StorageError};
+use crate::storage::{FileAccess, LogPosition, StorageError};
 use crate::work::spawn_blocking;
 
 /// Whether this node's log lacks entries that the node has acknowledged.
@@ -34,6 +34,7 @@ pub(crate) struct SetBack {
     /// The last of these entries, as far as the leader has said.
     lost: watch::Sender<Option<LogId>>,
     file: Mutex<RollbackFile>,
+    pub(crate) access: FileAccess,
 }
 
 impl SetBack {
@@ -51,7 +52,12 @@ impl SetBack {
         });
         let file = opened.await.map_err(|error| StartError::Raft(error.to_string()))?.map_err(Arc::new)?;
         let lost = file.lost().map(from_position).inspect(warn_of_loss);
-        Ok(Arc::new(Self { persistence, lost: watch::Sender::new(lost), file: Mutex::new(file) }))
+        Ok(Arc::new(Self {
+            persistence,
+            lost: watch::Sender::new(lost),
+            file: Mutex::new(file),
+            access: FileAccess::default(),
+        }))
     }
 
     /// To be called when the log lacks an entry that a leader's heartbeat has named. Returns once that is on disk. After
@@ -105,6 +111,7 @@ impl SetBack {
 
     /// Reads `lost` under the file's lock, so that the last call leaves the latest value. Blocks.
     fn save(&self) -> Result<(), StorageError> {
+        let _access = self.access.enter()?;
         let mut file = self.file.lock();
         let lost = self.lost.borrow().as_ref().map(to_position);
         file.save(lost)

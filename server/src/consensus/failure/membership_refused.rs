@@ -103,4 +103,19 @@ pub enum MembershipRefused {
         /// Its version.
         theirs: u32,
     },
+    /// The peer runs a different state machine.
+    #[error(
+        "node {peer} ({address}) runs the state machine {theirs:?}, but this node runs {ours:?}: run the same \
+         application on every member, or correct cluster.initial_cluster"
+    )]
+    OtherStateMachine {
+        /// The peer.
+        peer: u32,
+        /// Its address.
+        address: String,
+        /// The name of the state machine here.
+        ours: String,
+        /// The name of the state machine there.
+        theirs: String,
+    },
 }

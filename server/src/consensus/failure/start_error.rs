@@ -1,12 +1,15 @@
 //! The failures that end a node, at its start or later.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
+use d_engine_common::text;
 use d_engine_proto::{LogIndex, NodeId, Term};
 
 use super::membership_refused::MembershipRefused;
 use crate::storage::StorageError;
 use crate::storage::layout::DIVERGED_FILE;
+use crate::storage::owner_file::OWNER_FILE;
 
 /// Why a node does not start, or had to stop.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -91,4 +94,31 @@ pub enum StartError {
     /// openraft refused, or ended with an error.
     #[error("consensus stopped: {0}")]
     Raft(String),
+    /// The snapshot directory was written by a node with another log.
+    #[error(
+        "the snapshot in {} belongs to another node than this log: give each engine its own cluster.db_root_dir; if \
+         no other node needs that directory, delete it",
+        text::path(path)
+    )]
+    OtherNodesSnapshots {
+        /// The snapshot directory.
+        path: PathBuf,
+    },
+    /// The state machine's data was written in another cluster than the log.
+    #[error("the state machine's data belongs to another cluster than the log: open the log and the state of one node")]
+    OtherClustersState,
+    /// The node has run a different state machine before.
+    #[error(
+        "this node's data was written by the state machine {found:?}, but the node now runs {expected:?}: start the \
+         application that wrote it; if only the name has changed, delete {}",
+        text::path(&path.join(OWNER_FILE))
+    )]
+    OtherStateMachine {
+        /// The snapshot directory, which records the name.
+        path: PathBuf,
+        /// The name of the state machine that was started.
+        expected: &'static str,
+        /// The recorded name.
+        found: String,
+    },
 }

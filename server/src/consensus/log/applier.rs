@@ -15,15 +15,15 @@ use openraft::{OptionalSend, RaftSnapshotBuilder};
 use tokio::sync::watch;
 
 use super::store::Log;
+use crate::consensus::failure::{Poison, StartError};
 use crate::consensus::snapshots::{Snapshot, Snapshots};
 use crate::consensus::types::{
     Answers, LogId, Payload, RaftMembership, SnapshotMeta, StoredMembership, Types, entry, from_position, to_position,
 };
 use crate::limits::SLOW_CALL;
 use crate::metrics::Metrics;
-use crate::state_machine::{CommittedEntry, StateMachine, StoreTime};
-use crate::storage::LogPosition;
-use crate::storage::crash_points;
+use crate::state_machine::{CommittedEntry, EntryContent, StateMachine, StoreTime};
+use crate::storage::{LogPosition, StorageError, crash_points};
 
 /// openraft over the log and the state machine of this node.
 pub(crate) type Raft = openraft::Raft<Types, Applier>;
@@ -44,6 +44,7 @@ pub(crate) struct Applier {
     applied: watch::Sender<Applied>,
     snapshots: Arc<Snapshots>,
     metrics: Arc<Metrics>,
+    poison: Poison,
 }
 
 impl Applier {
@@ -54,9 +55,24 @@ impl Applier {
         applied: watch::Sender<Applied>,
         snapshots: Arc<Snapshots>,
         metrics: Arc<Metrics>,
+        poison: Poison,
     ) -> Self {
         let durable = log.durable();
-        Self { state_machine, log, durable, applied, snapshots, metrics }
+        Self { state_machine, log, durable, applied, snapshots, metrics, poison }
+    }
+
+    /// Ends the node with the error itself: openraft would pass on only its text.
+    fn fail(&self, error: StorageError) -> io::Error {
+        let error = Arc::new(error);
+        self.poison.fail(StartError::Storage(error.clone()));
+        io::Error::other(error)
+    }
+
+    /// Runs a step of the installation of a snapshot on a blocking thread.
+    async fn install_step(&self, step: impl FnOnce() -> Result<(), StorageError> + Send + 'static) -> io::Result<()> {
+        let access = self.snapshots.access.clone();
+        let done = crate::work::spawn_blocking(move || access.enter().and_then(|_access| step())).await;
+        done.map_err(io::Error::other)?.map_err(|error| self.fail(error))
     }
 
     fn builder(&self) -> Builder {
@@ -69,6 +85,7 @@ impl Applier {
         }
         let before = self.applied.borrow().store_time;
         let (store_time, content) = entry::content(payload, before).map_err(io::Error::other)?;
+        let commands = if let EntryContent::Commands { commands, .. } = &content { commands.len() } else { 0 };
         let entry = CommittedEntry { position, content };
         let answers = if self.state_machine.may_block(&entry) {
             // This thread may be the only one that sends heartbeats.
@@ -86,7 +103,15 @@ impl Applier {
         } else {
             self.state_machine.apply(&entry)
         };
-        Ok((store_time, Answers(answers.map_err(io::Error::other)?)))
+        let answers = answers.map_err(|error| self.fail(error))?;
+        if answers.len() < commands {
+            tracing::error!(
+                commands,
+                answers = answers.len(),
+                "StateMachine::apply must return one answer per command"
+            );
+        }
+        Ok((store_time, Answers(answers)))
     }
 }
 
@@ -131,13 +156,13 @@ impl RaftStateMachine<Types> for Applier {
     async fn install_snapshot(&mut self, _meta: &SnapshotMeta, snapshot: Arc<Snapshot>) -> Result<(), io::Error> {
         let started = Instant::now();
         let position = snapshot.position();
-        // Before the state is switched, so that the log never ends before the state: see `snapshots::recovery`.
+        // For the order, see `snapshots::recovery`.
+        let (state_machine, restored, installed) = (self.state_machine.clone(), snapshot.clone(), snapshot.clone());
+        self.install_step(move || restored.restore_into(&*state_machine)).await?;
+        crash_points::reach("install/restored").map_err(io::Error::other)?;
         self.log.purge_durably(position).await?;
         crash_points::reach("install/purged").map_err(io::Error::other)?;
-        let (state_machine, state) = (self.state_machine.clone(), snapshot.state());
-        let restored = crate::work::spawn_blocking(move || state_machine.restore(&state)).await;
-        restored.map_err(io::Error::other)?.map_err(io::Error::other)?;
-        crash_points::reach("install/restored").map_err(io::Error::other)?;
+        self.install_step(move || installed.end_installation()).await?;
         let elapsed = started.elapsed();
         self.metrics.snapshot_installed(elapsed);
         tracing::info!(index = position.index.get(), ?elapsed, "installed a snapshot");

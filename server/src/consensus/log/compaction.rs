@@ -79,7 +79,7 @@ impl SnapshotPolicy {
 /// Why there is no snapshot.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// The disk refused. The node goes on without a snapshot.
+    /// The disk or the state machine failed. The node goes on without a snapshot.
     #[error(transparent)]
     Storage(#[from] Arc<StorageError>),
     /// There is nothing to make a snapshot of.
@@ -327,7 +327,11 @@ impl Compaction {
         let started = Instant::now();
         let (snapshots, state_machine) = (self.snapshots.clone(), self.state_machine.clone());
         let build = crate::work::spawn_blocking(move || snapshots.build(&*state_machine));
-        let built = build.await.map_err(|_| SnapshotError::Stopped)?;
+        let built = match build.await {
+            Ok(built) => built,
+            Err(error) if error.is_cancelled() => return Err(SnapshotError::Stopped),
+            Err(panic) => Err(StorageError::Panicked { method: "building a snapshot", message: panic.to_string() }),
+        };
         match built {
             Ok(Some(snapshot)) => {
                 let elapsed = started.elapsed();

@@ -35,6 +35,7 @@ use crate::consensus::log::{Log, Raft};
 use crate::consensus::peers::wire::log_id_to_wire;
 use crate::consensus::peers::{LocalIdentity, Peers};
 use crate::consensus::types::Member;
+use crate::state_machine::are_compatible;
 use crate::storage::Identity;
 
 /// Pause between two rounds of hellos of a node that waits to be a member.
@@ -120,6 +121,8 @@ impl Bootstrap {
             allows_self_replacement: self.self_replacement.is_enabled,
             replaced_too_often: self.self_replacement.replaced_too_often(),
             replacement_rejection: self.self_replacement.rejection(route.from),
+            state_machine: self.local.state_machine.to_owned(),
+            applied_index: Some(metrics.last_applied.as_ref().map_or(0, |id| id.index())),
         }
     }
 
@@ -379,6 +382,7 @@ impl Bootstrap {
             node_id: self.local.node_id,
             incarnation: self.local.incarnation,
             cluster_id: self.local.cluster_id(),
+            state_machine: self.local.state_machine,
             initial_cluster: &self.initial_cluster,
             local_membership,
             known_addresses: members.map(|(id, member)| (*id, peers.address_of(*id, member))).collect(),
@@ -558,6 +562,15 @@ fn act_on(
             }
             return Ok(Some(OTHER_NODE));
         }
+    }
+    // Releases up to 0.4.0 have admitted such members. Neither side can tell which of them is wrong.
+    if round.local_membership.is_member && !are_compatible(round.state_machine, &hello.state_machine) {
+        tracing::error!(
+            member = id,
+            theirs = hello.state_machine,
+            ours = round.state_machine,
+            "a member runs a different state machine than this node: remove the wrong one from the cluster"
+        );
     }
     Ok((round.local_membership.is_member && hello.cluster_id == 0).then_some("it has not joined the cluster yet"))
 }

@@ -18,6 +18,7 @@ use super::view::View;
 use crate::clock::Moment;
 use crate::consensus::requests::applied_by;
 use crate::consensus::types::{LogId, Member, Types, change_membership};
+use crate::state_machine::are_compatible;
 
 impl MembershipTask {
     /// As [`change_now`](Self::change_now), but gives members the time to be heard: a leader that was just elected has
@@ -95,6 +96,10 @@ impl MembershipTask {
                     d_engine_proto::PEER_PROTOCOL_VERSION
                 )
             }
+            _ if !are_compatible(self.bootstrap.local.state_machine, &hello.state_machine) => format!(
+                "it runs the state machine {:?}, but this cluster runs {:?}: run the same application on every member",
+                hello.state_machine, self.bootstrap.local.state_machine
+            ),
             _ if applied_by(hello) < self.forwarding.appliers() => {
                 "it runs an older version that cannot apply this cluster's log: upgrade it first".to_owned()
             }

@@ -8,6 +8,7 @@ use d_engine_proto::{PEER_PROTOCOL_VERSION, v1};
 use crate::consensus::failure::MembershipRefused;
 use crate::consensus::peers::wire::log_id_from_wire;
 use crate::consensus::types::{LogId, Member};
+use crate::state_machine::are_compatible;
 
 /// Rounds, six seconds, in which a member that finds another node at a member's address still waits for silent members:
 /// after a power failure, members start one after the other.
@@ -51,6 +52,7 @@ pub(super) struct Round<'a> {
     pub(super) node_id: u32,
     pub(super) incarnation: u64,
     pub(super) cluster_id: Option<u64>,
+    pub(super) state_machine: &'a str,
     pub(super) initial_cluster: &'a [v1::InitialMember],
     pub(super) local_membership: &'a LocalMembership,
     /// Where each member of `local_membership` was last known to be.
@@ -136,6 +138,7 @@ impl Round<'_> {
         if let Err(mismatch) = self.check_peer(id, address, hello) {
             return self.tolerate(id, address, mismatch);
         }
+        self.check_state_machine(id, address, hello)?;
         self.check_own_membership(hello)?;
         self.check_lists(id, address, hello)?;
         if !self.local_membership.is_member {
@@ -189,6 +192,17 @@ impl Round<'_> {
         }
     }
 
+    /// Checks that this node neither forms nor joins a cluster with a different state machine. A peer that only asks to
+    /// join must not stop this node.
+    fn check_state_machine(&self, id: u32, address: &str, hello: &v1::HelloResponse) -> Result<(), MembershipRefused> {
+        let peer_joins = hello.cluster_id == 0 && joins(&hello.initial_cluster, id);
+        if self.local_membership.is_member || peer_joins || are_compatible(self.state_machine, &hello.state_machine) {
+            return Ok(());
+        }
+        let (ours, theirs) = (self.state_machine.to_owned(), hello.state_machine.clone());
+        Err(MembershipRefused::OtherStateMachine { peer: id, address: address.to_owned(), ours, theirs })
+    }
+
     /// Checks what the peer's membership says about this node.
     fn check_own_membership(&self, hello: &v1::HelloResponse) -> Result<(), MembershipRefused> {
         let (node_id, cluster_id) = (self.node_id, hello.cluster_id);
@@ -213,7 +227,6 @@ impl Round<'_> {
     /// the lists may differ from it. A node that joins later lists only the members that it was told of.
     fn check_lists(&self, id: u32, address: &str, hello: &v1::HelloResponse) -> Result<(), MembershipRefused> {
         let both_are_empty = self.cluster_id.is_none() && hello.cluster_id == 0;
-        let joins = |list: &[v1::InitialMember], id| list.iter().any(|member| member.id == id && member.joining);
         let one_joins = joins(self.initial_cluster, self.node_id) || joins(&hello.initial_cluster, id);
         // Two members that have both lost their data, and joined at different times.
         let replaces = self.local_membership.may_be_successor && self.responses().any(|other| other.cluster_id != 0);
@@ -263,6 +276,10 @@ impl Round<'_> {
         let configured = self.initial_cluster.iter().find(|member| member.id == self.node_id);
         recorded.zip(configured).is_some_and(|(recorded, configured)| recorded.peer_address != configured.address)
     }
+}
+
+fn joins(list: &[v1::InitialMember], id: u32) -> bool {
+    list.iter().any(|member| member.id == id && member.joining)
 }
 
 fn describe(members: &[v1::InitialMember]) -> String {

@@ -15,6 +15,7 @@ use crate::consensus::peers::wire::vote_from_wire;
 use crate::consensus::snapshots::{Manifest, ReceiveError};
 use crate::consensus::types::RaftVote;
 use crate::limits::SNAPSHOT_CHUNKS_IN_FLIGHT_MAX;
+use crate::state_machine::are_compatible;
 
 impl PeerService {
     /// Receives a snapshot and installs it. Ends early if the leader goes away; what has arrived by then is kept.
@@ -34,6 +35,13 @@ impl PeerService {
         self.admit(begin.route.as_ref(), begin.vote.map(|vote| vote.term)).await?;
         let vote = vote_from_wire(begin.vote)?;
         self.check_vote(&vote)?;
+        let (ours, theirs) = (self.node.local.state_machine, &begin.state_machine);
+        if !are_compatible(ours, theirs) {
+            return Err(Status::unimplemented(format!(
+                "the snapshot is of the state machine {theirs:?}, but its receiver runs {ours:?}: remove the wrong \
+                 member from the cluster"
+            )));
+        }
         let promised = self.node.raft.metrics().borrow_watched().vote;
         if begin.manifest_crc32c != crc32c::crc32c(&begin.manifest) {
             return Err(Status::data_loss("the snapshot manifest was corrupted in transit"));
@@ -112,11 +120,13 @@ impl PeerService {
         }
     }
 
-    /// Logs why the disk here does not take a snapshot. Once per reason: the leader tries again several times a second.
+    /// Logs why this node does not take a snapshot. Once per reason: the leader tries again several times a second.
     pub(super) fn log_failure(&self, received: &Result<RaftVote, Status>) {
         let failure = match received {
             Ok(_) => None,
-            Err(error) if error.code() == Code::ResourceExhausted => Some(error.message().to_owned()),
+            Err(error) if matches!(error.code(), Code::ResourceExhausted | Code::Unimplemented) => {
+                Some(error.message().to_owned())
+            }
             Err(error) => {
                 tracing::debug!(%error, "a snapshot was not received completely");
                 return;
@@ -124,7 +134,9 @@ impl PeerService {
         };
         let mut logged = self.snapshot_failure.lock();
         if let Some(reason) = failure.as_ref().filter(|_| *logged != failure) {
-            tracing::warn!(reason, "this node is behind, and its disk cannot store the snapshot that it needs");
+            let is_disk = received.as_ref().is_err_and(|error| error.code() == Code::ResourceExhausted);
+            let problem = if is_disk { "its disk cannot store" } else { "its state machine cannot restore" };
+            tracing::warn!(reason, "this node is behind, and {problem} the snapshot that it needs");
         }
         *logged = failure;
     }

@@ -19,6 +19,7 @@ use d_engine_common::net::Dialer;
 use d_engine_common::text;
 use parking_lot::Mutex;
 
+use crate::storage::FileAccess;
 use crate::storage::layout::PEER_ADDRESSES_FILE;
 
 /// Bytes that are read of the file: enough for hundreds of members.
@@ -40,6 +41,7 @@ type Entries = BTreeMap<String, Reached>;
 #[derive(Debug)]
 pub(crate) struct AddressBook {
     path: PathBuf,
+    pub(crate) access: FileAccess,
     entries: Mutex<Entries>,
     /// What was last read from the file, or written to it.
     saved: Mutex<Entries>,
@@ -54,7 +56,7 @@ impl AddressBook {
             true => Entries::new(),
             false => crate::work::spawn_blocking(move || read(&file).unwrap_or_default()).await.unwrap_or_default(),
         };
-        Self { path, saved: Mutex::new(entries.clone()), entries: Mutex::new(entries) }
+        Self { path, access: FileAccess::default(), saved: Mutex::new(entries.clone()), entries: Mutex::new(entries) }
     }
 
     /// The address to listen on: `configured`, or the one behind it last time if that name cannot be resolved now.
@@ -105,8 +107,9 @@ impl AddressBook {
         if std::mem::replace(&mut *self.saved.lock(), entries.clone()) == entries {
             return;
         }
-        let path = self.path.clone();
-        if let Ok(Err(error)) = crate::work::spawn_blocking(move || write(&path, &entries)).await {
+        let (path, access) = (self.path.clone(), self.access.clone());
+        let saving = move || access.enter().map_or(Ok(()), |_access| write(&path, &entries));
+        if let Ok(Err(error)) = crate::work::spawn_blocking(saving).await {
             let file = text::path(&self.path);
             tracing::warn!(%file, %error, "cannot save the members' IP addresses; a restart will depend on DNS");
         }

@@ -36,17 +36,20 @@ pub(crate) struct LocalIdentity {
     pub(crate) incarnation: u64,
     /// Drawn at every start: tells this process from one with a copy of its data directory.
     pub(crate) process: u64,
+    /// The name of its state machine.
+    pub(crate) state_machine: &'static str,
     /// 0 until the node belongs to a cluster.
     cluster_id: AtomicU64,
     has_formed_cluster: AtomicBool,
 }
 
 impl LocalIdentity {
-    pub(crate) fn new(node_id: u32, incarnation: u64, cluster_id: Option<u64>) -> Self {
+    pub(crate) fn new(node_id: u32, incarnation: u64, cluster_id: Option<u64>, state_machine: &'static str) -> Self {
         Self {
             node_id,
             incarnation,
             process: fastrand::u64(1..),
+            state_machine,
             cluster_id: AtomicU64::new(cluster_id.unwrap_or(0)),
             has_formed_cluster: AtomicBool::new(false),
         }

@@ -37,6 +37,7 @@ pub(super) async fn send_snapshot(
         vote: Some(vote_to_wire(&vote)),
         manifest_crc32c: crc32c::crc32c(&manifest),
         manifest: manifest.into(),
+        state_machine: peers.local.state_machine.to_owned(),
     };
     let (requests, outgoing) = mpsc::channel(1 + SNAPSHOT_CHUNKS_IN_FLIGHT_MAX);
     let done = |found| vote_from_wire(Some(found)).map(|found| snapshot_result(vote, found));

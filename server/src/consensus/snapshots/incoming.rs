@@ -59,6 +59,7 @@ impl Snapshots {
     /// Begins or resumes the transfer of the snapshot with this manifest. Returns the number of the transfer, and the
     /// file and the offset that it goes on with.
     pub(crate) fn begin(&self, manifest: Manifest) -> Result<(u64, v1::snapshot_response::Resume), ReceiveError> {
+        let _access = self.access.enter()?;
         let mut slot = self.incoming.lock();
         let transfer = self.transfers.fetch_add(1, Ordering::Relaxed);
         let incoming = match slot.take() {

@@ -1,7 +1,8 @@
-//! The snapshots of a node: a directory of files each, with a manifest of what they are. Uses no other part of
-//! consensus.
+//! The snapshots of a node: a directory of files each, with a manifest of what they are. May use `failure`
+//! and `types`.
 //!
 //! ```text
+//! snapshots/OWNER                 the node that writes here: see `ownership`
 //! snapshots/snapshot-INDEX-ID     whole: MANIFEST and, below state/, what the state machine wrote
 //! snapshots/building              until it is renamed; the next start removes what a crash leaves of it
 //! snapshots/receiving             likewise, but after a crash a transfer goes on with it
@@ -14,6 +15,7 @@
 mod incoming;
 mod manifest;
 mod outgoing;
+mod ownership;
 mod recovery;
 #[cfg(test)]
 mod tests;
@@ -30,6 +32,7 @@ use parking_lot::Mutex;
 pub(crate) use incoming::{Incoming, ReceiveError};
 pub(crate) use manifest::Manifest;
 pub(crate) use outgoing::Outgoing;
+pub(crate) use ownership::claim;
 pub(crate) use recovery::newest_sound;
 pub(crate) use recovery::{holds, recover};
 
@@ -37,11 +40,13 @@ use crate::clock::Moment;
 use crate::limits::SNAPSHOT_TRANSFER_PAUSE_MAX;
 use crate::state_machine::StateMachine;
 use crate::storage::crash_points;
-use crate::storage::{LogPosition, StorageError, create_durably, io_error};
+use crate::storage::{FileAccess, LogPosition, StorageError, create_durably, io_error};
 
 const WHOLE: &str = "snapshot-";
 const BUILDING: &str = "building";
 const RECEIVING: &str = "receiving";
+/// The file in a snapshot that tells an interrupted installation from a log that has lost its end.
+const INSTALLING: &str = "INSTALLING";
 /// Directory of the state machine's files.
 const STATE: &str = "state";
 
@@ -76,6 +81,20 @@ impl Snapshot {
     /// What the state machine wrote.
     pub(crate) fn state(&self) -> PathBuf {
         self.directory.join(STATE)
+    }
+
+    /// Switches the state to this snapshot. Purge the log next, and then [end](Self::end_installation) it. Blocks.
+    pub(crate) fn restore_into(&self, state_machine: &dyn StateMachine) -> Result<(), StorageError> {
+        let marked =
+            File::create(self.directory.join(INSTALLING)).and_then(|_| File::open(&self.directory)?.sync_all());
+        marked.map_err(|error| io_error("write to", &self.directory, &error))?;
+        state_machine.restore(&self.state())
+    }
+
+    /// Records that the log is purged to this snapshot. Blocks.
+    pub(crate) fn end_installation(&self) -> Result<(), StorageError> {
+        let marker = self.directory.join(INSTALLING);
+        fs::remove_file(&marker).map_err(|error| io_error("remove", &marker, &error))
     }
 
     pub(crate) fn is_damaged(&self) -> bool {
@@ -114,6 +133,7 @@ impl Snapshot {
 #[derive(Debug)]
 pub(crate) struct Snapshots {
     root: PathBuf,
+    pub(crate) access: FileAccess,
     current: Mutex<Option<Arc<Snapshot>>>,
     /// Replaced, and perhaps still being sent.
     replaced: Mutex<Vec<Arc<Snapshot>>>,
@@ -136,6 +156,8 @@ impl Snapshots {
     pub(crate) fn open(root: &Path) -> Result<Self, StorageError> {
         create_durably(root).map_err(|error| io_error("create", root, &error))?;
         let mut newest: Option<Arc<Snapshot>> = None;
+        // A snapshot of the same entry may have been built during an installation.
+        let rank = |manifest: &Manifest, path: &Path| (manifest.position(), path.join(INSTALLING).exists());
         let entries = fs::read_dir(root).map_err(|error| io_error("list", root, &error))?;
         for path in entries.filter_map(|entry| Some(entry.ok()?.path())) {
             let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -146,7 +168,11 @@ impl Snapshots {
                 continue;
             }
             match Manifest::read(&path) {
-                Ok(manifest) if newest.as_ref().is_none_or(|newest| newest.position() < manifest.position()) => {
+                Ok(manifest)
+                    if newest
+                        .as_ref()
+                        .is_none_or(|newest| rank(&newest.manifest, &newest.directory) < rank(&manifest, &path)) =>
+                {
                     if let Some(older) = newest.replace(Snapshot::new(path, manifest)) {
                         remove(&older.directory)?;
                     }
@@ -160,6 +186,7 @@ impl Snapshots {
         }
         Ok(Self {
             root: root.into(),
+            access: FileAccess::default(),
             current: Mutex::new(newest),
             replaced: Mutex::default(),
             building: Mutex::new(()),
@@ -167,6 +194,23 @@ impl Snapshots {
             transfers: AtomicU64::new(0),
             applied_bytes: AtomicU64::new(0),
         })
+    }
+
+    /// Waits for the calls that write to the directory, and rejects later ones.
+    pub(crate) fn close(&self) {
+        self.access.close();
+        *self.incoming.lock() = None;
+    }
+
+    /// Whether an installation was interrupted after it had switched the state, so that the log may end before `applied`.
+    pub(crate) fn is_restored(&self, applied: Option<LogPosition>) -> bool {
+        self.current()
+            .is_some_and(|current| applied == Some(current.position()) && current.directory.join(INSTALLING).exists())
+    }
+
+    /// Removes the current snapshot. Only for a start, which builds another one if the log needs it.
+    fn discard_current(&self) -> Result<(), StorageError> {
+        self.current.lock().take().map_or(Ok(()), |snapshot| remove(&snapshot.directory))
     }
 
     /// The current snapshot. Does not block.
@@ -182,6 +226,7 @@ impl Snapshots {
     /// Builds a snapshot of what the state machine has applied, and makes it the current one; not if the current one is
     /// sound, as new, and holds no space that the state has freed. What a failed build leaves behind is removed by the next one.
     pub(crate) fn build(&self, state_machine: &dyn StateMachine) -> Result<Option<Arc<Snapshot>>, StorageError> {
+        let _access = self.access.enter()?;
         let _building = self.building.lock();
         let Some(applied) = state_machine.applied().position else { return Ok(None) };
         let current = self.current().filter(|current| current.position() >= applied && current.is_reusable());
@@ -242,6 +287,7 @@ impl Snapshots {
 
     /// Removes what was replaced and is not being sent any more.
     pub(crate) fn sweep(&self) -> Result<(), StorageError> {
+        let _access = self.access.enter()?;
         let unused = {
             let mut replaced = self.replaced.lock();
             let (unused, used) = replaced.drain(..).partition(|snapshot| Arc::strong_count(snapshot) == 1);

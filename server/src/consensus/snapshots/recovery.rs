@@ -1,12 +1,13 @@
 //! What a start does with the snapshots it finds: it installs one that arrived before a crash, and replaces one that is
 //! older than the log's beginning.
 //!
-//! A snapshot is installed in an order that lets the next start finish the installation after any crash:
+//! A snapshot is installed in an order that lets the next start finish the installation after any crash, and that
+//! leaves the log in place if the state machine cannot restore the snapshot:
 //!
 //! ```text
 //! the snapshot is whole      log and state are older: both are brought to it
-//! the log is purged to it    the state is older: it is brought to it
-//! the state is switched      nothing is left to do
+//! the state is switched      the log may end before the state: it is purged to the snapshot
+//! the log is purged to it    nothing is left to do
 //! ```
 //!
 //! A leader sends the snapshot to followers that need purged entries, so it must reach as far as the log is purged:
@@ -18,10 +19,11 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use d_engine_common::text;
 use d_engine_proto::LogIndex;
 
 use super::manifest::{Manifest, corrupt};
-use super::{STATE, Snapshots};
+use super::{STATE, Snapshot, Snapshots};
 use crate::state_machine::StateMachine;
 use crate::storage::{Durability, LogPosition, StorageEngine, StorageError, StorageOperation, StorageState, io_error};
 
@@ -85,25 +87,40 @@ fn install_arrived(
     state_machine: &dyn StateMachine,
 ) -> Result<(), StorageError> {
     let applied = state_machine.applied().position;
+    if let Some(snapshot) = snapshots.current().filter(|_| snapshots.is_restored(applied)) {
+        return purge_to(&snapshot, engine);
+    }
     let Some(snapshot) = snapshots.current().filter(|snapshot| applied < Some(snapshot.position())) else {
         return Ok(());
     };
     let state = engine.state()?;
+    let is_needed = state.purged.is_some_and(|purged| applied.is_none_or(|applied| applied.index < purged.index));
     if let Err(error) = snapshot.manifest.verify(&snapshot.directory) {
-        if state.purged.is_some_and(|purged| applied.is_none_or(|applied| applied.index < purged.index)) {
+        if is_needed {
             return Err(error);
         }
         tracing::warn!(%error, "discarding a corrupt snapshot: the log still has the entries that this node needs");
-        if let Some(snapshot) = snapshots.current.lock().take() {
-            snapshots.give_up(snapshot);
-        }
-        drop(snapshot);
-        return snapshots.sweep();
+        return snapshots.discard_current();
     }
     let position = snapshot.position();
     tracing::info!(index = position.index.get(), "installing a snapshot that was received before the restart");
-    engine.write(&to_snapshot(engine, &state, position)?, Durability::Fsync)?;
-    state_machine.restore(&snapshot.state())
+    snapshot.restore_into(state_machine).inspect_err(|error| {
+        if !is_needed {
+            tracing::error!(
+                %error,
+                "cannot restore a snapshot, and the log is unchanged: correct the cause, or move {} away to start \
+                 without the snapshot",
+                text::path(&snapshot.directory)
+            );
+        }
+    })?;
+    purge_to(&snapshot, engine)
+}
+
+/// The last step of an installation.
+fn purge_to(snapshot: &Snapshot, engine: &dyn StorageEngine) -> Result<(), StorageError> {
+    engine.write(&to_snapshot(engine, &engine.state()?, snapshot.position())?, Durability::Fsync)?;
+    snapshot.end_installation()
 }
 
 /// The writes that make a log begin after `position`. Its tail is kept only if it follows that very entry.

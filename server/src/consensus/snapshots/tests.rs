@@ -154,10 +154,11 @@ fn send(from: &Arc<Snapshot>, to: &Snapshots) -> Result<Arc<Snapshot>, ReceiveEr
 /// Sends the whole snapshot, and installs it as `Applier` does.
 fn deliver(from: &Arc<Snapshot>, to: &Opened, log: &MemoryStorageEngine) -> Result<(), ReceiveError> {
     let snapshot = send(from, &to.snapshots)?;
+    snapshot.restore_into(&to.kv)?;
+    crash_points::reach("install/restored")?;
     log.write(&[StorageOperation::PurgeTo(snapshot.position())], Durability::Fsync)?;
     crash_points::reach("install/purged")?;
-    to.kv.restore(&snapshot.state())?;
-    crash_points::reach("install/restored")?;
+    snapshot.end_installation()?;
     to.snapshots.replace(snapshot);
     to.snapshots.sweep()?;
     Ok(())

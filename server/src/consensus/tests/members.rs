@@ -225,7 +225,7 @@ async fn a_member_that_moved_gets_the_snapshot_that_it_needs() {
     until("the others lack what it needs", || cluster.engines.iter().all(is_purged)).await;
     cluster.nodes.push(guest.start(&[], false).await);
     cluster.settled(10).await;
-    assert!(is_purged(&guest.engine), "it was the snapshot that brought it there");
+    until("it has installed the snapshot", || is_purged(&guest.engine)).await;
     cluster.write(&Bytes::from_static(b"after")).await;
     let leader = cluster.leader().await;
     let node = &cluster.nodes[2];

@@ -43,7 +43,13 @@ impl Follower {
         let append = || stream::iter([v1::AppendRequest { route, vote, ..Default::default() }]);
         let (term, index) = (self.applied.term.get(), self.applied.index.get());
         let manifest = Bytes::from(v1::SnapshotManifest { term, index, ..Default::default() }.encode_to_vec());
-        let begin = v1::SnapshotBegin { route, vote, manifest_crc32c: crc32c::crc32c(&manifest), manifest };
+        let begin = v1::SnapshotBegin {
+            route,
+            vote,
+            manifest_crc32c: crc32c::crc32c(&manifest),
+            manifest,
+            ..Default::default()
+        };
         let snapshot = stream::iter([v1::SnapshotRequest { part: Some(v1::snapshot_request::Part::Begin(begin)) }]);
         let of_append = |response: Option<v1::AppendResponse>| match response.unwrap().result.unwrap() {
             v1::append_response::Result::HigherVote(higher) => Some(higher),

@@ -36,8 +36,21 @@ fn begin(route: v1::Route, manifest: &v1::SnapshotManifest) -> v1::SnapshotReque
     let manifest = Bytes::from(manifest.encode_to_vec());
     let vote = v1::Vote { term: 99, node_id: STRANGER, committed: true };
     let manifest_crc32c = crc32c::crc32c(&manifest);
-    let begin = v1::SnapshotBegin { route: Some(route), vote: Some(vote), manifest_crc32c, manifest };
+    let begin =
+        v1::SnapshotBegin { route: Some(route), vote: Some(vote), manifest_crc32c, manifest, ..Default::default() };
     v1::SnapshotRequest { part: Some(v1::snapshot_request::Part::Begin(begin)) }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshot_of_another_state_machine_is_rejected() {
+    let cluster = Cluster::start(1).await;
+    let (mut peer, route) = reach(&cluster, cluster.leader().await).await;
+    let mut request = begin(route, &v1::SnapshotManifest { term: 99, index: 100, ..Default::default() });
+    let Some(v1::snapshot_request::Part::Begin(begin)) = &mut request.part else { panic!("{request:?}") };
+    begin.state_machine = "d-engine-kv".to_owned();
+    let mut answers = within(peer.snapshot(stream::iter([request]))).await.unwrap().into_inner();
+    let error = within(answers.message()).await.unwrap_err();
+    assert!(error.message().contains("d-engine-kv"), "{error}");
 }
 
 /// A snapshot is sent again if the answer was lost.

@@ -10,10 +10,12 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
+use std::thread::JoinHandle;
 
 use d_engine_proto::v1::access_change::Change;
 use d_engine_proto::v1::{self, AccessMode, command::Command, operation::Request};
 use d_engine_proto::{ErrorCode, NodeId, Revision};
+use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 use x509_cert::der::DateTime;
 
@@ -34,6 +36,8 @@ pub(in crate::engine) struct Audit {
     node: NodeId,
     lines: SyncSender<Vec<u8>>,
     losses: Arc<Losses>,
+    /// `None` once it was joined.
+    writer: Mutex<Option<JoinHandle<()>>>,
 }
 
 /// A call, until its outcome is known.
@@ -57,8 +61,17 @@ impl Audit {
         let (lines, waiting) = sync_channel(AUDIT_LINES_WAITING_MAX);
         let losses = Arc::new(Losses::new(metrics));
         let writer = Writer::open(path, Arc::clone(&losses))?;
-        std::thread::Builder::new().name("d-engine-audit".into()).spawn(move || writer.run(&waiting))?;
-        Ok(Self { scope, node, lines, losses })
+        let writer = std::thread::Builder::new().name("d-engine-audit".into()).spawn(move || writer.run(&waiting))?;
+        Ok(Self { scope, node, lines, losses, writer: Mutex::new(Some(writer)) })
+    }
+
+    /// Writes the waiting lines and closes the file. Blocks.
+    pub(in crate::engine) fn close(&self) {
+        if let Some(writer) = self.writer.lock().take() {
+            // An empty line ends the writer. Both calls fail only if it has panicked.
+            let _ = self.lines.send(Vec::new());
+            let _ = writer.join();
+        }
     }
 
     fn write(&self, line: Map<String, Value>) {

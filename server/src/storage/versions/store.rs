@@ -43,7 +43,7 @@ impl VersionStore {
     /// [`StorageError::Foreign`], [`StorageError::NewerFormat`], [`StorageError::OlderFormat`],
     /// [`StorageError::Corrupt`], [`StorageError::Locked`] or [`StorageError::Io`].
     pub fn open(path: &Path) -> Result<Self, StorageError> {
-        Self::open_bounded(path, Bounds::default())
+        Self::open_bounded(&crate::storage::directory::resolve(path)?, Bounds::default())
     }
 
     pub(super) fn open_bounded(path: &Path, bounds: Bounds) -> Result<Self, StorageError> {

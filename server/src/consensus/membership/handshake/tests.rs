@@ -93,6 +93,7 @@ impl Situation {
             node_id: 1,
             incarnation: incarnation(1),
             cluster_id: self.cluster_id,
+            state_machine: "queue",
             initial_cluster: &self.initial_cluster,
             local_membership: &self.local_membership,
             known_addresses: members.map(|(id, member)| (*id, member.peer_address.clone())).collect(),
@@ -203,4 +204,23 @@ fn only_the_founder_forms_a_cluster_and_only_of_empty_nodes() {
         let hellos = Hellos::from([(2, v1::HelloResponse { cluster_id, ..Default::default() })]);
         assert_eq!(next_step(standing, &hellos, missing), expected, "{standing:?} {cluster_id} {missing}");
     }
+}
+
+#[test]
+fn only_a_new_node_stops_for_a_different_state_machine() {
+    check(&[
+        ("another name", |s| s.empty(0, 5).hello().state_machine = "dns".into(), "Err(OtherStateMachine"),
+        ("the same name", |s| s.empty(0, 5).hello().state_machine = "queue".into(), "Ok(Expected"),
+        ("not named yet", |s| s.empty(0, 5).hello().state_machine = "custom".into(), "Ok(Expected"),
+        ("a released member", |s| s.empty(0, 5).hello().state_machine.clear(), "Ok(Expected"),
+        ("this node is a member", |s| s.hello().state_machine = "dns".into(), "Ok(Expected"),
+        (
+            "the peer only asks to join",
+            |s| {
+                let hello = s.empty(0, 0).hello();
+                (hello.cluster_id, hello.initial_cluster[1].joining, hello.state_machine) = (0, true, "dns".into());
+            },
+            "Ok(Expected",
+        ),
+    ]);
 }

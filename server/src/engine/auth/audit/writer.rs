@@ -60,10 +60,13 @@ impl Writer {
     pub(super) fn run(mut self, lines: &Receiver<Vec<u8>>) {
         loop {
             let first = lines.recv_timeout(if self.is_failing { RETRY_PAUSE } else { AUDIT_CHECK_PAUSE });
-            let has_ended = first == Err(RecvTimeoutError::Disconnected);
+            let mut has_ended = matches!(first.as_deref(), Ok([]) | Err(RecvTimeoutError::Disconnected));
             let mut batch = first.unwrap_or_default();
             // Whatever else has arrived is written together.
-            lines.try_iter().take(AUDIT_LINES_WAITING_MAX).for_each(|next| batch.extend_from_slice(&next));
+            for next in lines.try_iter().take(AUDIT_LINES_WAITING_MAX) {
+                has_ended |= next.is_empty();
+                batch.extend_from_slice(&next);
+            }
             let written = self.write_batch(&batch);
             let path = text::path(&self.path);
             match (&written, self.is_failing) {

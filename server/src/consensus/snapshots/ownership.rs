@@ -1,0 +1,93 @@
+//! Checks that the snapshots and the state belong to the node whose log was opened. An embedding application chooses
+//! the three places separately.
+//!
+//! The log stores its node's identity, and the snapshot directory has an [`Owner`]. A state, whose format may be the
+//! application's, and a snapshot of a release up to 0.4.0 are recognised by their membership: incarnations are random,
+//! so two clusters have none in common.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use d_engine_proto::LogIndex;
+
+use super::{Snapshot, Snapshots};
+use crate::consensus::failure::StartError;
+use crate::consensus::types::{Payload, RaftMembership, entry};
+use crate::state_machine::{AppliedState, StateMachine, are_compatible};
+use crate::storage::owner_file::Owner;
+use crate::storage::{Identity, StorageEngine};
+
+/// Checks the snapshots and the state, and records this node as the owner. A directory without a snapshot may change
+/// its owner. Blocks.
+pub(crate) fn claim(
+    snapshots: &Snapshots,
+    identity: Identity,
+    engine: &dyn StorageEngine,
+    state_machine: &dyn StateMachine,
+) -> Result<(), StartError> {
+    let (path, name, applied) = (snapshots.root.clone(), state_machine.state_machine_name(), state_machine.applied());
+    let recorded = Owner::read(&path);
+    match (&recorded, snapshots.current()) {
+        (Some(owner), _) if owner.incarnation == identity.incarnation => {
+            // A node that was rejected for its state machine is still empty, and starts with the right one.
+            let is_compatible = identity.cluster_id.is_none() || are_compatible(name, &owner.state_machine);
+            if !is_compatible {
+                return Err(StartError::OtherStateMachine { path, expected: name, found: owner.state_machine.clone() });
+            }
+        }
+        (Some(_), Some(_)) => return Err(StartError::OtherNodesSnapshots { path }),
+        (None, Some(snapshot)) if is_unrelated(&snapshot, identity, &applied) => {
+            if applied.position < Some(snapshot.position()) {
+                return Err(StartError::OtherNodesSnapshots { path });
+            }
+            // It may only be older than all current members. The state has everything to build another one.
+            drop(snapshot);
+            snapshots.discard_current().map_err(Arc::new)?;
+        }
+        _ => {}
+    }
+    check_state(snapshots, engine, &applied)?;
+    let owner = Owner { node_id: identity.node_id, incarnation: identity.incarnation, state_machine: name.to_owned() };
+    // A node must be able to start on a full disk.
+    if recorded.as_ref() != Some(&owner)
+        && let Err(error) = owner.write(&path)
+    {
+        tracing::warn!(%error, "cannot record the owner of the snapshot directory; the next start tries again");
+    }
+    Ok(())
+}
+
+/// Whether the snapshot has neither this node nor any member that the state knows. A node without a state may have
+/// received a snapshot from before it was added.
+fn is_unrelated(snapshot: &Snapshot, identity: Identity, applied: &AppliedState) -> bool {
+    let theirs = snapshot.manifest.membership().and_then(|(_, bytes)| decode(bytes));
+    let ours = applied.membership.as_ref().and_then(|(_, bytes)| decode(bytes));
+    theirs.zip(ours).is_some_and(|(theirs, ours)| !theirs.contains(&identity.incarnation) && theirs.is_disjoint(&ours))
+}
+
+/// Compares the state's membership with the same entry in the log, or in the snapshot if it was purged.
+fn check_state(snapshots: &Snapshots, engine: &dyn StorageEngine, applied: &AppliedState) -> Result<(), StartError> {
+    let Some((position, bytes)) = &applied.membership else { return Ok(()) };
+    let next = LogIndex(position.index.get().saturating_add(1));
+    let record = engine.read(position.index, next, 0).map_err(Arc::new)?.pop();
+    let logged = record.filter(|record| record.position == *position).and_then(|record| entry::decode(record).ok());
+    let expected = match logged.map(|entry| entry.payload) {
+        Some(Payload::Membership(membership)) => Some(incarnations(&membership)),
+        Some(_) => return Err(StartError::OtherClustersState),
+        None => snapshots.current().and_then(|snapshot| {
+            snapshot.manifest.membership().filter(|(at, _)| at == position).and_then(|(_, bytes)| decode(bytes))
+        }),
+    };
+    match expected.zip(decode(bytes)) {
+        Some((expected, found)) if expected != found => Err(StartError::OtherClustersState),
+        _ => Ok(()),
+    }
+}
+
+fn decode(membership: &[u8]) -> Option<BTreeSet<u64>> {
+    entry::decode_membership(membership).ok().as_ref().map(incarnations)
+}
+
+fn incarnations(membership: &RaftMembership) -> BTreeSet<u64> {
+    membership.nodes().filter(|(_, member)| member.has_started()).map(|(_, member)| member.incarnation).collect()
+}

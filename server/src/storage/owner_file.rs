@@ -1,0 +1,48 @@
+//! The file that says which node a snapshot directory belongs to.
+//!
+//! It has one line: a checksum of the rest, the node ID, the incarnation of the node's log in hexadecimal, and the name
+//! of its state machine.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::Path;
+
+use d_engine_proto::NodeId;
+
+/// Name of the file.
+pub(crate) const OWNER_FILE: &str = "OWNER";
+
+/// The content of the file.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Owner {
+    pub(crate) node_id: NodeId,
+    pub(crate) incarnation: u64,
+    pub(crate) state_machine: String,
+}
+
+impl Owner {
+    /// `None` if the file is missing, as in releases up to 0.4.0, or was not written completely. Blocks.
+    pub(crate) fn read(directory: &Path) -> Option<Self> {
+        let text = fs::read_to_string(directory.join(OWNER_FILE)).ok()?;
+        let mut words = text.strip_suffix('\n')?.splitn(4, ' ').skip(1);
+        let owner = Self {
+            node_id: NodeId(words.next()?.parse().ok()?),
+            incarnation: u64::from_str_radix(words.next()?, 16).ok()?,
+            state_machine: words.next()?.to_owned(),
+        };
+        (owner.line() == text).then_some(owner)
+    }
+
+    /// Writes in place, so that the former owner is gone even if the disk is full. The name of a new file becomes
+    /// durable with that of the first snapshot. Blocks.
+    pub(crate) fn write(&self, directory: &Path) -> io::Result<()> {
+        let mut file = File::create(directory.join(OWNER_FILE))?;
+        file.write_all(self.line().as_bytes())?;
+        file.sync_all()
+    }
+
+    fn line(&self) -> String {
+        let content = format!("{} {:016x} {}", self.node_id, self.incarnation, self.state_machine);
+        format!("{:08x} {content}\n", crc32c::crc32c(content.as_bytes()))
+    }
+}
