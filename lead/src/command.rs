@@ -86,6 +86,12 @@ impl ShellCommand {
         result.unwrap_or(Err(late))
     }
 
+    /// Stops the last run. Returns whether all its processes have exited within `timeout`.
+    pub(crate) async fn stop_within(&mut self, timeout: Duration) -> bool {
+        self.stop();
+        matches!(tokio::time::timeout(timeout, self.ended()).await, Ok(Ok(_)))
+    }
+
     fn start(&mut self, variables: &[(&str, &str)], remaining: impl Fn() -> Duration) -> io::Result<deadline::Sender> {
         // Before there is a child, so that none of its changes is missed.
         let changes = signal(SignalKind::child())?;

@@ -1,7 +1,8 @@
 //! The agent: campaigns while its application can work, answers load balancers, and notifies the application by a hook.
 
+use std::io::Write;
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use d_engine_client::{Client, FencingToken, KeyRange};
@@ -38,11 +39,21 @@ impl Agent {
 
     /// Like `start`, but the application cannot work at first.
     fn start_beside(cluster: &Cluster, directory: &TempDir, number: u16, hook: &str, options: &[&str]) -> Self {
+        Self::start_by(bound_to_this_thread(&built("d-engine-lead")), cluster, directory, number, hook, options)
+    }
+
+    fn start_by(
+        mut command: Command,
+        cluster: &Cluster,
+        directory: &TempDir,
+        number: u16,
+        hook: &str,
+        options: &[&str],
+    ) -> Self {
         let file = |name: &str| directory.path().join(format!("{name}-{number}"));
         let (able, history) = (file("able"), file("history"));
         let host: IpAddr = cluster.nodes()[0].address.ip();
         let address = SocketAddr::from((host, 9280 + number));
-        let mut command = bound_to_this_thread(&built("d-engine-lead"));
         command.args(["agent", ELECTION, &format!("app-{number}:80"), "--listen", &address.to_string()]);
         command.args(["--endpoints", &cluster.addresses().join(",")]);
         // The interval is also the timeout of a check, which has to start a shell.
@@ -280,6 +291,34 @@ async fn a_promotion_is_stopped_although_its_agent_is_paused_or_killed() {
         }
         wait::until("the promotion to end", PATIENCE, || async { (!promotion.exists()).then_some(()) }).await;
     }
+}
+
+/// Like a hook that starts its application with `sudo`. Runs only if this user may become another one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_process_that_the_agent_may_not_kill_does_not_prevent_the_demotion() {
+    let no_kill = ["--bounding-set=-kill", "--inh-caps=-kill"];
+    let trial = Command::new("setpriv").args(no_kill).args(["setpriv", "--reuid=65534", "true"]).status();
+    if !trial.is_ok_and(|status| status.success()) {
+        // Bypasses the output capture of the test runner, since a test that was not run must be seen.
+        drop(writeln!(std::io::stderr(), "a hook of another user is not tested: this user may not become one"));
+        return;
+    }
+    let hook = r#"
+        test -n "$D_ENGINE_FENCING_TOKEN" || exit 0
+        exec >>"$HISTORY"
+        test "$D_ENGINE_ROLE" = primary || exec echo demoted
+        setpriv --reuid=65534 sh -c 'echo $$; exec sleep 300' & wait"#;
+    let (cluster, directory) = (Cluster::start(1).await, tempfile::tempdir().unwrap());
+    let mut command = bound_to_this_thread(Path::new("setpriv"));
+    command.args(no_kill).arg(built("d-engine-lead"));
+    let agent = Agent::start_by(command, &cluster, &directory, 1, hook, &["--hook-timeout", "1h", "--ttl", "1h"]);
+    std::fs::write(&agent.able, "").unwrap();
+    let daemon = agent.promotion().await;
+    std::fs::remove_file(&agent.able).unwrap();
+    agent.logs("cannot be killed").await;
+    assert!(agent.history().contains("demoted"));
+    let killed = Command::new("sh").args(["-c", "kill $0"]).arg(daemon.file_name().unwrap()).status();
+    assert!(killed.unwrap().success());
 }
 
 /// Otherwise the hook would end with the agent, and the application might stay active.
