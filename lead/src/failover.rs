@@ -44,6 +44,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), Failure> {
     if candidates.waiters.is_empty() {
         return Err(format!("the election {name} has no healthy standby, so the primary stays: start one first").into());
     }
+    let former = Elected::by(client.election(name.clone()).leader().await?);
     let stop = signals::end()?;
     let lease = client.keep_lease(REQUEST_TTL).await?;
     client.put(request_key(name, primary.token), "").lease(lease.id()).await?;
@@ -60,6 +61,12 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), Failure> {
         tracing::warn!(%error, "cannot remove the failover request; it expires within {REQUEST_TTL:?}");
     }
     let (address, token) = elected?;
+    // The address alone does not tell, because replicas may share a virtual IP address.
+    let was_standby = candidates.waiters.iter().any(|waiter| waiter.token == token);
+    if !was_standby && matches!(&former, Elected::Active { value, .. } if *value == address) {
+        let address = visible(&address);
+        return Err(format!("no standby took over, and {address} is the primary again: check their logs").into());
+    }
     Ok(writeln!(std::io::stdout(), "{} is the primary, token {token}", visible(&address))?)
 }
 

@@ -381,6 +381,18 @@ async fn a_requested_failover_needs_a_standby_and_waits_for_the_primary() {
     assert_eq!(primary(one.address).await, None);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_requested_failover_fails_if_the_old_primary_is_elected_again() {
+    let cluster = Cluster::start(1).await;
+    let (client, directory) = (cluster.client(PATIENCE), tempfile::tempdir().unwrap());
+    let _one = Agent::start(&cluster, &directory, 1, TELL, &["--ttl", "1h"]);
+    until_published(&client, "app-1:80").await;
+    let _two = Agent::start(&cluster, &directory, 2, r#"test "$D_ENGINE_ROLE" = replica"#, &["--ttl", "1h"]);
+    wait::until("a standby", PATIENCE, || async { client.lock(ELECTION).status().await.unwrap().waiters.pop() }).await;
+    let said = refused(&["failover", ELECTION, "--endpoints", &cluster.addresses().join(",")]);
+    assert!(said.contains("app-1:80 is the primary again"), "{said}");
+}
+
 /// With this TTL, the end of the lease cannot be what demotes the application.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_primary_steps_down_and_exits_after_a_restore() {
