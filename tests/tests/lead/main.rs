@@ -4,5 +4,7 @@
 mod agent;
 mod controller;
 mod kubernetes;
+mod machines;
 mod never_two;
+mod overlapping_faults;
 mod proxy;

@@ -2,29 +2,29 @@
 //! to the active one, two never answer as primary, and another one takes over.
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use d_engine_client::FencingToken;
-use d_engine_tests::cluster::network::{self, End, PrivateNetwork};
-use d_engine_tests::cluster::process::{Process, built};
-use d_engine_tests::cluster::{Cluster, Shape, http};
+use d_engine_tests::cluster::http;
+use d_engine_tests::cluster::network::{self, End};
+use d_engine_tests::cluster::process::Process;
 use d_engine_tests::wait::{self, PATIENCE};
-use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
 use crate::agent::primary;
+use crate::machines::{Machine, Machines, agent_address, answering};
 
 /// A replica that claimed to be the active one, at some moment between `asked` and `heard`.
 #[derive(Debug)]
-struct Claim {
+pub(crate) struct Claim {
     asked: Instant,
     heard: Instant,
     replica: u32,
-    token: FencingToken,
+    pub(crate) token: FencingToken,
 }
 
 /// Much shorter than the time for which two replicas would lead, if they did.
@@ -37,7 +37,7 @@ async fn claim(replica: u32) -> Option<Claim> {
 }
 
 /// Asks one agent repeatedly.
-fn witness(replica: u32, over: &Arc<AtomicBool>) -> JoinHandle<Vec<Claim>> {
+pub(crate) fn witness(replica: u32, over: &Arc<AtomicBool>) -> JoinHandle<Vec<Claim>> {
     let over = Arc::clone(over);
     tokio::spawn(async move {
         let mut claims = Vec::new();
@@ -51,7 +51,7 @@ fn witness(replica: u32, over: &Arc<AtomicBool>) -> JoinHandle<Vec<Claim>> {
 
 /// Tokens grow from one leader to the next. So a replica that claims to lead with a smaller token than a claim heard
 /// before has led at the same time.
-fn judge(mut claims: Vec<Claim>) {
+pub(crate) fn judge(mut claims: Vec<Claim>) {
     claims.sort_by_key(|claim| claim.asked);
     let mut heard: Vec<&Claim> = claims.iter().collect();
     heard.sort_by_key(|claim| claim.heard);
@@ -70,65 +70,11 @@ fn judge(mut claims: Vec<Claim>) {
     }
 }
 
-fn agent_address(replica: u32) -> SocketAddr {
-    (End::Node(replica).address(), 9280 + u16::try_from(replica).unwrap()).into()
-}
-
-/// A machine with a replica and its agent.
-struct Machine {
-    id: u32,
-    application: Process,
-    agent: Process,
-}
-
-struct Machines {
-    cluster: Cluster,
-    directory: TempDir,
-}
-
-impl Machines {
-    fn command(id: u32, program: &Path) -> Command {
-        let mut command = PrivateNetwork::command(id);
-        command.args(["setpriv", "--pdeathsig", "KILL"]).arg(program);
-        command
-    }
-
-    fn changes(&self) -> PathBuf {
-        self.directory.path().join("changes")
-    }
-
-    fn start(&self, id: u32) -> Machine {
-        let address = format!("{}:{}", End::Node(id).address(), 8080 + id);
-        let root = self.directory.path().join(format!("replica{id}"));
-        std::fs::create_dir_all(&root).unwrap();
-        std::fs::write(root.join("name"), id.to_string()).unwrap();
-        let mut application = Self::command(id, Path::new("python3"));
-        application.args(["-m", "http.server", "--bind", &End::Node(id).address().to_string(), "--directory"]);
-        application.arg(root).arg((8080 + id).to_string());
-        let mut agent = Self::command(id, &built("d-engine-lead"));
-        agent.args(["agent", "elections/app", &address, "--check-http", &format!("http://{address}/name")]);
-        agent.args(["--listen", &agent_address(id).to_string(), "--endpoints", &self.cluster.addresses().join(",")]);
-        agent.args(["--hook", r#"echo "$ID $D_ENGINE_ROLE $D_ENGINE_FENCING_TOKEN" >>"$CHANGES""#]);
-        agent.env("ID", id.to_string()).env("CHANGES", self.changes());
-        let log = |what: &str| self.directory.path().join(format!("{what}{id}.log"));
-        let application = Process::start(application, &log("application"));
-        Machine { id, application, agent: Process::start(agent, &log("agent")) }
-    }
-}
-
-/// The replica that answers a client of HAProxy.
-async fn answering(service: SocketAddr) -> Option<u32> {
-    let answer = http::get(service, "/name").await;
-    // A connection that was cut at a switch has no body.
-    answer.ok().filter(|(status, _)| *status == 200).and_then(|(_, name)| name.parse().ok())
-}
-
 #[test]
 fn of_replicas_that_die_or_stand_still_or_are_cut_off_two_never_lead() {
     network::inside(|| async {
-        let shape = Shape { network: Some(PrivateNetwork::lay(3)), ..Shape::default() };
-        let cluster = Cluster::start_with(shape).await;
-        let machines = Machines { cluster, directory: tempfile::tempdir().unwrap() };
+        let hook = r#"echo "$ID $D_ENGINE_ROLE $D_ENGINE_FENCING_TOKEN" >>"$CHANGES""#;
+        let machines = Machines::new(vec!["--hook", hook]).await;
         let network = machines.cluster.network().unwrap();
         let mut replicas: Vec<Machine> = (1..=3).map(|id| machines.start(id)).collect();
 
@@ -138,7 +84,7 @@ fn of_replicas_that_die_or_stand_still_or_are_cut_off_two_never_lead() {
         haproxy.args(["--pdeathsig", "KILL", "haproxy", "-db", "-f"]).arg(example);
         haproxy.env("HOST", End::Clients.address().to_string());
         haproxy.envs((1..=3).map(|id| (format!("REPLICA{id}"), End::Node(id).address().to_string())));
-        let _haproxy = Process::start(haproxy, &machines.directory.path().join("haproxy.log"));
+        let _haproxy = Process::start(haproxy, &machines.log("haproxy"));
         let over = Arc::new(AtomicBool::new(false));
         let witnesses: Vec<_> = (1..=3).map(|id| witness(id, &over)).collect();
 
@@ -172,7 +118,7 @@ fn of_replicas_that_die_or_stand_still_or_are_cut_off_two_never_lead() {
                     machine.agent.resume();
                 }
                 _ => {
-                    let changes = std::fs::read_to_string(machines.changes()).unwrap();
+                    let changes = machines.changes.read();
                     let loss = changes.find(&format!("{active} replica {token}\n"));
                     let gain = changes.rfind(&format!("{next} primary "));
                     assert!(
