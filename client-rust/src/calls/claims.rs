@@ -146,7 +146,8 @@ impl Shared {
             let request = v1::LeaseRevokeRequest { lease: hold.lease.get(), ..Default::default() };
             let policy = CallPolicy { served_by: ServedBy::Leader, idempotency: Idempotency::NotIdempotent, timeout };
             match self.own_call(request, policy, &deadline).await {
-                Ok(_) => {}
+                // A monotonic read must not show the key again.
+                Ok((reply, _)) => self.record_revision(reply.header.as_ref().map_or(0, |header| header.revision)),
                 Err(error) if error.kind() == ErrorKind::LeaseNotFound => found_lost(LossReason::Revoked),
                 Err(error) => return Err(error),
             }

@@ -51,7 +51,9 @@ impl HolderKey {
         let mut found = read(shared, self.request(v1::Consistency::Linearizable, Revision(0)), deadline).await;
         // The servers may enforce another consistency.
         if found.as_ref().is_err_and(|error| error.kind() == ErrorKind::FailedPrecondition) {
-            found = read(shared, self.request(v1::Consistency::Unspecified, Revision(0)), deadline).await;
+            // A node that has not applied the key's creation yet would look like a cluster that was rolled back.
+            let options = v1::ReadOptions { min_revision: self.created.get(), ..Default::default() };
+            found = read(shared, v1::GetRequest { key: self.key.clone(), read: Some(options) }, deadline).await;
         }
         let found = match found {
             Ok(found) => found,
