@@ -73,6 +73,20 @@ def test_password_file_with_a_second_line_is_rejected(tmp_path: Path, monkeypatc
         d_engine.Client(user="app")
 
 
+def test_lock_survives_a_password_file_that_is_updated_late(
+    server: Server, admin: Admin, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "app").write_text("sesame\n")
+    (tmp_path / "new").write_text("barley\n")
+    monkeypatch.setenv("D_ENGINE_PASSWORD_FILE", str(tmp_path / "app"))
+    with d_engine.Client(server.endpoints, user="app", call_timeout=PATIENCE) as app, app.lock("a/l", ttl=600) as lock:
+        admin("user passwd app --new-password-file new")
+        with pytest.raises(d_engine.DeadlineExceeded):
+            lock.lost(timeout=3)
+        (tmp_path / "new").replace(tmp_path / "app")
+        assert app.count(prefix="a/l/") == 1
+
+
 def test_cache_raises_once_its_permission_is_revoked(app: d_engine.Client, admin: Admin) -> None:
     app.put("a/key", "old")
     cache = app.cache(prefix="a/")

@@ -87,7 +87,7 @@ impl LossReason {
         match error.kind() {
             ErrorKind::LeaseNotFound => Some(Self::Revoked),
             ErrorKind::WrongCluster => Some(Self::ClusterRestored),
-            ErrorKind::Unauthenticated => Some(Self::PermissionLost),
+            // `Unauthenticated` shows no loss: the password file may get the new password within the TTL.
             _ => error.is_permission_denied().then_some(Self::PermissionLost),
         }
     }
