@@ -42,6 +42,9 @@ async fn snapshot_of_another_node_is_not_installed() {
     // As releases up to 0.4.0 have left the directory.
     std::fs::remove_file(fleet.config(1).with_file_name("data-1/snapshots/OWNER")).unwrap();
     assert_fails(first.start(&fleet, 1).await, "belongs to another node");
+    let empty_state = Arc::<Parts>::default();
+    let started = EmbeddedEngine::start_custom(first.clone(), empty_state, fleet.config(1).to_str()).await;
+    assert_fails(started, "belongs to another node");
     assert_eq!(first.commands(), ["own"]);
     second.ready(&fleet).await.stop().await.unwrap();
 }

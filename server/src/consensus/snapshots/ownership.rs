@@ -36,7 +36,7 @@ pub(crate) fn claim(
             }
         }
         (Some(_), Some(_)) => return Err(StartError::OtherNodesSnapshots { path }),
-        (None, Some(snapshot)) if is_unrelated(&snapshot, identity, &applied) => {
+        (None, Some(snapshot)) if is_unrelated(&snapshot, identity, engine, &applied)? => {
             if applied.position < Some(snapshot.position()) {
                 return Err(StartError::OtherNodesSnapshots { path });
             }
@@ -57,12 +57,31 @@ pub(crate) fn claim(
     Ok(())
 }
 
-/// Whether the snapshot has neither this node nor any member that the state knows. A node without a state may have
+/// Whether the snapshot has neither this node nor any member that it knows. A node that knows no member may have
 /// received a snapshot from before it was added.
-fn is_unrelated(snapshot: &Snapshot, identity: Identity, applied: &AppliedState) -> bool {
+fn is_unrelated(
+    snapshot: &Snapshot,
+    identity: Identity,
+    engine: &dyn StorageEngine,
+    applied: &AppliedState,
+) -> Result<bool, StartError> {
     let theirs = snapshot.manifest.membership().and_then(|(_, bytes)| decode(bytes));
-    let ours = applied.membership.as_ref().and_then(|(_, bytes)| decode(bytes));
-    theirs.zip(ours).is_some_and(|(theirs, ours)| !theirs.contains(&identity.incarnation) && theirs.is_disjoint(&ours))
+    let Some(theirs) = theirs.filter(|theirs| !theirs.contains(&identity.incarnation)) else { return Ok(false) };
+    let ours = match &applied.membership {
+        Some((_, bytes)) => decode(bytes),
+        // The state is kept in memory, or was never flushed. So the log was not purged.
+        None => founders(engine)?,
+    };
+    Ok(ours.is_some_and(|ours| theirs.is_disjoint(&ours)))
+}
+
+/// The members that formed the cluster, if the log has its first entry.
+fn founders(engine: &dyn StorageEngine) -> Result<Option<BTreeSet<u64>>, StartError> {
+    let record = engine.read(LogIndex(0), LogIndex(1), 0).map_err(Arc::new)?.pop();
+    Ok(match record.and_then(|record| entry::decode(record).ok()).map(|entry| entry.payload) {
+        Some(Payload::Membership(membership)) => Some(incarnations(&membership)),
+        _ => None,
+    })
 }
 
 /// Compares the state's membership with the same entry in the log, or in the snapshot if it was purged.
