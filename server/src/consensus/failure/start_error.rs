@@ -96,8 +96,9 @@ pub enum StartError {
     Raft(String),
     /// The snapshot directory was written by a node with another log.
     #[error(
-        "the snapshot in {} belongs to another node than this log: give each engine its own cluster.db_root_dir; if \
-         no other node needs that directory, delete it",
+        "the snapshot in {} belongs to another node than this log: if the log's volume is not mounted, mount it; if \
+         engines share the directory, give each its own cluster.db_root_dir; if the log is lost, move the snapshot \
+         away and keep it, because it may be the last copy of the data",
         text::path(path)
     )]
     OtherNodesSnapshots {
