@@ -15,7 +15,7 @@ use d_engine_proto::{Epoch, NodeId, Revision};
 
 use super::{Archive, BackupError, io_error};
 use crate::clock::unix_time;
-use crate::consensus::{Member, ReplayError, begin_alone, newest_sound, replay, replay_onto_snapshot};
+use crate::consensus::{Member, ReplayError, begin_alone, newest_sound, replay, replay_onto_snapshot, was_restored};
 use crate::state_machine::kv::{KvStateMachine, VERSIONS};
 use crate::storage::layout::{
     LOG_DIRECTORY, SNAPSHOT_DIRECTORY, STATE_DIRECTORY, WorkingCopy, divergence, etcd_marker,
@@ -124,7 +124,8 @@ fn catch_up(state: &Path, log: &Path, snapshots: &Path) -> Result<KvStateMachine
         versions::install(state, &newer.join(VERSIONS))?;
     }
     let kv = KvStateMachine::open(state)?;
-    let replayed = if newer.is_some() { replay_onto_snapshot(&*engine, &kv) } else { replay(&*engine, &kv) };
+    let is_snapshot = newer.is_some() || was_restored(snapshots, held);
+    let replayed = if is_snapshot { replay_onto_snapshot(&*engine, &kv) } else { replay(&*engine, &kv) };
     replayed.map(|()| kv)
 }
 

@@ -63,7 +63,7 @@ pub use peers::{ForwardError, StateHash};
 pub use requests::{Answer, ForwardHandler, Gathering, ProposeError, ReadIndexError, Ticket};
 pub(crate) use requests::{EntryNeeds, Flow, Load, Proposed};
 pub(crate) use roles::{ReportedMember, ReportedMembers};
-pub(crate) use snapshots::newest_sound;
+pub(crate) use snapshots::{newest_sound, was_restored};
 pub use start::ConsensusConfig;
 pub(crate) use types::Appliers;
 pub use types::{Member, Membership};

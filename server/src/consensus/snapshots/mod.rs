@@ -34,7 +34,7 @@ pub(crate) use manifest::Manifest;
 pub(crate) use outgoing::Outgoing;
 pub(crate) use ownership::claim;
 pub(crate) use recovery::newest_sound;
-pub(crate) use recovery::{holds, recover};
+pub(crate) use recovery::{holds, recover, was_restored};
 
 use crate::clock::Moment;
 use crate::limits::SNAPSHOT_TRANSFER_PAUSE_MAX;

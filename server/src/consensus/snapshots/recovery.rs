@@ -23,7 +23,7 @@ use d_engine_common::text;
 use d_engine_proto::LogIndex;
 
 use super::manifest::{Manifest, corrupt};
-use super::{STATE, Snapshot, Snapshots};
+use super::{INSTALLING, STATE, Snapshot, Snapshots};
 use crate::state_machine::StateMachine;
 use crate::storage::{Durability, LogPosition, StorageEngine, StorageError, StorageOperation, StorageState, io_error};
 
@@ -77,6 +77,14 @@ pub(crate) fn newest_sound(root: &Path, after: Option<LogPosition>) -> Result<Op
         .filter(|(manifest, directory)| after < Some(manifest.position()) && manifest.verify(directory).is_ok())
         .max_by_key(|(manifest, _)| manifest.position());
     Ok(newest.map(|(_, directory)| directory.join(STATE)))
+}
+
+/// As [`Snapshots::is_restored`], for the directory of a lost node. Changes nothing in `root`. Blocks.
+pub(crate) fn was_restored(root: &Path, applied: Option<LogPosition>) -> bool {
+    fs::read_dir(root).into_iter().flatten().flatten().map(|entry| entry.path()).any(|directory| {
+        directory.join(INSTALLING).exists()
+            && Manifest::read(&directory).is_ok_and(|manifest| applied == Some(manifest.position()))
+    })
 }
 
 /// Installs the current snapshot if the state is older. One that is damaged is given up if the log still has what the

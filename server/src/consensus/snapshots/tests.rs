@@ -247,6 +247,30 @@ fn a_survivor_is_recovered_with_the_snapshot_that_it_was_installing() {
     assert!(refused.to_string().contains("no intact snapshot"), "{refused}");
 }
 
+/// The survivor died after its state was switched and before its log, which the snapshot has overruled, was purged.
+#[test]
+fn a_survivor_does_not_replay_overruled_entries_onto_a_restored_snapshot() {
+    let (survivor, Opened { kv, snapshots }, snapshot) = built(3);
+    snapshot.restore_into(&kv).unwrap();
+    drop((kv, snapshots));
+    let path = survivor.directory.path();
+    let record = |index| LogRecord { position: at(0, index), payload: Bytes::from_static(&[0]) };
+    let overruled: Vec<_> = (0..=5).map(record).map(StorageOperation::Append).collect();
+    open_log(None, &path.join(LOG_DIRECTORY)).unwrap().write(&overruled, Durability::Fsync).unwrap();
+
+    let target = tempfile::tempdir().unwrap();
+    let node = NewNode {
+        data_directory: target.path().to_owned(),
+        node_id: NodeId(1),
+        peer_address: "127.0.0.1:1".to_owned(),
+        client_address: "127.0.0.1:1".to_owned(),
+        log_engine: LogEngine::Segments,
+    };
+    backup::recover(path, &node).unwrap();
+    let recovered = KvStateMachine::open(&target.path().join(STATE_DIRECTORY)).unwrap();
+    assert_eq!(recovered.applied().position, Some(at(1, 3)));
+}
+
 #[test]
 fn entries_that_a_snapshot_has_overruled_are_not_replayed() {
     let disk = Disk::new();
