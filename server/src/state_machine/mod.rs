@@ -4,9 +4,11 @@
 //! A state machine knows nothing of Raft, gRPC or clocks: time arrives inside the entry, as [`StoreTime`].
 
 pub mod kv;
+mod name;
 
 /// The key-value store, by the name of where it keeps its history.
 pub use kv::KvStateMachine as RocksDBStateMachine;
+pub(crate) use name::are_compatible;
 
 use std::path::Path;
 use std::time::Duration;
@@ -91,18 +93,6 @@ pub struct AppliedState {
     pub membership: Option<(LogPosition, Bytes)>,
 }
 
-/// The name of the key-value store.
-const KEY_VALUE: &str = "d-engine-kv";
-/// The name of a state machine that does not choose one.
-const UNNAMED: &str = "custom";
-
-/// Whether state machines with these [names](StateMachine::state_machine_name) may share a log and snapshots. Releases
-/// up to 0.4.0 report an empty name, and an application may introduce its name in a rolling upgrade.
-pub(crate) fn are_compatible(ours: &str, theirs: &str) -> bool {
-    let names = [ours, theirs];
-    ours == theirs || names.contains(&"") || (names.contains(&UNNAMED) && !names.contains(&KEY_VALUE))
-}
-
 /// What an application replicates. Implementations must be deterministic: the same entries give the same answers
 /// and the same state on every node, whatever the machine, its clock or its load.
 ///
@@ -113,11 +103,12 @@ pub(crate) fn are_compatible(ours: &str, theirs: &str) -> bool {
 pub trait StateMachine: Send + Sync + 'static {
     /// Names the commands and snapshots that this state machine understands, such as `"job-queue"`. A node joins no
     /// cluster, opens no data directory and installs no snapshot that has another name, so keep the name across
-    /// versions. A wrapper returns the name of what it wraps.
+    /// versions.
     ///
-    /// The default, `"custom"`, matches every name except that of the key-value store. An empty name matches all.
+    /// The default, `"custom"`, matches every name except that of the key-value store. An empty name matches all, and is
+    /// the default of a state machine that passes [`applied`](Self::applied) on to the key-value store.
     fn state_machine_name(&self) -> &'static str {
-        UNNAMED
+        name::by_default(|| drop(self.applied()))
     }
 
     /// How far this state machine has come; right after opening, what had become durable.

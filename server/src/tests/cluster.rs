@@ -72,7 +72,7 @@ pub(crate) fn consensus_config(
 /// With a channel in it, the next entry from that index on is not applied until the other end is dropped.
 pub(crate) type Hold = Arc<Mutex<Option<(LogIndex, Receiver<()>)>>>;
 
-/// A store that can be held up.
+/// A store that can be held up. Like a wrapper written for a release, it has no name, and runs beside plain stores.
 pub(crate) struct Held {
     kv: Arc<KvStateMachine>,
     hold: Hold,
@@ -85,10 +85,6 @@ impl Held {
 }
 
 impl StateMachine for Held {
-    fn state_machine_name(&self) -> &'static str {
-        self.kv.state_machine_name()
-    }
-
     fn applied(&self) -> AppliedState {
         self.kv.applied()
     }

@@ -31,7 +31,7 @@ use super::etcd_range;
 use super::past::PastRevision;
 use super::recent::Recent;
 use super::store::Store;
-use crate::state_machine::{AppliedState, CommittedEntry, KEY_VALUE, StateMachine, StoreTime};
+use crate::state_machine::{AppliedState, CommittedEntry, StateMachine, StoreTime, name};
 use crate::storage::versions::{Change, StoreState, Submission, VersionStore};
 use crate::storage::{LogPosition, StorageError};
 use crate::trace;
@@ -328,10 +328,11 @@ impl fmt::Debug for KvStateMachine {
 
 impl StateMachine for KvStateMachine {
     fn state_machine_name(&self) -> &'static str {
-        KEY_VALUE
+        name::KEY_VALUE
     }
 
     fn applied(&self) -> AppliedState {
+        name::note_store_was_asked();
         applied_state(self.with_store(|store| store.state().clone()))
     }
 
