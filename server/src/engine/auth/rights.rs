@@ -11,6 +11,7 @@
 //! A request is allowed if `tls.access_file` allows all of it, or if the user's roles do. While authentication is
 //! disabled, only the file counts.
 
+use std::future::ready;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -153,14 +154,10 @@ impl Engine {
         })
     }
 
-    /// As [`check_credentials`](Self::check_credentials), but denies only once this member has caught up: the user may
-    /// have been added, or authentication disabled, a moment ago.
+    /// As [`check_credentials`](Self::check_credentials), but rejects credentials only once this member has caught up: the
+    /// user may have been added a moment ago.
     pub(crate) async fn authenticate(&self) -> Result<(), EngineError> {
-        if self.check_credentials().is_ok() {
-            return Ok(());
-        }
-        Box::pin(self.catch_up(Deadline::now() + CALL_TIMEOUT_DEFAULT)).await?;
-        self.check_credentials()
+        self.recheck_denial(Deadline::now() + CALL_TIMEOUT_DEFAULT, || ready(self.check_credentials())).await
     }
 
     /// Checks what only those may do who may do everything.

@@ -107,7 +107,7 @@ async fn a_watch_ends_on_a_member_that_hears_its_leader_and_applies_nothing_any_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_is_behind_catches_up_before_it_rejects_credentials() {
+async fn a_member_that_is_behind_catches_up_only_for_a_caller_with_credentials() {
     use v1::access_change::Change;
     let hold = Hold::default();
     let cluster = start(&hold).await;
@@ -122,11 +122,12 @@ async fn a_member_that_is_behind_catches_up_before_it_rejects_credentials() {
     within(cluster.0[1].engine.until_joined()).await;
     let anonymous = cluster.0[1].engine.on_behalf_of(crate::engine::Caller::new(None, None, None, None));
     until("authentication is enabled there", || anonymous.check_credentials().is_err()).await;
-    assert_eq!(code(anonymous.authenticate().await), Some(ErrorCode::Unauthenticated));
+    let with_token = anonymous.on_behalf_of(crate::engine::Caller::new(None, None, Some("99.00"), None));
 
     let release = hold_up(&hold);
     change(Change::SetMode(v1::AccessMode::Off.into())).await;
+    assert_eq!(code(anonymous.authenticate().await), Some(ErrorCode::Unauthenticated));
     // Polled in this order, so the check begins while the member is behind.
-    let (authenticated, ()) = futures_util::future::join(anonymous.authenticate(), async { drop(release) }).await;
+    let (authenticated, ()) = futures_util::future::join(with_token.authenticate(), async { drop(release) }).await;
     authenticated.unwrap();
 }
