@@ -33,9 +33,11 @@ async fn mem_first_loses_nothing_acknowledged_when_every_process_is_killed() {
 /// of one node.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_lost_the_end_of_its_log_to_a_power_cut_brings_the_others_to_its_state() {
+    // With a long lease, there is no election whose votes the copies would roll back. No power cut does that.
     let extra = format!(
         "[raft.persistence]\nstrategy = \"MemFirst\"\n{NEVER_FLUSHED}\n[raft.snapshot]\n\
-         max_log_entries_before_snapshot = 100\nretained_log_entries = 0\n"
+         max_log_entries_before_snapshot = 100\nretained_log_entries = 0\n\
+         [raft.read_consistency]\nlease_duration_ms = 2000\n"
     );
     let mut cluster = Cluster::start_with(Shape { extra, ..Shape::default() }).await;
     let client = cluster.client(wait::PATIENCE);
