@@ -200,8 +200,9 @@ async fn thousands_of_idle_connections_are_served_or_refused_and_leave_the_rest_
     let leader = cluster.node(reign.leader);
     let mut steady = Steady::start(leader.direct(wait::PATIENCE)).await;
     // The count must not change by itself later: each follower opens three connections, and this test has two.
-    leader.until_metric("d_engine_connections", |connections| connections >= 8.0).await;
-    let before = Figures::of(leader).await.expect("metrics");
+    // For a moment after its start, the leader also has one to itself.
+    let settled = || async { Figures::of(leader).await.filter(|now| now.connections == 8) };
+    let before = wait::until("only the lasting connections", wait::PATIENCE, settled).await;
 
     let mut idle = Vec::with_capacity(count);
     for number in 0..count {
