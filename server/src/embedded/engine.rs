@@ -471,9 +471,9 @@ impl EmbeddedEngine {
     /// [`LocalClientError::Stopped`]. Calling it again, on any clone, waits for the same shutdown. Dropping the future
     /// does not cancel the shutdown.
     ///
-    /// On return, even with an error, no call into the state machine or the storage engine is running, and none follows.
-    /// So it waits for as long as one of them hangs. To bound the shutdown, use a timeout and then
-    /// [`exit_immediately`](crate::node::exit_immediately).
+    /// On return, even with an error, no call into the state machine or the storage engine is running, and none follows,
+    /// and no thread of the engine has a file open. So it waits for as long as such a call or a file system hangs. To
+    /// bound the shutdown, use a timeout and then [`exit_immediately`](crate::node::exit_immediately).
     ///
     /// # Errors
     /// The error that stopped the node, if it failed; the error of the last sync of the log or flush of the state
@@ -568,4 +568,47 @@ fn unused_keys(config: &RaftNodeConfig, serves: bool, has_storage: bool) -> Vec<
     ];
     let set = unused.into_iter().filter(|(is_set, ..)| *is_set);
     set.map(|(_, key, reason)| format!("{key} has no effect in this embedded engine: {reason}")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+    use crate::cluster::PATIENCE;
+
+    /// A ready engine for which the test stands in as the task that publishes the membership, and has not run yet.
+    async fn without_membership(directory: &Path) -> (EmbeddedEngine, watch::Sender<Membership>) {
+        let mut config = RaftNodeConfig::dev(directory);
+        config.raft.read_consistency.lease_duration = Duration::from_secs(8);
+        let mut engine = EmbeddedEngine::start_configured(config).await.unwrap();
+        engine.wait_ready(PATIENCE).await.unwrap();
+        let (publisher, membership) = watch::channel(Membership::default());
+        Arc::get_mut(&mut engine.inner).unwrap().membership = membership;
+        (engine, publisher)
+    }
+
+    #[tokio::test]
+    async fn wait_ready_waits_for_a_membership_that_is_published_after_the_leader() {
+        let directory = tempfile::tempdir().unwrap();
+        let (engine, publisher) = without_membership(directory.path()).await;
+        let mut ready = pin!(engine.wait_ready(PATIENCE));
+        assert!(ready.as_mut().now_or_never().is_none());
+        publisher.send_replace(engine.consensus().unwrap().membership());
+        ready.await.unwrap();
+        engine.stop().await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn wait_ready_returns_a_failure_that_is_recorded_after_raft_has_ended() {
+        let directory = tempfile::tempdir().unwrap();
+        let (engine, publisher) = without_membership(directory.path()).await;
+        drop(publisher);
+        let mut ready = pin!(engine.wait_ready(PATIENCE));
+        assert!(ready.as_mut().now_or_never().is_none());
+        engine.consensus().unwrap().poison().fail(StartError::Panicked { task: "the test's task" });
+        let error = ready.await.unwrap_err();
+        assert!(error.to_string().contains("the test's task"), "{error}");
+        engine.stop().await.unwrap_err();
+    }
 }

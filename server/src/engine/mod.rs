@@ -272,25 +272,33 @@ impl Engine {
         engine
     }
 
-    /// Ends its tasks and all watches, and refuses every read from now on.
+    /// Ends its tasks, a backup and all watches, and refuses every read from now on.
     pub(crate) fn end(&self) {
         self.inner.ended.store(true, Ordering::Release);
         if let Some(watches) = &self.inner.watches {
             watches.stop();
         }
+        self.inner.backups.abort();
         self.inner.tasks.lock().abort_all();
     }
 
-    /// Ends the threads that have files open: that of a backup, and that of the audit log. Blocks.
-    pub(crate) fn close_files(&self) {
-        self.inner.backups.close();
+    /// Waits until the tasks that [`end`](Self::end) has aborted are gone. They hold the store, which the application may
+    /// want to drop and open again.
+    pub(crate) async fn tasks_ended(&self) {
+        let mut tasks = std::mem::take(&mut *self.inner.tasks.lock());
+        tasks.shutdown().await;
+    }
+
+    /// Writes the waiting lines of the audit log, and closes it. Blocks.
+    pub(crate) fn close_audit_log(&self) {
         if let Some(audit) = self.inner.audit.get() {
             audit.close();
         }
     }
 
     /// Accepts tokens of this issuer. Only the first call counts.
-    pub(crate) fn trust(&self, issuer: Issuer) {
+    pub(crate) fn trust(&self, mut issuer: Issuer) {
+        issuer.file_access = self.inner.consensus.file_access().clone();
         let _ = self.inner.issuer.set(issuer);
     }
 

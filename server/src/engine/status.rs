@@ -57,6 +57,7 @@ impl Engine {
         let leader = self.leader_hint();
         let leads = leader.as_ref().is_some_and(|leader| leader.node_id == consensus.node_id().get());
         let (reads, writes) = methods_of_keys();
+        let sizes = self.inner.config.data_directories.iter().map(|directory| disk_bytes(directory));
         v1::StatusResponse {
             header: self.header(store.revision()),
             role: match consensus.role() {
@@ -71,7 +72,7 @@ impl Engine {
             committed_index: progress.committed.get(),
             applied_index: progress.applied.get(),
             keys: store.key_count(),
-            disk_bytes: self.inner.config.data_directories.iter().map(|directory| disk_bytes(directory)).sum(),
+            disk_bytes: consensus.file_access().enter().map_or(0, |_access| sizes.sum()),
             version: VERSION.to_owned(),
             ready: problem.is_none(),
             problem: problem.unwrap_or_default(),

@@ -25,8 +25,8 @@ use crate::config::{
 };
 use crate::consensus::{AddressBook, Inquiry, MembershipRefused, StartError};
 use crate::state_machine::AppliedState;
-use crate::storage::StorageState;
 use crate::storage::layout::FORMER_MEMBER_FILE;
+use crate::storage::{FileAccess, StorageState};
 use crate::tls::Tls;
 
 /// Pause between two rounds of asking the members.
@@ -97,7 +97,7 @@ fn is_recorded_at(applied: &AppliedState, id: u32, address: &str) -> bool {
 }
 
 /// Marks the data directory if the node has stopped because its cluster knows it by another one.
-pub(super) async fn remember(failure: &NodeError, data_directory: PathBuf) {
+pub(super) async fn remember(failure: &NodeError, data_directory: PathBuf, access: &FileAccess) {
     let NodeError::Consensus(StartError::Refused(MembershipRefused::LostDirectory { cluster_id, .. })) = failure else {
         return;
     };
@@ -110,7 +110,7 @@ pub(super) async fn remember(failure: &NodeError, data_directory: PathBuf) {
         File::open(directory)?.sync_all()
     };
     let shown = text::path(&data_directory);
-    if let Ok(Err(error)) = crate::work::spawn_blocking(move || mark(&data_directory)).await {
+    if let Ok(Ok(Err(error))) = crate::work::spawn_blocking(access.guard(move || mark(&data_directory))).await {
         tracing::error!(%error, "cannot write to {shown}: do not restart this node before it is configured to join");
     }
 }

@@ -17,7 +17,7 @@ use crate::config::{MemberStatus, RaftNodeConfig};
 use crate::consensus::{AddressBook, Inquiry, StartError};
 use crate::limits::QUARANTINE_WAIT;
 use crate::metrics::Metrics;
-use crate::storage::{Identity, StorageError, quarantine, read_log_state};
+use crate::storage::{FileAccess, Identity, StorageError, quarantine, read_log_state};
 use crate::tls::PortsTls;
 
 /// Pause between two rounds of asking the members.
@@ -50,11 +50,11 @@ pub(super) fn start(
         let assemble = |was_quarantined| Node::assemble(config.clone(), parts(was_quarantined), serves);
         // Even if the setting was disabled since.
         if quarantine::is_unfinished(&root) {
-            blocking(TASK, move || quarantine::resume(&root)).await??;
+            while_present(&presence, move || quarantine::resume(&root)).await??;
             return assemble(true).await;
         }
         if let Some(reason) = quarantine::marked(&root) {
-            if move_aside_if_spare(&config, reason).await? {
+            if move_aside_if_spare(&config, &presence, reason).await? {
                 return assemble(true).await;
             }
             quarantine::unmark(&root)?;
@@ -64,7 +64,10 @@ pub(super) fn start(
             return Ok(node);
         }
         match assemble(false).await {
-            Err(error) if is_corruption(&error, &root) && move_aside_if_spare(&config, error.to_string()).await? => {
+            Err(error)
+                if is_corruption(&error, &root)
+                    && move_aside_if_spare(&config, &presence, error.to_string()).await? =>
+            {
                 assemble(true).await
             }
             started => started,
@@ -72,13 +75,26 @@ pub(super) fn start(
     })
 }
 
+/// Runs work that locks the data before the node has opened it. The next start waits for it, even if the runtime ends.
+async fn while_present<T: Send + 'static>(
+    presence: &Presence,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, NodeError> {
+    let presence = presence.clone();
+    blocking(TASK, move || {
+        let _presence = presence;
+        work()
+    })
+    .await
+}
+
 /// Marks the data directory if the node has stopped because of its data.
-pub(super) async fn remember(failure: &NodeError, root: PathBuf) {
+pub(super) async fn remember(failure: &NodeError, root: PathBuf, access: &FileAccess) {
     if !is_corruption(failure, &root) {
         return;
     }
     let reason = failure.to_string();
-    if let Ok(Err(error)) = blocking(TASK, move || quarantine::mark(&root, &reason)).await {
+    if let Ok(Ok(Err(error))) = blocking(TASK, access.guard(move || quarantine::mark(&root, &reason))).await {
         tracing::error!(%error, "self-replacement: cannot mark the data directory as corrupt");
     }
 }
@@ -98,7 +114,7 @@ fn is_corruption(error: &NodeError, root: &Path) -> bool {
 }
 
 /// Returns whether the data was moved aside.
-async fn move_aside_if_spare(config: &RaftNodeConfig, reason: String) -> Result<bool, NodeError> {
+async fn move_aside_if_spare(config: &RaftNodeConfig, presence: &Presence, reason: String) -> Result<bool, NodeError> {
     if !may_quarantine(config) {
         return Ok(false);
     }
@@ -106,25 +122,25 @@ async fn move_aside_if_spare(config: &RaftNodeConfig, reason: String) -> Result<
         reason,
         "self-replacement: this node's data is corrupt; checking that the cluster can do without it"
     );
-    if let Err(obstacle) = wait_until_spare(config).await? {
+    if let Err(obstacle) = wait_until_spare(config, presence).await? {
         tracing::error!("self-replacement: the corrupt data stays in place, because {obstacle}");
         return Ok(false);
     }
     let root = config.cluster.db_root_dir.clone();
-    blocking(TASK, move || quarantine::move_aside(&root, &reason)).await??;
+    while_present(presence, move || quarantine::move_aside(&root, &reason)).await??;
     Ok(true)
 }
 
 /// The inner error says why the cluster cannot do without this node's data. It waits, since the other members may have
 /// to elect a leader first.
-async fn wait_until_spare(config: &RaftNodeConfig) -> Result<Result<(), String>, NodeError> {
+async fn wait_until_spare(config: &RaftNodeConfig, presence: &Presence) -> Result<Result<(), String>, NodeError> {
     let cluster = &config.cluster;
     let (own, others): (Vec<_>, Vec<_>) =
         cluster.initial_cluster.iter().partition(|member| member.id == cluster.node_id);
     let own_address = own.first().map_or("", |own| &own.address);
     let addresses: Vec<_> = others.into_iter().map(|other| other.address.clone()).collect();
     let loaded = config.clone();
-    let (tls, identity) = blocking(TASK, move || {
+    let (tls, identity) = while_present(presence, move || {
         let has_tls = loaded.tls.is_on() || loaded.peer.cert_file.is_some();
         let tls = has_tls.then(|| PortsTls::load(&loaded, &Arc::<Metrics>::default()));
         (tls.transpose(), read_log_state(&loaded.cluster.db_root_dir).and_then(|log| log.identity))

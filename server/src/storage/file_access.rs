@@ -6,16 +6,25 @@ use parking_lot::RwLock;
 
 use super::StorageError;
 
-/// The permission to use some files, until it is closed. Clones share it.
+/// A node's permission to use files, until it is closed. Clones share it.
+///
+/// Blocking work outlives the task that awaits it. So all such work that uses a file, other than through the storage
+/// engine or the state machine, runs under this, and leaves no file open.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FileAccess {
     is_closed: Arc<RwLock<bool>>,
 }
 
 impl FileAccess {
-    /// Returns a guard for which [`close`](Self::close) waits, or an error after that. Calls may be nested.
+    /// Returns a guard for which [`close`](Self::close) waits, or an error once that was called. Never blocks.
     pub(crate) fn enter(&self) -> Result<impl Sized + '_, StorageError> {
-        Some(self.is_closed.read_recursive()).filter(|is_closed| !**is_closed).ok_or_else(StorageError::stopped)
+        self.is_closed.try_read().filter(|is_closed| !**is_closed).ok_or_else(StorageError::stopped)
+    }
+
+    /// Wraps `work` for another thread, on which it runs only if it can [`enter`](Self::enter).
+    pub(crate) fn guard<T, F: FnOnce() -> T>(&self, work: F) -> impl FnOnce() -> Result<T, StorageError> + use<T, F> {
+        let access = self.clone();
+        move || access.enter().map(|_entered| work())
     }
 
     /// Waits for the work in progress, and rejects all later work. Blocks.

@@ -120,6 +120,8 @@ struct Writer {
     /// Reused for encoding.
     buffer: Vec<u8>,
     next: Option<NextSegment>,
+    /// The threads that close deleted segments.
+    closing: Vec<JoinHandle<()>>,
 }
 
 /// The file of the next segment. A thread fills it with zeros as fast as this segment fills with frames: written all at
@@ -189,6 +191,7 @@ impl SegmentStorageEngine {
             poison: None,
             buffer: Vec::new(),
             next: None,
+            closing: Vec::new(),
         };
         Ok(Self { writer: Mutex::new(writer), contents: RwLock::new(contents), sizes, directory })
     }
@@ -311,7 +314,7 @@ impl SegmentStorageEngine {
 
     /// Deletes the oldest segments, as long as they hold no entry. Called when everything written is on the disk,
     /// purges included. If one cannot be deleted, the next call tries again.
-    fn remove_unneeded(&self, writer: &Writer) {
+    fn remove_unneeded(&self, writer: &mut Writer) {
         let mut contents = self.contents.write();
         let needed = contents.index.first_segment().unwrap_or(writer.number).min(writer.number);
         let mut removed = Vec::new();
@@ -325,7 +328,9 @@ impl SegmentStorageEngine {
         if !removed.is_empty() && !cfg!(simulation) {
             // The system frees a file's pages and blocks when the file is closed, and writes must not wait for that. If
             // the thread cannot start, the files are closed here.
-            let _ = thread::Builder::new().name("d-engine-close".to_owned()).spawn(move || drop(removed));
+            let closing = thread::Builder::new().name("d-engine-close".to_owned()).spawn(move || drop(removed));
+            writer.closing.retain(|thread| !thread.is_finished());
+            writer.closing.extend(closing);
         }
     }
 
@@ -395,7 +400,7 @@ impl StorageEngine for SegmentStorageEngine {
             Ok(()) => {
                 writer.synced = writer.synced.max(written);
                 if writer.synced == writer.next_sequence {
-                    self.remove_unneeded(&writer);
+                    self.remove_unneeded(&mut writer);
                 }
             }
             Err(error) => drop(writer.poison.get_or_insert_with(|| error.to_string())),
@@ -405,9 +410,13 @@ impl StorageEngine for SegmentStorageEngine {
 }
 
 impl Drop for SegmentStorageEngine {
-    /// Waits for the thread, which must not touch the directory once another engine has opened it.
+    /// Waits for the threads, which must have no file open once another engine has opened the directory.
     fn drop(&mut self) {
-        let _ = self.writer.get_mut().next.take().map(NextSegment::end);
+        let writer = self.writer.get_mut();
+        let _ = writer.next.take().map(NextSegment::end);
+        for thread in writer.closing.drain(..) {
+            let _ = thread.join();
+        }
     }
 }
 

@@ -14,6 +14,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 
 use super::application::within_patience;
+use super::parts::{Parts, assert_fails, until};
 
 /// What a program may still hold of a stopped engine.
 struct Held {
@@ -203,4 +204,15 @@ async fn parts_that_the_application_keeps_outlive_the_engine() {
     }
     drop((log, machine));
     drop(open());
+}
+
+/// The shutdown needs the thread that opens the log, so an `open` that waited for the shutdown would never return.
+#[tokio::test(flavor = "current_thread")]
+async fn opening_a_part_of_a_dropped_engine_fails_instead_of_blocking_its_shutdown() {
+    let fleet = Fleet::prepared(1);
+    let path = fleet.config(1);
+    let open = || RocksDBStorageEngine::new(path.with_file_name("log"));
+    drop(EmbeddedEngine::start_custom(open().unwrap(), Arc::<Parts>::default(), path.to_str()).await.unwrap());
+    assert_fails(open(), "another engine in this process");
+    until("the log to be closed", || open().is_ok()).await;
 }

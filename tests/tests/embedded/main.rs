@@ -6,6 +6,8 @@ mod connect;
 mod faults;
 mod leadership;
 mod lifetimes;
+#[cfg(target_os = "linux")]
+mod open_files;
 mod ownership;
 mod parts;
 mod portable;

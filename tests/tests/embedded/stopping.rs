@@ -89,30 +89,6 @@ async fn leader_channel_closes_whatever_is_still_held() {
     assert!(leader.has_changed().is_err() && leader.borrow().is_none());
 }
 
-#[cfg(target_os = "linux")]
-#[tokio::test(flavor = "multi_thread")]
-async fn stop_closes_the_audit_log_and_an_unread_backup() {
-    use d_engine::server::limits::{BACKUP_PIECE_BYTES, BACKUP_PIECES_WAITING_MAX};
-
-    let directory = tempfile::tempdir().unwrap();
-    let mut config = RaftNodeConfig::dev(directory.path());
-    (config.access.audit_file, config.network.call_timeout) = (Some(directory.path().join("audit")), PATIENCE);
-    let engine = EmbeddedEngine::start_configured(config).await.unwrap();
-    engine.wait_ready(PATIENCE).await.unwrap();
-    let mut value = vec![0; BACKUP_PIECE_BYTES / 2];
-    fastrand::Rng::with_seed(1).fill(&mut value);
-    for key in 0..2 * (BACKUP_PIECES_WAITING_MAX + 3) {
-        engine.client().put(key.to_string(), &value).await.unwrap();
-    }
-    let store = engine.client().engine().unwrap();
-    let backup = store.backup().await.unwrap();
-    within_patience(engine.stop()).await.unwrap();
-    let open = std::fs::read_dir("/proc/self/fd").unwrap().filter_map(|file| file.ok()?.path().read_link().ok());
-    let open: Vec<_> = open.filter(|file| file.starts_with(directory.path())).collect();
-    assert!(open.is_empty(), "{open:?}");
-    assert!(futures_util::StreamExt::collect::<Vec<_>>(backup).await.last().unwrap().is_err());
-}
-
 #[tokio::test]
 async fn panic_in_save_or_query_is_an_error_with_its_cause() {
     let (fleet, parts) = alone();

@@ -34,7 +34,7 @@ pub(crate) struct SetBack {
     /// The last of these entries, as far as the leader has said.
     lost: watch::Sender<Option<LogId>>,
     file: Mutex<RollbackFile>,
-    pub(crate) access: FileAccess,
+    access: FileAccess,
 }
 
 impl SetBack {
@@ -44,19 +44,20 @@ impl SetBack {
         data_directory: &Path,
         incarnation: u64,
         log_end: Option<LogPosition>,
+        access: &FileAccess,
     ) -> Result<Arc<Self>, StartError> {
         let directory = data_directory.to_owned();
-        let opened = spawn_blocking(move || {
+        let opened = spawn_blocking(access.guard(move || {
             let mut file = RollbackFile::open(&directory, incarnation)?;
             file.save(file.lost().filter(|lost| Some(*lost) > log_end)).map(|()| file)
-        });
-        let file = opened.await.map_err(|error| StartError::Raft(error.to_string()))?.map_err(Arc::new)?;
+        }));
+        let file = opened.await.map_err(|error| StartError::Raft(error.to_string()))?.flatten().map_err(Arc::new)?;
         let lost = file.lost().map(from_position).inspect(warn_of_loss);
         Ok(Arc::new(Self {
             persistence,
             lost: watch::Sender::new(lost),
             file: Mutex::new(file),
-            access: FileAccess::default(),
+            access: access.clone(),
         }))
     }
 
@@ -137,7 +138,9 @@ mod tests {
     }
 
     async fn start(directory: &Path, persistence: Persistence, log_end: u64) -> Arc<SetBack> {
-        SetBack::load(persistence, directory, 1, Some(to_position(&entry(log_end)))).await.unwrap()
+        SetBack::load(persistence, directory, 1, Some(to_position(&entry(log_end))), &FileAccess::default())
+            .await
+            .unwrap()
     }
 
     #[tokio::test]

@@ -36,7 +36,7 @@ use crate::consensus::peers::wire::log_id_to_wire;
 use crate::consensus::peers::{LocalIdentity, Peers};
 use crate::consensus::types::Member;
 use crate::state_machine::are_compatible;
-use crate::storage::Identity;
+use crate::storage::{FileAccess, Identity};
 
 /// Pause between two rounds of hellos of a node that waits to be a member.
 const HELLO_PERIOD: Duration = Duration::from_millis(100);
@@ -55,6 +55,7 @@ pub(crate) struct Bootstrap {
     pub(crate) initial_cluster: Vec<v1::InitialMember>,
     /// If set, the cluster exists, and a new one is formed only once this file is there.
     pub(crate) new_cluster_file: Option<PathBuf>,
+    pub(crate) file_access: FileAccess,
     pub(crate) client_address: String,
     pub(crate) application_address: String,
     pub(crate) timings: Timings,
@@ -512,7 +513,7 @@ impl Bootstrap {
         }
         if let Some(file) = self.new_cluster_file.clone() {
             // If it stays, it has no effect: from now on, there is data.
-            let _ = crate::work::spawn_blocking(move || std::fs::remove_file(file)).await;
+            let _ = crate::work::spawn_blocking(self.file_access.guard(move || std::fs::remove_file(file))).await;
         }
     }
 

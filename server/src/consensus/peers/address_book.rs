@@ -41,7 +41,6 @@ type Entries = BTreeMap<String, Reached>;
 #[derive(Debug)]
 pub(crate) struct AddressBook {
     path: PathBuf,
-    pub(crate) access: FileAccess,
     entries: Mutex<Entries>,
     /// What was last read from the file, or written to it.
     saved: Mutex<Entries>,
@@ -56,7 +55,7 @@ impl AddressBook {
             true => Entries::new(),
             false => crate::work::spawn_blocking(move || read(&file).unwrap_or_default()).await.unwrap_or_default(),
         };
-        Self { path, access: FileAccess::default(), saved: Mutex::new(entries.clone()), entries: Mutex::new(entries) }
+        Self { path, saved: Mutex::new(entries.clone()), entries: Mutex::new(entries) }
     }
 
     /// The address to listen on: `configured`, or the one behind it last time if that name cannot be resolved now.
@@ -98,7 +97,7 @@ impl AddressBook {
     }
 
     /// Drops the entries of former members, and writes the file if anything has changed.
-    pub(super) async fn save(&self, is_member: impl Fn(&str) -> bool) {
+    pub(super) async fn save(&self, access: &FileAccess, is_member: impl Fn(&str) -> bool) {
         let entries = {
             let mut entries = self.entries.lock();
             entries.retain(|address, _| is_member(address));
@@ -107,9 +106,9 @@ impl AddressBook {
         if std::mem::replace(&mut *self.saved.lock(), entries.clone()) == entries {
             return;
         }
-        let (path, access) = (self.path.clone(), self.access.clone());
-        let saving = move || access.enter().map_or(Ok(()), |_access| write(&path, &entries));
-        if let Ok(Err(error)) = crate::work::spawn_blocking(saving).await {
+        let path = self.path.clone();
+        let saving = access.guard(move || write(&path, &entries));
+        if let Ok(Ok(Err(error))) = crate::work::spawn_blocking(saving).await {
             let file = text::path(&self.path);
             tracing::warn!(%file, %error, "cannot save the members' IP addresses; a restart will depend on DNS");
         }
@@ -158,13 +157,13 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let book = AddressBook::load(directory.path()).await;
         book.record("10.0.0.9:1", reached("10.0.0.9:1", "127.0.0.1"));
-        book.save(|_| true).await;
+        book.save(&FileAccess::default(), |_| true).await;
         assert_eq!(directory.path().read_dir().unwrap().count(), 0, "IP addresses need no file");
 
         book.record("kept:1", reached("127.0.0.1:1", "127.0.0.1"));
         book.record("removed:1", reached("127.0.0.1:2", "127.0.0.1"));
         book.record("seen-from-elsewhere:1", reached("127.0.0.1:3", "203.0.113.77"));
-        book.save(|address| address != "removed:1").await;
+        book.save(&FileAccess::default(), |address| address != "removed:1").await;
         let book = AddressBook::load(directory.path()).await;
         let known = ["kept:1", "removed:1", "seen-from-elsewhere:1"].map(|address| book.get(address));
         assert_eq!(known, ["127.0.0.1:1".parse().ok(), None, None]);

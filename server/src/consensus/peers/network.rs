@@ -47,7 +47,7 @@ use crate::consensus::types::{LogId, Member, RaftVote, Types, to_position};
 use crate::limits::{APPENDS_IN_FLIGHT_MAX, FORWARDED_ANSWER_BYTES_MAX};
 use crate::metrics::Metrics;
 use crate::state_machine::StoreTime;
-use crate::storage::LogPosition;
+use crate::storage::{FileAccess, LogPosition};
 
 /// Bytes of entries from which it pays to ask a member first whether it needs them.
 const ASK_FIRST_BYTES: usize = 64 << 10;
@@ -98,6 +98,7 @@ pub(crate) struct Peers {
     pub(crate) snapshot_below: Arc<AtomicU64>,
     pub(crate) replication: Arc<ReplicationHealth>,
     pub(super) metrics: Arc<Metrics>,
+    pub(super) file_access: FileAccess,
     /// A stream on which nothing moves for this long, though something should, is broken.
     stall: Duration,
 }
@@ -109,6 +110,7 @@ impl Peers {
         links: Links,
         leadership: Arc<Leadership>,
         metrics: Arc<Metrics>,
+        file_access: FileAccess,
     ) -> Self {
         Self {
             local,
@@ -127,6 +129,7 @@ impl Peers {
             snapshot_below: Arc::default(),
             replication: Arc::default(),
             metrics,
+            file_access,
         }
     }
 

@@ -61,8 +61,9 @@ pub(super) async fn send_snapshot(
         while in_flight < SNAPSHOT_CHUNKS_IN_FLIGHT_MAX
             && let Some(mut outgoing) = unsent.take()
         {
-            let read = crate::work::spawn_blocking(move || (outgoing.next(), outgoing));
-            let (chunk, outgoing) = read.await.map_err(|error| Status::internal(error.to_string()))?;
+            let read = crate::work::spawn_blocking(peers.file_access.guard(move || (outgoing.next(), outgoing)));
+            let read = read.await.map_err(|error| Status::internal(error.to_string()))?;
+            let (chunk, outgoing) = read.map_err(|stopped| Status::unavailable(stopped.to_string()))?;
             let Some(chunk) = chunk.map_err(|error| Status::data_loss(error.to_string()))? else { break };
             peers.metrics.snapshot_sent(chunk.data.len());
             in_flight += 1;

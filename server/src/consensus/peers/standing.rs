@@ -43,7 +43,8 @@ pub(crate) async fn keep_connected(peers: Peers, mut membership: watch::Receiver
                 peers.links.close(address, ConnectionClass::Data);
             }
             if !members.is_empty() {
-                peers.links.address_book.save(|saved| members.iter().any(|(_, address, _)| address == saved)).await;
+                let is_member = |saved: &str| members.iter().any(|(_, address, _)| address == saved);
+                peers.links.address_book.save(&peers.file_access, is_member).await;
             }
             tokio::time::sleep(ROUND_STALLS * peers.links.stall).await;
         };

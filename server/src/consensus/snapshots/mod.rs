@@ -153,7 +153,7 @@ impl Snapshots {
     ///
     /// # Errors
     /// [`StorageError::Io`].
-    pub(crate) fn open(root: &Path) -> Result<Self, StorageError> {
+    pub(crate) fn open(root: &Path, access: FileAccess) -> Result<Self, StorageError> {
         create_durably(root).map_err(|error| io_error("create", root, &error))?;
         let mut newest: Option<Arc<Snapshot>> = None;
         // A snapshot of the same entry may have been built during an installation.
@@ -186,7 +186,7 @@ impl Snapshots {
         }
         Ok(Self {
             root: root.into(),
-            access: FileAccess::default(),
+            access,
             current: Mutex::new(newest),
             replaced: Mutex::default(),
             building: Mutex::new(()),
@@ -196,9 +196,8 @@ impl Snapshots {
         })
     }
 
-    /// Waits for the calls that write to the directory, and rejects later ones.
-    pub(crate) fn close(&self) {
-        self.access.close();
+    /// Ends the transfer to this node, which keeps a file open between its chunks.
+    pub(crate) fn close_incoming(&self) {
         *self.incoming.lock() = None;
     }
 

@@ -1,7 +1,7 @@
 //! Reads a snapshot chunk by chunk, from wherever its receiver wants to go on.
 
 use std::fs::File;
-use std::io::{Read, Seek, SeekFrom};
+use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -17,7 +17,6 @@ use crate::storage::{StorageError, io_error};
 pub(crate) struct Outgoing {
     snapshot: Arc<Snapshot>,
     file: usize,
-    open: Option<File>,
     offset: u64,
     /// Of the file up to `offset`. `None` if the file was not read from its beginning: then only the receiver can check
     /// it.
@@ -27,7 +26,7 @@ pub(crate) struct Outgoing {
 impl Outgoing {
     pub(crate) fn new(snapshot: Arc<Snapshot>, resume: v1::snapshot_response::Resume) -> Self {
         let crc32c = (resume.offset == 0).then_some(0);
-        Self { snapshot, file: resume.file as usize, open: None, offset: resume.offset, crc32c }
+        Self { snapshot, file: resume.file as usize, offset: resume.offset, crc32c }
     }
 
     /// The next chunk; `None` at the end. Blocks.
@@ -57,20 +56,13 @@ impl Outgoing {
             if self.crc32c.is_some_and(|crc32c| crc32c != file.crc32c) {
                 return Err(corrupt(&path, "checksum mismatch".into()));
             }
-            (self.file, self.open, self.offset, self.crc32c) = (self.file + 1, None, 0, Some(0));
+            (self.file, self.offset, self.crc32c) = (self.file + 1, 0, Some(0));
         };
-        let failed = |error| io_error("read", &path, &error);
-        let open = match &mut self.open {
-            Some(open) => open,
-            closed => {
-                let mut open = File::open(&path).map_err(failed)?;
-                open.seek(SeekFrom::Start(self.offset)).map_err(failed)?;
-                closed.insert(open)
-            }
-        };
+        // Opened for each chunk: a transfer that waits for its receiver may outlive the node.
+        let open = File::open(&path).map_err(|error| io_error("read", &path, &error))?;
         let left = usize::try_from(file.bytes - self.offset).unwrap_or(usize::MAX);
         let mut data = vec![0; left.min(SNAPSHOT_CHUNK_BYTES)];
-        open.read_exact(&mut data).map_err(|error| corrupt(&path, error.to_string()))?;
+        open.read_exact_at(&mut data, self.offset).map_err(|error| corrupt(&path, error.to_string()))?;
         let number = u32::try_from(self.file).unwrap_or(u32::MAX);
         let chunk = v1::SnapshotChunk {
             file: number,

@@ -76,7 +76,7 @@ impl Disk {
     /// Opens it as a start does.
     fn open(&self) -> Opened {
         let kv = KvStateMachine::open(&self.directory.path().join("state")).unwrap();
-        let snapshots = Snapshots::open(&self.root()).unwrap();
+        let snapshots = Snapshots::open(&self.root(), FileAccess::default()).unwrap();
         recover(&snapshots, &self.log, &kv).unwrap();
         Opened { kv, snapshots }
     }
@@ -486,7 +486,7 @@ fn a_damaged_snapshot_is_given_up_unless_the_state_needs_it() {
         }
         drop(opened);
         let kv = KvStateMachine::open(&disk.directory.path().join("state")).unwrap();
-        let snapshots = Snapshots::open(&disk.root()).unwrap();
+        let snapshots = Snapshots::open(&disk.root(), FileAccess::default()).unwrap();
         let recovered = recover(&snapshots, &disk.log, &kv);
         if needed {
             assert!(matches!(recovered, Err(StorageError::Corrupt { .. })), "{recovered:?}");
@@ -560,4 +560,14 @@ fn a_snapshot_that_does_not_reach_as_far_as_the_log_is_purged_is_replaced_at_the
     drop((kv, snapshots));
     let current = disk.open().snapshots.current().unwrap();
     assert_eq!(current.position(), at(1, 10));
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn outgoing_snapshot_has_no_file_open_between_chunks() {
+    let (_disk, _opened, snapshot) = built(1);
+    let mut outgoing = Outgoing::new(snapshot.clone(), v1::snapshot_response::Resume::default());
+    outgoing.next().unwrap().unwrap();
+    let mut open = fs::read_dir("/proc/self/fd").unwrap().filter_map(|file| file.ok()?.path().read_link().ok());
+    assert_eq!(open.find(|file| file.starts_with(&snapshot.directory)), None);
 }

@@ -20,6 +20,7 @@ use crate::clock::unix_time;
 use crate::config::JwtConfig;
 use crate::engine::Engine;
 use crate::state_machine::kv::{Access, Author};
+use crate::storage::FileAccess;
 use key_file::{KeyFile, KeyFileError};
 pub(super) use rejection::Rejection;
 use signature::{PublicKey, Unverified};
@@ -36,6 +37,8 @@ pub(crate) struct Issuer {
     /// The claim that names the user.
     user_claim: String,
     expected: JwtConfig,
+    /// That of the node, once it trusts this issuer.
+    pub(in crate::engine) file_access: FileAccess,
 }
 
 /// A token with a valid signature, audience and issuer. Times are in seconds since 1970.
@@ -62,12 +65,13 @@ impl Issuer {
     /// # Errors
     /// If the file cannot be read or has no usable key.
     pub(crate) fn load(file: &Path, user_claim: &str, expected: &JwtConfig) -> Result<Self, KeyFileError> {
-        Ok(Self { keys: Arc::new(KeyFile::load(file)?), user_claim: user_claim.to_owned(), expected: expected.clone() })
+        let (keys, file_access) = (Arc::new(KeyFile::load(file)?), FileAccess::default());
+        Ok(Self { keys, user_claim: user_claim.to_owned(), expected: expected.clone(), file_access })
     }
 
     /// Follows the changes of the key file. Never returns.
     pub(crate) async fn follow_key_file(self) {
-        self.keys.follow().await;
+        self.keys.follow(&self.file_access).await;
     }
 
     /// Checks everything about a token that cannot change later.
@@ -77,7 +81,9 @@ impl Issuer {
         let mut verified = token.verify(&keys);
         if matches!(verified, Err(Rejection::Signature)) {
             // The key may have been added a moment ago.
-            self.keys.add_new_keys();
+            if let Ok(_access) = self.file_access.enter() {
+                self.keys.add_new_keys();
+            }
             let newer = self.keys.trusted();
             if newer != keys {
                 verified = token.verify(&newer);

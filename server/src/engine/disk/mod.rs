@@ -183,12 +183,13 @@ impl Disks {
 
     /// Measures this node's disks. `None`: no file system reports its size.
     async fn measure(&self, was_full: bool) -> Option<Measurement> {
-        let (versions, mut directories) = (self.kv.upgrade()?.history(), self.directories.clone());
+        let (kv, mut directories) = (self.kv.clone(), self.directories.clone());
         let (measured, result) = oneshot::channel();
         let measure = move || {
+            let Some(versions) = kv.upgrade().map(|kv| kv.history()) else { return };
             let history = versions.usage();
             let history_path = versions.path().to_owned();
-            // A node that stops waits for all users of the history.
+            // A history that a snapshot has replaced stays open while it is used.
             drop(versions);
             let history_device = device(&history_path);
             directories.push(history_path);
@@ -198,6 +199,7 @@ impl Disks {
             });
             let _ = measured.send(Measurement::of(disks, history, was_full));
         };
+        let measure = self.consensus.file_access().guard(measure);
         // Not `spawn_blocking`: while the disk hangs, the runtime could not end.
         std::thread::Builder::new().name("d-engine-disk".into()).spawn(measure).ok()?;
         result.await.ok()?

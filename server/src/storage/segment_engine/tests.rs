@@ -152,3 +152,17 @@ fn a_segment_whose_purge_is_not_on_the_disk_stays() {
     engine.sync().unwrap();
     assert_eq!(engine.contents.read().segments.len(), 1);
 }
+
+#[test]
+fn deleted_segments_are_closed_when_the_engine_is_dropped() {
+    let root = tempfile::tempdir().unwrap();
+    let engine = SegmentStorageEngine::open_sized(root.path(), SMALL).unwrap();
+    for index in 1..=100 {
+        engine.write(&[append(1, index, &[7; 4000])], Durability::OperatingSystem).unwrap();
+    }
+    let files: Vec<_> = engine.contents.read().segments.values().map(|segment| Arc::downgrade(&segment.file)).collect();
+    engine.write(&[StorageOperation::PurgeTo(position(1, 100))], Durability::Fsync).unwrap();
+    assert_eq!(engine.writer.lock().closing.len(), 1);
+    drop(engine);
+    assert!(files.iter().all(|file| file.strong_count() == 0));
+}

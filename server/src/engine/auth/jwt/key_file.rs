@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use super::signature::PublicKey;
+use crate::storage::FileAccess;
 
 /// How often the file is read.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
@@ -94,7 +95,7 @@ impl KeyFile {
     }
 
     /// Reloads the file periodically, and when asked to. Never returns.
-    pub(super) async fn follow(self: Arc<Self>) {
+    pub(super) async fn follow(self: Arc<Self>, access: &FileAccess) {
         if !self.is_reloadable {
             tracing::warn!("access.jwt_key_file is not a regular file, so its keys are not reloaded until a restart");
             return std::future::pending().await;
@@ -105,12 +106,13 @@ impl KeyFile {
                 tracing::info!("reloading access.jwt_key_file on request");
                 last_failure = None;
             }
-            if self.in_background(Self::reload_unless_removing).await == Some(true) {
+            if self.in_background(access, Self::reload_unless_removing).await == Some(true) {
                 last_failure = None;
                 continue;
             }
             tokio::time::sleep(REWRITE_TIME).await;
-            let failure = self.in_background(Self::reload).await.and_then(Result::err).map(|error| error.to_string());
+            let failure =
+                self.in_background(access, Self::reload).await.and_then(Result::err).map(|error| error.to_string());
             if let Some(problem) = failure.as_ref().filter(|_| failure != last_failure) {
                 let path = text::path(&self.path);
                 tracing::warn!("access.jwt_key_file = {path} {problem}; every JWT is rejected until it has a key");
@@ -119,12 +121,16 @@ impl KeyFile {
         }
     }
 
-    /// `None`: the runtime is shutting down.
-    async fn in_background<T: Send + 'static>(self: &Arc<Self>, work: fn(&Self) -> T) -> Option<T> {
+    /// `None`: the node or the runtime is shutting down.
+    async fn in_background<T: Send + 'static>(
+        self: &Arc<Self>,
+        access: &FileAccess,
+        work: fn(&Self) -> T,
+    ) -> Option<T> {
         let file = Arc::clone(self);
-        match crate::work::spawn_blocking(move || work(&file)).await {
+        match crate::work::spawn_blocking(access.guard(move || work(&file))).await {
             Err(ended) if ended.is_panic() => std::panic::resume_unwind(ended.into_panic()),
-            done => done.ok(),
+            done => done.ok()?.ok(),
         }
     }
 
