@@ -96,7 +96,7 @@ async fn run(arguments: &Arguments, seed: u64, private: bool) -> ExitCode {
         disks: disks.then_some(DISK_MEBIBYTES),
         wall_clocks: true,
         extra: EXTRA.to_owned(),
-        ..Shape::default()
+        ..Shape::production()
     };
     let mut cluster = Cluster::start_with(shape).await;
     let mut schedule = Schedule::new(seed, arguments.nodes, cluster.reach());

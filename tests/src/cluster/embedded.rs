@@ -8,7 +8,7 @@ use std::time::Duration;
 use d_engine::prelude::{EmbeddedClient, EmbeddedEngine};
 use tempfile::TempDir;
 
-use crate::cluster::{GRPC_PORT, free_loopback};
+use crate::cluster::{GRPC_PORT, LONG_LEASE, free_loopback};
 use crate::wait;
 
 /// Embedded engines of one cluster, all in this process, in directories of their own.
@@ -52,16 +52,14 @@ impl Fleet {
         let members: Vec<String> =
             (1..=ids).map(|id| format!("{{ id = {id}, address = \"{}\" }}", address(id))).collect();
         for id in 1..=ids {
-            let mut text = format!("[cluster]\nnode_id = {id}\n");
+            // `[cluster]` comes last, so that tests can append its keys.
+            let mut text = format!("{LONG_LEASE}[network]\ncall_timeout_ms = 60000\n[cluster]\nnode_id = {id}\n");
             if ids > 1 {
                 let members = members.join(", ");
                 text += &format!("initial_cluster = [{members}]\napplication_address = \"app-{id}:80\"\n");
             }
             let data = directory.path().join(format!("data-{id}"));
             text += &format!("db_root_dir = {data:?}\n");
-            if ids > 1 {
-                text += super::LONG_LEASE;
-            }
             std::fs::write(directory.path().join(format!("n{id}.toml")), text).expect("a configuration");
         }
         Self { engines: Vec::new(), directory, ids }

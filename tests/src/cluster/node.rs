@@ -31,6 +31,7 @@ pub struct Node {
     /// The proxy between the node and its clients, if the cluster was prepared with one.
     pub proxy: Option<Proxy>,
     directory: PathBuf,
+    lease: Option<Duration>,
     in_namespace: bool,
     faulty: bool,
     embedding: bool,
@@ -58,6 +59,7 @@ impl Node {
             http_address,
             directory,
             proxy: None,
+            lease: shape.lease,
             in_namespace: shape.network.is_some(),
             faulty: shape.faulty,
             embedding: shape.embedding,
@@ -102,6 +104,8 @@ impl Node {
     pub fn write_config(&self, members: &[(u32, SocketAddr)], extra: &str) {
         let members: Vec<String> =
             members.iter().map(|(id, address)| format!("    {{ id = {id}, address = \"{address}\" }},")).collect();
+        let lease = self.lease.filter(|_| !extra.contains("[raft.read_consistency]"));
+        let lease = lease.map(|lease| format!("[raft.read_consistency]\nlease_duration_ms = {}\n", lease.as_millis()));
         let text = format!(
             "[cluster]\n\
              node_id = {id}\n\
@@ -110,10 +114,12 @@ impl Node {
              initial_cluster = [\n{members}\n]\n\
              db_root_dir = \"{data}\"\n\
              \n\
+             {lease}\
              [monitoring]\n\
              listen_address = \"{http}\"\n\
              \n{extra}\n",
             id = self.id,
+            lease = lease.unwrap_or_default(),
             address = self.address,
             advertise = self
                 .proxy

@@ -41,6 +41,9 @@ pub struct Shape {
     pub nodes: u32,
     /// TOML added to the end of every node's configuration.
     pub extra: String,
+    /// The leader lease, and with it the election timeouts, unless `extra` sets one. `None` keeps the server's default,
+    /// with which a loaded machine can be without a leader for a minute.
+    pub lease: Option<Duration>,
     /// A network in which links can be cut; without it the nodes share a loopback address.
     pub network: Option<PrivateNetwork>,
     /// With it, the nodes know each other and themselves by host name.
@@ -64,6 +67,7 @@ impl Default for Shape {
         Self {
             nodes: 3,
             extra: String::new(),
+            lease: Some(Duration::from_secs(1)),
             network: None,
             dns: None,
             proxied: false,
@@ -72,6 +76,14 @@ impl Default for Shape {
             wall_clocks: false,
             embedding: false,
         }
+    }
+}
+
+impl Shape {
+    /// Three nodes with the server's default timeouts, for measurements and for tests of those timeouts.
+    #[must_use]
+    pub fn production() -> Self {
+        Self { lease: None, ..Self::default() }
     }
 }
 

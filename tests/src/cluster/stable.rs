@@ -4,7 +4,7 @@ use super::{Cluster, Shape};
 
 /// Configuration of a leader lease that outlasts the stalls of a loaded machine.
 ///
-/// With the default lease, a leader that is not scheduled for 250 ms is replaced. The election timeout follows the
+/// With the default [`Shape`], a leader that is not scheduled for seconds is replaced. The election timeout follows the
 /// lease, so a failover that a test causes takes several seconds with this one.
 pub const LONG_LEASE: &str = "[raft.read_consistency]\nlease_duration_ms = 3000\n";
 

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use comfy_table::{Table, presets};
 use d_engine_client::Client;
-use d_engine_tests::cluster::Cluster;
+use d_engine_tests::cluster::{Cluster, Shape};
 use d_engine_tests::load::data_set::{Entry, public_suffixes};
 use indicatif::{ProgressBar, ProgressStyle};
 
@@ -29,7 +29,7 @@ async fn main() -> ExitCode {
     let entries = Arc::new(public_suffixes());
     println!("d-engine demo: three servers on loopback, {} entries of the Public Suffix List\n", entries.len());
     let began = Instant::now();
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with(Shape::production()).await;
     let ready = began.elapsed();
     println!("three servers are ready after {ready:.1?}");
 
