@@ -16,7 +16,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Kills the leader `rounds` times; each time ends with the first put acknowledged after the kill.
 pub(crate) async fn times(rounds: u32) -> Vec<Duration> {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with(Shape::production()).await;
     let client = Client::builder()
         .endpoints(cluster.addresses())
         .call_timeout(PROBE_TIMEOUT)
@@ -44,7 +44,7 @@ pub(crate) async fn times(rounds: u32) -> Vec<Duration> {
 pub(crate) async fn times_to_ready(nodes: u32, rounds: u32) -> Vec<Duration> {
     let mut times = Vec::new();
     for _ in 0..rounds {
-        let mut cluster = Cluster::prepare(Shape { nodes, ..Shape::default() }).await;
+        let mut cluster = Cluster::prepare(Shape { nodes, ..Shape::production() }).await;
         let started = Instant::now();
         cluster.start_all().await;
         times.push(started.elapsed());

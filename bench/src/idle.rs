@@ -3,7 +3,7 @@
 use comfy_table::Table;
 use d_engine_bench::tables;
 use d_engine_client::Client;
-use d_engine_tests::cluster::Cluster;
+use d_engine_tests::cluster::{Cluster, Shape};
 
 use d_engine_tests::cluster::processes;
 
@@ -16,7 +16,7 @@ pub(crate) struct Idle {
 
 /// Builds this many clients of one node, lets each read once, and measures the memory that they and the server keep.
 pub(crate) async fn measure(number: usize) -> Idle {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::start_with(Shape { nodes: 1, ..Shape::production() }).await;
     let servers = processes::servers();
     let resident = |ids: &[u32]| ids.iter().map(|id| processes::resident_bytes(*id)).sum::<u64>() as f64;
     let own = [std::process::id()];

@@ -147,7 +147,7 @@ async fn measure_usual(arguments: &Arguments) {
 }
 
 async fn measure_load(arguments: &Arguments) {
-    let shape = Shape { nodes: arguments.nodes, extra: arguments.extra.clone(), ..Shape::default() };
+    let shape = Shape { nodes: arguments.nodes, extra: arguments.extra.clone(), ..Shape::production() };
     let cluster = Cluster::start_with(shape).await;
     let mut transports = Vec::new();
     let kinds = if arguments.puts_only { &Transport::ALL[..1] } else { &Transport::ALL[..] };
@@ -176,7 +176,7 @@ async fn measure_load(arguments: &Arguments) {
 async fn measure_watches(arguments: &Arguments) {
     eprintln!("delay of events ...");
     {
-        let cluster = Cluster::start(3).await;
+        let cluster = Cluster::start_with(Shape::production()).await;
         let client = Client::builder().endpoints(cluster.addresses()).connect().await.expect("the cluster is ready");
         println!("{}\n", watches::delay_table(&watches::delays(&client).await));
     }

@@ -65,7 +65,7 @@ pub(crate) async fn measure(arguments: &Arguments) {
     let mut rows = Vec::new();
     for (nodes, cases) in [(1, ALONE), (3, OF_THREE)] {
         eprintln!("filling {} ...", if nodes == 1 { "one node" } else { "three nodes" });
-        let mut cluster = Cluster::start_with(Shape { nodes, ..Shape::default() }).await;
+        let mut cluster = Cluster::start_with(Shape { nodes, ..Shape::production() }).await;
         let client = Client::builder().endpoints(cluster.addresses()).connect().await.expect("the cluster is ready");
         fill::fill(&client, arguments.keys, arguments.value_bytes).await;
         let progress = bar(u64::from(arguments.rounds) * cases.len() as u64, "restarts");

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use d_engine_client::Client;
-use d_engine_tests::cluster::Cluster;
+use d_engine_tests::cluster::{Cluster, Shape};
 
 use crate::failover;
 use crate::fill::{self, bar};
@@ -29,7 +29,7 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) async fn measure(arguments: &Arguments) {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with(Shape::production()).await;
     let client = Client::builder().endpoints(cluster.addresses()).connect().await.expect("the cluster is ready");
     fill::fill(&client, KEYS, VALUE_BYTES).await;
     let steady = Steady::start(&client, arguments.callers, Calls::PutsAndGets, KEYS, VALUE_BYTES);

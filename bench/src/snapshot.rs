@@ -90,7 +90,7 @@ struct Loss {
 }
 
 pub(crate) async fn measure(arguments: &Arguments) {
-    let mut cluster = Cluster::start_with(Shape { extra: policy(arguments.mib), ..Shape::default() }).await;
+    let mut cluster = Cluster::start_with(Shape { extra: policy(arguments.mib), ..Shape::production() }).await;
     let client = Client::builder().endpoints(cluster.addresses()).connect().await.expect("the cluster is ready");
     let keys = (arguments.mib << 20) / VALUE_BYTES as u64;
     eprintln!("filling the store with {} MiB ...", arguments.mib);

@@ -9,7 +9,7 @@ use comfy_table::Table;
 use d_engine_bench::callers::{cpu_time, latencies, micros};
 use d_engine_bench::tables;
 use d_engine_client::{Client, WatchStream};
-use d_engine_tests::cluster::Cluster;
+use d_engine_tests::cluster::{Cluster, Shape};
 use hdrhistogram::Histogram;
 
 use d_engine_tests::cluster::processes;
@@ -56,7 +56,7 @@ pub(crate) struct FanOut {
 
 /// Opens this many watches of one prefix, lets writers put below it, and counts the events that arrive.
 pub(crate) async fn fan_out(watches: usize, duration: Duration) -> FanOut {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::start_with(Shape::production()).await;
     let client = Client::builder().endpoints(cluster.addresses()).connect().await.expect("the cluster is ready");
     let servers = processes::servers();
     let resident = || servers.iter().map(|id| processes::resident_bytes(*id)).sum::<u64>();

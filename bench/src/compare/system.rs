@@ -60,7 +60,7 @@ impl System {
                 let extra = retention.map_or_else(String::new, |retention| {
                     format!("[raft.state_machine.history]\nretention_ms = {}\n", retention.as_millis())
                 });
-                let cluster = Cluster::start_with(Shape { nodes: NODES, extra, ..Shape::default() }).await;
+                let cluster = Cluster::start_with(Shape { nodes: NODES, extra, ..Shape::production() }).await;
                 Servers::DEngine(cluster)
             }
             Self::Etcd(release) => {

@@ -12,7 +12,7 @@ use comfy_table::Table;
 use d_engine_bench::callers::{self, Caller, Load, key};
 use d_engine_bench::tables;
 use d_engine_client::{Bytes, Client};
-use d_engine_tests::cluster::Cluster;
+use d_engine_tests::cluster::{Cluster, Shape};
 use d_engine_tests::cluster::process::{Process, bound_to_this_thread};
 use d_engine_tests::cluster::processes;
 
@@ -41,7 +41,7 @@ pub(crate) async fn measure(arguments: &Arguments) {
         let floor = Floor::start();
         least.push(load_each(&floor.address, &floor.ids(), duration).await);
         drop(floor);
-        let cluster = Cluster::start(3).await;
+        let cluster = Cluster::start_with(Shape::production()).await;
         ours.push(load_each(&cluster.addresses().join(","), &processes::servers(), duration).await);
     }
     println!("{}", table(&least, &ours));

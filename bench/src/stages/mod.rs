@@ -10,7 +10,7 @@ use clap::Args;
 use comfy_table::{Cell, Table};
 use d_engine_bench::{callers, tables};
 use d_engine_client::Consistency;
-use d_engine_tests::cluster::Cluster;
+use d_engine_tests::cluster::{Cluster, Shape};
 use d_engine_tests::cluster::processes;
 use d_engine_tests::cluster::transports::Transport;
 use hdrhistogram::Histogram;
@@ -88,7 +88,7 @@ const WAYS: [(&str, Operation, &[Step]); 4] = [
 
 pub(crate) async fn measure(arguments: &Arguments) {
     let duration = Duration::from_secs(arguments.seconds);
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_with(Shape::production()).await;
     let clients = Clients::connect(&cluster.addresses(), Transport::Pipeline, 256).await;
     let leader = cluster.leader(&[]).await;
     let leader = cluster.node_mut(leader).process().id();
