@@ -4,6 +4,7 @@
 mod acknowledged;
 mod address_book;
 mod appends;
+mod exited;
 mod forwarder;
 mod heartbeats;
 mod hung_apply;
@@ -21,6 +22,7 @@ mod state_hash;
 pub(crate) mod wire;
 
 pub(crate) use address_book::AddressBook;
+pub(crate) use exited::until_quorum_has_exited;
 pub use forwarder::ForwardError;
 pub(crate) use forwarder::Forwarder;
 pub(crate) use heartbeats::Heartbeats;

@@ -1,0 +1,37 @@
+//! Finds members whose process has exited. Their machines refuse connections, unlike those of slow or paused members.
+
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use super::links::ConnectionClass;
+use super::network::Peers;
+use crate::consensus::types::{Member, Membership};
+
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Returns once so many voters have exited that the rest cannot elect a leader. Cancel-safe.
+pub(crate) async fn until_quorum_has_exited(peers: &Peers, membership: Membership) {
+    loop {
+        tokio::time::sleep(PAUSE).await;
+        let mut checks = Vec::new();
+        for (id, (member, votes)) in &membership.members {
+            if *votes && id.get() != peers.local.node_id {
+                checks.push(has_exited(peers, id.get(), member));
+            }
+        }
+        let exited = join_all(checks).await.into_iter().filter(|exited| *exited).count();
+        if 2 * exited >= membership.voters().count() {
+            return;
+        }
+    }
+}
+
+async fn has_exited(peers: &Peers, id: u32, member: &Member) -> bool {
+    let Ok(link) = peers.links.get(&peers.address_of(id, member), ConnectionClass::Control) else { return false };
+    let timeout = peers.links.stall;
+    // The hello comes first, so that a running member gets no connection that closes before its handshake.
+    link.hello(peers.hello_request(id), timeout).await.is_err()
+        && link.dialer.connect(timeout).await.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+}
