@@ -11,6 +11,7 @@ mod formats;
 mod helm;
 mod sessions;
 mod tidy;
+mod troubleshooting;
 
 use std::path::Path;
 
