@@ -72,28 +72,48 @@ pub fn enter() -> Result<(), String> {
 /// # Panics
 /// When the test fails.
 pub fn inside<F: Future<Output = ()>, B: FnOnce() -> F>(body: B) {
-    if let Some(begun) = std::env::var_os(ENTERED) {
+    run_parts(std::any::type_name::<B>(), 1, |_| body());
+}
+
+/// Like [`inside`], for a test that mostly waits: runs `body` for each number below `parts`, all at the same time, and
+/// each in its own process and namespaces.
+///
+/// # Panics
+/// When a part fails.
+pub fn inside_each<F: Future<Output = ()>, B: FnOnce(usize) -> F>(parts: usize, body: B) {
+    run_parts(std::any::type_name::<B>(), parts, body);
+}
+
+fn run_parts<F: Future<Output = ()>>(closure: &str, parts: usize, body: impl FnOnce(usize) -> F) {
+    // The variable names a file, which is named after the part.
+    if let Some(begun) = std::env::var_os(ENTERED).map(std::path::PathBuf::from) {
+        let part = begun.file_name().and_then(|name| name.to_str()?.parse().ok()).expect("the number of a part");
         std::fs::write(begun, "").expect("it can tell that it runs");
         run("ip", "link set lo up");
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-        return runtime.expect("a runtime").block_on(body());
+        return runtime.expect("a runtime").block_on(body(part));
     }
     // The type of a closure is named after the function that it is in.
-    let (_, test) = std::any::type_name::<B>().split_once("::").expect("a closure in a test");
+    let (_, test) = closure.split_once("::").expect("a closure in a test");
     let test = test.trim_end_matches("::{{closure}}");
-    match again() {
+    let run_part = |part: usize| match again() {
         Ok(mut command) => {
             let directory = tempfile::tempdir().expect("a temporary directory");
-            let begun = directory.path().join("begun");
+            let begun = directory.path().join(part.to_string());
             command.args(["--exact", test, "--nocapture"]).env(ENTERED, &begun);
             let status = command.status().expect("unshare runs");
-            assert!(status.success(), "{test} failed in its own network, see above");
+            assert!(status.success(), "part {part} of {test} failed in its own network, see above");
             // A test program that is asked for a test it does not have succeeds, too.
             assert!(begun.exists(), "no test has the name {test}");
         }
         // Bypasses the output capture of the test runner: a test that was not run must be visible.
         Err(reason) => drop(writeln!(std::io::stderr(), "{test}: not run: no network namespaces here ({reason})")),
-    }
+    };
+    std::thread::scope(|scope| {
+        for part in 0..parts {
+            scope.spawn(move || run_part(part));
+        }
+    });
 }
 
 pub(crate) fn entered() -> bool {

@@ -6,6 +6,7 @@
 //! proxies, with a client and a key of its own, and then reads the store past the proxies.
 
 use std::fmt;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use comfy_table::{Table, presets};
@@ -32,6 +33,11 @@ const NOTHING_TIMES_OUT: Duration = Duration::from_secs(40);
 const MARGIN: Duration = Duration::from_secs(3);
 /// How often a case is tried if unexpected elections interfere.
 const TRIES: usize = 5;
+/// Calls spend most of the time waiting for a timeout, so this many clusters share the lines.
+const CLUSTERS: usize = 8;
+
+/// The lines that no cluster has taken yet. The last ones of the table take longest, and are taken first.
+type Lines = Arc<Mutex<Vec<(Transport, &'static table::Line)>>>;
 
 /// The kind of call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -324,12 +330,11 @@ impl Matrix {
 }
 
 /// Runs lines of the table and returns the cells that are wrong.
-async fn go_through(mut matrix: Matrix, lines: Vec<(Transport, &'static table::Line)>) -> Vec<String> {
-    matrix.cluster.start_all().await;
+async fn go_through(mut matrix: Matrix, lines: Lines) -> Vec<String> {
     let (mut report, mut wrong) = (Table::new(), Vec::new());
     report.load_style(presets::ASCII_MARKDOWN);
     report.set_header(["over", "where", "what", "leader", "write", "write under a session", "read"]);
-    for (transport, &(place, what, kept, changed)) in lines {
+    for (transport, &(place, what, kept, changed)) in std::iter::from_fn(|| lines.lock().unwrap().pop()) {
         matrix.transport = transport;
         let fault = Fault::new(place, what);
         for (leader, cells) in [("the same", kept), ("another", changed)] {
@@ -371,11 +376,7 @@ async fn go_through(mut matrix: Matrix, lines: Vec<(Transport, &'static table::L
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_each_fault_the_client_does_and_says_what_the_table_says() {
     let only = std::env::var("ONLY").ok();
-    let shape = || {
-        // Long leases, so that a busy machine causes no unexpected elections.
-        let extra = "[raft.read_consistency]\nlease_duration_ms = 1000\n".to_owned();
-        Shape { extra, proxied: true, faulty: true, ..Shape::default() }
-    };
+    let shape = || Shape { proxied: true, faulty: true, ..Shape::default() };
     let mut lines = Vec::new();
     for line in table::TABLE {
         let (place, what, ..) = *line;
@@ -388,12 +389,10 @@ async fn after_each_fault_the_client_does_and_says_what_the_table_says() {
         let transports = if is_refusal { 1 } else { Transport::ALL.len() };
         lines.extend(Transport::ALL.into_iter().take(transports).map(|transport| (transport, line)));
     }
-    // Calls spend most of the time waiting for a timeout, so two clusters share the lines.
-    let mut runs = Vec::new();
-    for half in 0..2 {
-        let lines = lines.iter().copied().skip(half).step_by(2).collect();
-        let matrix = Matrix { cluster: Cluster::prepare(shape()).await, transport: Transport::Pipeline, cases: 0 };
-        runs.push(tokio::spawn(go_through(matrix, lines)));
+    let (lines, mut runs) = (Arc::new(Mutex::new(lines)), Vec::new());
+    for _ in 0..CLUSTERS {
+        let matrix = Matrix { cluster: Cluster::start_with(shape()).await, transport: Transport::Pipeline, cases: 0 };
+        runs.push(tokio::spawn(go_through(matrix, Arc::clone(&lines))));
     }
     let mut wrong = Vec::new();
     for run in runs {

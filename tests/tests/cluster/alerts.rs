@@ -8,7 +8,6 @@ use std::process::Command;
 use std::time::Duration;
 
 use d_engine_client::Client;
-use d_engine_proto::v1::cluster_client::ClusterClient;
 use d_engine_proto::v1::{Consistency, TransferLeadershipRequest};
 use d_engine_tests::cluster::network::{self, PrivateNetwork};
 use d_engine_tests::cluster::process::d_engine;
@@ -172,9 +171,10 @@ async fn a_leader_that_outlives_its_majority_is_no_leader_and_neither_is_nobody(
 
     recording.scrape_outage(&cluster).await;
     // The node is asked directly, since clients look for a leader. It would hand over, but cannot.
-    let mut left = ClusterClient::connect(format!("http://{}", cluster.node(leader).address)).await.unwrap();
-    for _ in 0..4 {
-        left.transfer_leadership(TransferLeadershipRequest { to: 0 }).await.unwrap_err();
+    let left = cluster.node(leader).direct(wait::PATIENCE);
+    let transfer = async || left.cluster().transfer_leadership(left.timed(TransferLeadershipRequest { to: 0 })).await;
+    for result in futures_util::future::join_all((0..4).map(|_| transfer())).await {
+        result.unwrap_err();
     }
     recording.scrape_outage(&cluster).await;
     let alerts = ["DEngineNoLeader", "DEngineNodeDown", "DEngineNodeNotReady", "DEngineTransfersFail"];

@@ -37,7 +37,7 @@ async fn a_rolling_restart_fails_no_call_and_loses_no_event() {
 async fn while_all_nodes_are_down_calls_end_in_time_and_afterwards_everything_goes_on() {
     const TIMEOUT: Duration = Duration::from_secs(1);
     let down = std::env::var("ALL_DOWN_SECONDS").ok().map_or(5, |seconds| seconds.parse().expect("seconds"));
-    for transport in Transport::ALL {
+    let outages = Transport::ALL.map(async |transport| {
         let mut cluster = Cluster::start_stable(3).await;
         let load = Load::start(transport, &cluster.addresses(), TIMEOUT).await;
         load.goes_on().await;
@@ -55,7 +55,8 @@ async fn while_all_nodes_are_down_calls_end_in_time_and_afterwards_everything_go
         assert!(written.header.revision.get() > 0);
         load.goes_on().await;
         assert!(!load.finish().await.is_empty(), "nobody noticed that all nodes were down");
-    }
+    });
+    futures_util::future::join_all(outages).await;
 }
 
 #[test]

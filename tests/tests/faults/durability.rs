@@ -24,9 +24,8 @@ const NEVER_FLUSHED: &str = "flush_policy = { Batch = { threshold = 1000000, int
 
 #[tokio::test(flavor = "multi_thread")]
 async fn mem_first_loses_nothing_acknowledged_when_every_process_is_killed() {
-    for engine in ENGINES {
-        every_process_is_killed(&format!("strategy = \"MemFirst\"\n{NEVER_FLUSHED}\nengine = {engine:?}")).await;
-    }
+    let [one, other] = ENGINES.map(|engine| format!("strategy = \"MemFirst\"\n{NEVER_FLUSHED}\nengine = {engine:?}"));
+    tokio::join!(every_process_is_killed(&one), every_process_is_killed(&other));
 }
 
 /// The test assembles the files that a power cut would leave: the logs and snapshots of one moment, and a later state
@@ -118,9 +117,9 @@ async fn a_node_that_is_told_the_other_engine_keeps_its_own_and_warns() {
         cluster.node_mut(1).start();
         let found = client.get("key").await.unwrap();
         assert_eq!(found.kv.map(|kv| kv.value), Some("value".into()));
-        let output = cluster.node(1).output();
         let log = cluster.node(1).data().join("log").display().to_string();
         let remedy = format!("raft.persistence.engine = \"{own}\"");
+        let output = cluster.node(1).until_logged(&remedy).await;
         let words = ["WARN", log.as_str(), other, remedy.as_str()];
         let warned = output.lines().any(|line| words.iter().all(|word| line.contains(*word)));
         assert!(warned, "no line has all of {words:?}:\n{output}");

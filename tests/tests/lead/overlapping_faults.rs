@@ -30,6 +30,8 @@ const HOOK: &str = r#"
 const DEMOTE_DELAY: &str = "1s";
 /// If the test's own machine stalls for this much of that delay, all its processes count as paused.
 const STALL: Duration = Duration::from_millis(400);
+/// A round mostly waits for timeouts, so this many systems share the rounds.
+const SYSTEMS: usize = 3;
 const PACE: Duration = Duration::from_millis(50);
 const ELECTED: &str = "the replica was elected";
 /// What an agent logs if its leadership was lost, or its lease was not renewed in time.
@@ -105,13 +107,13 @@ impl Exceptions {
 
 #[test]
 fn two_primaries_and_misrouted_clients_occur_only_in_the_documented_cases() {
-    network::inside(|| async {
-        let mut random = Rng::with_seed(seed());
+    network::inside_each(SYSTEMS, async |part| {
+        let mut random = Rng::with_seed(seed().wrapping_add(part as u64));
         let mut system = System::start().await;
         let over = Arc::new(AtomicBool::new(false));
         let witnesses: Vec<_> = (1..=3).map(|id| witness(id, &over)).collect();
         let mut deleted = Vec::new();
-        let mut kinds: Vec<_> = (0..Fault::of_replica(1).len()).collect();
+        let mut kinds: Vec<_> = (0..Fault::of_replica(1).len()).skip(part).step_by(SYSTEMS).collect();
         random.shuffle(&mut kinds);
         for kind in kinds {
             let primary = system.until_healthy().await;

@@ -20,8 +20,9 @@ impl Release {
     pub(crate) fn all() -> Vec<Self> {
         let paths = fs::read_dir(home()).unwrap().map(|entry| entry.unwrap().path());
         let others = [lists(), Self::unreleased().root];
-        let releases: Vec<_> =
+        let mut releases: Vec<_> =
             paths.filter(|path| path.is_dir() && !others.contains(path)).map(|root| Self { root }).collect();
+        releases.sort_by(|one, other| one.root.cmp(&other.root));
         assert!(!releases.is_empty(), "no release is recorded below {}", home().display());
         releases
     }

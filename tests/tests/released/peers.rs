@@ -144,35 +144,34 @@ fn among_peers(conversation: &Conversation) -> Conversation {
 
 #[test]
 fn a_member_follows_released_leaders() {
-    network::inside(async || {
-        for release in Release::all() {
-            for id in [2, 3] {
-                let mut cluster = prepared().await;
-                let schema = Schema::of(&release);
-                // A voter checks that a candidate is the process which answers at its address.
-                let mut others = Vec::new();
-                for other in MEMBERS.into_iter().filter(|other| *other != id) {
-                    let hellos = hellos(&asked_by(id, &schema, &Conversation::read(&release, &said_to(other))));
-                    others.push(StandIn::start(&schema, hellos, address(other)).await.1);
-                }
-                release.unpack(&directory(id), &cluster.node(id).data());
-                cluster.node_mut(id).start();
-                wait::until("the member to listen", wait::PATIENCE, || async {
-                    TcpStream::connect(address(id)).await.ok().map(drop)
+    network::inside_each(Release::all().len(), async |part| {
+        let release = Release::all().remove(part);
+        for id in [2, 3] {
+            let mut cluster = prepared().await;
+            let schema = Schema::of(&release);
+            // A voter checks that a candidate is the process which answers at its address.
+            let mut others = Vec::new();
+            for other in MEMBERS.into_iter().filter(|other| *other != id) {
+                let hellos = hellos(&asked_by(id, &schema, &Conversation::read(&release, &said_to(other))));
+                others.push(StandIn::start(&schema, hellos, address(other)).await.1);
+            }
+            release.unpack(&directory(id), &cluster.node(id).data());
+            cluster.node_mut(id).start();
+            wait::until("the member to listen", wait::PATIENCE, || async {
+                TcpStream::connect(address(id)).await.ok().map(drop)
+            })
+            .await;
+            let conversation = Conversation::read(&release, &said_to(id));
+            ask_again(&schema, &conversation, address(id)).await;
+            for (key, value) in WRITTEN {
+                let node = cluster.node(id).direct(wait::PATIENCE);
+                wait::until("what the leader said", wait::PATIENCE, || async {
+                    let found = node.get(key, Consistency::Eventual, 0).await.ok()?;
+                    (found.kv?.value == value).then_some(())
                 })
                 .await;
-                let conversation = Conversation::read(&release, &said_to(id));
-                ask_again(&schema, &conversation, address(id)).await;
-                for (key, value) in WRITTEN {
-                    let node = cluster.node(id).direct(wait::PATIENCE);
-                    wait::until("what the leader said", wait::PATIENCE, || async {
-                        let found = node.get(key, Consistency::Eventual, 0).await.ok()?;
-                        (found.kv?.value == value).then_some(())
-                    })
-                    .await;
-                }
-                stop(others).await;
             }
+            stop(others).await;
         }
     });
 }
@@ -207,24 +206,23 @@ fn asked_by(id: u32, schema: &Schema, conversation: &Conversation) -> Conversati
 
 #[test]
 fn released_members_follow_a_leader_of_today() {
-    network::inside(async || {
-        for release in Release::all() {
-            let schema = Schema::of(&release);
-            let mut cluster = prepared().await;
-            let mut others = Vec::new();
-            for id in [2, 3] {
-                let said = asked_by(1, &schema, &Conversation::read(&release, &said_to(id)));
-                others.push(StandIn::start(&schema, said, address(id)).await.1);
-            }
-            release.unpack(&directory(1), &cluster.node(1).data());
-            let leader = cluster.node_mut(1);
-            configure(leader, STEADY);
-            leader.start();
-            leader.ready().await;
-            for (key, value) in WRITTEN {
-                write(leader, key, value).await;
-            }
-            stop(others).await;
+    network::inside_each(Release::all().len(), async |part| {
+        let release = Release::all().remove(part);
+        let schema = Schema::of(&release);
+        let mut cluster = prepared().await;
+        let mut others = Vec::new();
+        for id in [2, 3] {
+            let said = asked_by(1, &schema, &Conversation::read(&release, &said_to(id)));
+            others.push(StandIn::start(&schema, said, address(id)).await.1);
         }
+        release.unpack(&directory(1), &cluster.node(1).data());
+        let leader = cluster.node_mut(1);
+        configure(leader, STEADY);
+        leader.start();
+        leader.ready().await;
+        for (key, value) in WRITTEN {
+            write(leader, key, value).await;
+        }
+        stop(others).await;
     });
 }
