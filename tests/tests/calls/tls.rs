@@ -382,7 +382,7 @@ async fn a_node_of_another_ca_stays_out_until_its_certificates_are_right() {
     for number in 0..50 {
         client.put("key", number.to_string()).await.unwrap();
     }
-    assert!(cluster.node(1).metric("d_engine_raft_applied_index").await > Some(before));
+    cluster.node(1).until_metric("d_engine_raft_applied_index", |index| index > before).await;
     // Each side says that it refuses the other.
     wait::until("the strangers to tell of each other", wait::PATIENCE, || async {
         let refused = cluster.node(3).output().contains("cannot establish a TLS connection");
@@ -441,7 +441,7 @@ async fn a_cluster_moves_to_tls_node_by_node_without_a_failed_call() {
     secure.put("key", "in TLS").await.unwrap();
     plain.put("key", "in plain text").await.unwrap();
     cluster.node(cluster.leader(&[]).await).until_metric(PLAIN, |value| value >= 1.0).await;
-    assert!(cluster.node(1).output().contains("a connection without TLS"), "{}", cluster.node(1).output());
+    cluster.node(1).until_logged("a connection without TLS").await;
     drop(plain);
     // No member uses plain text any more: they have found each other by TLS.
     for node in cluster.nodes() {

@@ -40,7 +40,7 @@ async fn a_port_in_use_is_named() {
 async fn the_data_directory_of_another_node_is_refused_and_left_alone() {
     let mut cluster = Cluster::start_stable(3).await;
     let leader = cluster.leader(&[]).await;
-    cluster.node(leader).direct(DEADLINE).put("key", "value").await.unwrap();
+    cluster.node(leader).direct(wait::PATIENCE).put("key", "value").await.unwrap();
     cluster.stop_all().await;
     // Node 1 finds the directory of node 2 in place of its own.
     let (one, two) = (cluster.node(1).data(), cluster.node(2).data());
@@ -61,7 +61,7 @@ async fn a_node_alone_starts_and_stops_without_a_warning() {
     let mut cluster = Cluster::prepare(Shape { nodes: 1, ..Shape::default() }).await;
     for _ in 0..2 {
         cluster.start_all().await;
-        assert!(cluster.node(1).direct(DEADLINE).put("key", "value").await.is_ok());
+        assert!(cluster.node(1).direct(wait::PATIENCE).put("key", "value").await.is_ok());
         cluster.node_mut(1).stop().await;
     }
     let output = cluster.node(1).output();
@@ -145,7 +145,7 @@ async fn without_a_quorum_a_node_waits_and_says_so() {
     // With a quorum, the cluster works.
     cluster.start_all().await;
     let leader = cluster.leader(&[]).await;
-    cluster.node(leader).direct(DEADLINE).put("key", "value").await.unwrap();
+    cluster.node(leader).direct(wait::PATIENCE).put("key", "value").await.unwrap();
     every_node_shows(&cluster, "key", "value").await;
 }
 
@@ -168,7 +168,7 @@ async fn nodes_whose_ids_are_corrected_after_the_first_start_form_a_cluster() {
     }
     cluster.start_all().await;
     let leader = cluster.leader(&[]).await;
-    cluster.node(leader).direct(DEADLINE).put("key", "value").await.unwrap();
+    cluster.node(leader).direct(wait::PATIENCE).put("key", "value").await.unwrap();
     every_node_shows(&cluster, "key", "value").await;
 }
 
@@ -198,7 +198,7 @@ async fn nodes_whose_cluster_exists_form_a_new_one_only_when_told() {
         cluster.node_mut(id).ready().await;
     }
     let leader = cluster.leader(&[]).await;
-    cluster.node(leader).direct(DEADLINE).put("key", "value").await.unwrap();
+    cluster.node(leader).direct(wait::PATIENCE).put("key", "value").await.unwrap();
 
     cluster.stop_all().await;
     for id in 1..=3 {

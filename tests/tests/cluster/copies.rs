@@ -234,7 +234,12 @@ async fn resume_replaced_leader(is_copy: bool) -> String {
     }
     let mut successor = successor.start();
     if !is_copy {
-        wait::until("it to be added", wait::PATIENCE, || async { others.add_member(&place).await.ok() }).await;
+        // A change that an election interrupts may take effect although it fails.
+        wait::until("it to be added", wait::PATIENCE, || async {
+            let _ = others.add_member(&place).await;
+            places(&others).await.contains(&place).then_some(())
+        })
+        .await;
     }
     until_voter_at(&others, &place).await;
     make_leader(&others, 1).await;

@@ -212,7 +212,12 @@ async fn a_voter_that_lost_its_disk_never_votes_until_it_is_replaced() {
     assert!(!well && output.contains("with another data directory"), "{output}");
     assert_eq!(cluster.leader_now(&[]).await, None, "a voter without its data has voted");
     cluster.node_mut(2).start();
-    cluster.leader(&[]).await;
+    // A leader that has heard from node 3 recently still counts on its vote.
+    let silent = format!("member 3 at {} does not respond", cluster.node(3).address);
+    wait::until("the leader to miss node 3", wait::PATIENCE, || async {
+        cluster.node(cluster.leader_now(&[]).await?).output().contains(&silent).then_some(())
+    })
+    .await;
     assert_eq!(client.get("key").await.unwrap().into_value().as_deref(), Some(&b"kept"[..]));
     let refused = member(&cluster, &["remove", "1"]).await.unwrap_err();
     assert!(refused.contains("would lose quorum"), "{refused}");

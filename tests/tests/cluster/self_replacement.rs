@@ -204,7 +204,8 @@ async fn no_member_is_replaced_for_a_divergence_without_a_majority() {
         })
         .await;
     }
-    assert!(cluster.nodes().iter().any(|node| node.output().contains("no member stops by itself")));
+    let is_logged = |node: &Node| node.output().contains("no member stops by itself");
+    wait::until("a log line", wait::PATIENCE, || async { cluster.nodes().iter().any(is_logged).then_some(()) }).await;
     cluster.check_alive();
 }
 

@@ -6,6 +6,17 @@ use d_engine_tests::wait;
 
 use crate::shows;
 
+#[tokio::test]
+async fn a_leader_that_stops_last_waits_for_no_successor() {
+    // With this lease, a transfer takes longer to time out than `stop` waits.
+    let mut cluster = Cluster::start_with(Shape { lease: Some(wait::PATIENCE / 5), ..Shape::default() }).await;
+    let leader = cluster.leader(&[]).await;
+    for id in [leader % 3 + 1, (leader + 1) % 3 + 1, leader] {
+        cluster.node_mut(id).stop().await;
+    }
+    cluster.node(leader).until_logged("shutting down without transferring leadership").await;
+}
+
 /// If chance decided, this would fail in eleven of twelve runs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn when_the_process_of_a_leader_ends_the_next_member_leads() {

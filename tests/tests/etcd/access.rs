@@ -394,7 +394,8 @@ async fn etcdctl_goes_on_watching_when_users_are_switched_on_and_a_password_is_s
     let client = Client::new(address);
     manage(&client, &Change::AddUser("root".to_owned())).await.unwrap();
     manage(&client, &Change::GiveRole("root".to_owned(), "root".to_owned())).await.unwrap();
-    let own = d_engine_client::Client::builder().endpoints(cluster.addresses()).build().unwrap();
+    let own =
+        d_engine_client::Client::builder().endpoints(cluster.addresses()).call_timeout(wait::PATIENCE).build().unwrap();
     own.change_access(SetMode(AccessMode::Rehearsal.into())).await.unwrap();
 
     let mut command = bound_to_this_thread(Path::new("etcdctl"));

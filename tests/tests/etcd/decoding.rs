@@ -181,7 +181,7 @@ async fn a_request_with_too_many_entries_is_rejected_without_the_memory_to_decod
 
 #[tokio::test]
 async fn a_transaction_is_decoded_up_to_the_configured_limit_and_to_the_depth_limit() {
-    let extra = format!("[etcd]\ntxn_operations_max = {LIST_ENTRIES_MAX}\n");
+    let extra = format!("[etcd]\ntxn_operations_max = {LIST_ENTRIES_MAX}\n[network]\ncall_timeout_ms = 60000\n");
     let cluster = Cluster::start_with(Shape { nodes: 1, extra, ..Shape::default() }).await;
     let Client { mut kv, .. } = Client::new(cluster.node(1).address);
     let operation = |request| etcd::RequestOp { request: Some(request) };

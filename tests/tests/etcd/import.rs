@@ -74,7 +74,7 @@ async fn grant(client: &Client, id: i64) -> i64 {
 async fn compare(client: &Client, cluster: &Cluster) -> Vec<KeyValue> {
     let all = etcd::RangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() };
     let there = client.kv.clone().range(all).await.unwrap().into_inner().kvs;
-    let native = NativeClient::builder().endpoints(cluster.addresses()).build().unwrap();
+    let native = NativeClient::builder().endpoints(cluster.addresses()).call_timeout(wait::PATIENCE).build().unwrap();
     let here = native.range(KeyRange::all()).all().await.unwrap();
     let there: Vec<_> = there.into_iter().map(|kv| (kv.key, kv.value, kv.lease.cast_unsigned())).collect();
     let same = |kv: &KeyValue| (kv.key.clone(), kv.value.clone(), kv.lease.map_or(0, |lease| lease.get()));
@@ -173,7 +173,7 @@ async fn an_import_replaces_existing_keys_only_if_asked_to() {
     for (key, value) in [("a", "1"), ("b", "2"), ("d", "4")] {
         put(&etcd.client, key, value, 0).await;
     }
-    let native = NativeClient::builder().endpoints(cluster.addresses()).build().unwrap();
+    let native = NativeClient::builder().endpoints(cluster.addresses()).call_timeout(wait::PATIENCE).build().unwrap();
     for (key, value) in [("0", "other"), ("a", "1"), ("b", "other"), ("c", "other")] {
         native.put(key, value).await.unwrap();
     }
@@ -198,7 +198,7 @@ async fn writes_of_other_clients_end_an_import_and_stay() {
 
     let mut import = import(&etcd, &cluster, &[]);
     follows(&mut import, 1).await;
-    let native = NativeClient::builder().endpoints(cluster.addresses()).build().unwrap();
+    let native = NativeClient::builder().endpoints(cluster.addresses()).call_timeout(wait::PATIENCE).build().unwrap();
     native.put("leader", "new").await.unwrap();
     delete(&etcd.client, "leader").await;
     assert_eq!(import.exit(wait::PATIENCE).await.code(), Some(5));
@@ -251,7 +251,13 @@ async fn an_etcd_with_tls_and_users_is_read_by_who_may() {
     let copied = json!({ "users": 2, "roles": 2, "users_without_password": ["app"], "users_are_on": true });
     assert_eq!(summary["access"], copied);
 
-    let root = NativeClient::builder().endpoints(cluster.addresses()).user("root").password("secret").build().unwrap();
+    let root = NativeClient::builder()
+        .endpoints(cluster.addresses())
+        .call_timeout(wait::PATIENCE)
+        .user("root")
+        .password("secret")
+        .build()
+        .unwrap();
     let who = root.access(Some(KeyRange::prefix("a/"))).await.unwrap().users;
     let who: Vec<_> = who.iter().map(|user| (&*user.name, user.reads, user.writes)).collect();
     assert_eq!(who, [("app", true, false), ("root", true, true)]);

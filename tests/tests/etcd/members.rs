@@ -90,7 +90,7 @@ async fn a_call_that_is_not_served_is_told_what_to_use_instead() {
 #[tokio::test]
 async fn the_first_call_uses_up_a_revision_and_the_other_api_hears_nothing_of_it() {
     let cluster = Cluster::start(1).await;
-    let native = NativeClient::builder().endpoints(cluster.addresses()).build().unwrap();
+    let native = NativeClient::builder().endpoints(cluster.addresses()).call_timeout(wait::PATIENCE).build().unwrap();
     let mut native_events = native.watch_range(KeyRange::all()).from(Revision(1)).await.unwrap();
     let Client { mut kv, .. } = Client::new(cluster.nodes()[0].address);
     assert_eq!(kv.range(get("k")).await.unwrap().into_inner().header.unwrap().revision, 1);

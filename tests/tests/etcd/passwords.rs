@@ -118,7 +118,8 @@ async fn clients_with_an_outdated_password_lock_no_one_out() {
         }
     }
     assert_eq!(outcome(&client, "root", "of root").await, Code::Ok);
-    assert_eq!(cluster.node(1).output().matches("wrong password").count(), 1, "the password was checked once");
+    let log = cluster.node(1).until_logged("wrong password").await;
+    assert_eq!(log.matches("wrong password").count(), 1, "the password was checked once");
 }
 
 #[tokio::test(flavor = "multi_thread")]

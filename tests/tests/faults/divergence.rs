@@ -152,7 +152,11 @@ async fn a_corrupt_leader_stops_no_member_and_is_outvoted_when_the_third_voter_r
     let client = cluster.client(wait::PATIENCE);
     // The second check needs both members, so the first has stopped neither.
     for _ in 0..2 {
-        let members = wait::until("a check", wait::PATIENCE, || async { client.check().await.ok() }).await.members;
+        let members = wait::until("a check that both members respond to", wait::PATIENCE, || async {
+            let members = client.check().await.ok()?.members;
+            (members[healthy as usize - 1].finding != CheckFinding::Unknown).then_some(members)
+        })
+        .await;
         let findings = [corrupt, healthy, absent].map(|id| members[id as usize - 1].finding);
         assert_eq!(findings, [CheckFinding::Different, CheckFinding::Different, CheckFinding::Unknown]);
     }

@@ -14,7 +14,9 @@ use d_engine_tests::wait;
 const ATTEMPT: Duration = Duration::from_secs(5);
 
 fn shape() -> Shape {
-    Shape { network: Some(PrivateNetwork::lay(3)), ..Shape::default() }
+    // The time to detect a stalled link grows with the lease. With a shorter one, a busy machine misses heartbeats.
+    let lease = Some(Duration::from_millis(600));
+    Shape { network: Some(PrivateNetwork::lay(3)), lease, ..Shape::default() }
 }
 
 /// Starts members that know each other and themselves by name, and waits until each has saved all addresses.
@@ -48,7 +50,7 @@ fn cluster_fails_over_and_restarts_while_dns_is_down() {
         cluster.kill_all();
         cluster.start_all().await;
         write(&cluster, "after", "a restart").await;
-        assert!(cluster.node(leader).output().contains("listening on its last known address"));
+        cluster.node(leader).until_logged("listening on its last known address").await;
     });
 }
 
@@ -178,9 +180,7 @@ fn new_leader_commits_small_writes_although_every_link_loses_large_packets() {
 #[test]
 fn large_write_is_forwarded_over_a_slow_link() {
     network::inside(|| async {
-        // With a long lease, heartbeats count as answered on a busy machine too.
-        let extra = "[raft.read_consistency]\nlease_duration_ms = 600\n".to_owned();
-        let shape = Shape { extra, ..shape() };
+        let shape = shape();
         shape.network.as_ref().unwrap().queue_at_senders();
         let cluster = Cluster::start_with(shape).await;
         if !cluster.network().unwrap().can_throttle() {
@@ -209,9 +209,7 @@ async fn request_forwarded_to_a_paused_leader_does_not_wait_for_its_deadline() {
 #[test]
 fn leader_that_cannot_replicate_and_has_no_successor_is_not_ready() {
     network::inside(|| async {
-        // With a long lease, heartbeats count as answered on a busy machine too.
-        let extra = "[raft.read_consistency]\nlease_duration_ms = 600\n".to_owned();
-        let mut cluster = Cluster::start_with(Shape { extra, ..shape() }).await;
+        let mut cluster = Cluster::start_with(shape()).await;
         cluster.node_mut(3).kill();
         cluster.network().unwrap().lose_large_packets(1, true);
         let client = cluster.client(Duration::from_secs(1));

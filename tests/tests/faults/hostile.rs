@@ -192,6 +192,8 @@ async fn call(address: SocketAddr, method: &str, body: Bytes, cut: bool) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn thousands_of_idle_connections_are_served_or_refused_and_leave_the_rest_alone() {
     const WANTED: usize = 5_000;
+    /// Fits into the listen queue. If that overflows, the kernel can drop a connection that the client takes for open.
+    const BATCH: usize = 120;
     let count = WANTED.min(raise_open_files_limit() - FILES_OF_THIS_TEST);
     let room = count * 4 / 5;
     let extra = format!("{PATIENT}[network]\nconnections_max = {room}\n");
@@ -204,8 +206,17 @@ async fn thousands_of_idle_connections_are_served_or_refused_and_leave_the_rest_
     let settled = || async { Figures::of(leader).await.filter(|now| now.connections == 8) };
     let before = wait::until("only the lasting connections", wait::PATIENCE, settled).await;
 
+    let total_before = before.connections + before.refused;
+    let counted = |opened: usize| {
+        wait::until("every connection to be served or refused", wait::PATIENCE, move || async move {
+            Figures::of(leader).await.filter(|now| now.connections + now.refused == total_before + opened)
+        })
+    };
     let mut idle = Vec::with_capacity(count);
     for number in 0..count {
+        if number % BATCH == 0 {
+            counted(number).await;
+        }
         let mut stream = TcpStream::connect(leader.address).await.unwrap();
         if number % 2 == 0 {
             // A refused connection may be closed by now.
@@ -213,11 +224,7 @@ async fn thousands_of_idle_connections_are_served_or_refused_and_leave_the_rest_
         }
         idle.push(stream);
     }
-    let during = wait::until("every connection to be served or refused", wait::PATIENCE, || async {
-        let now = Figures::of(leader).await?;
-        (now.connections + now.refused == before.connections + before.refused + count).then_some(now)
-    })
-    .await;
+    let during = counted(count).await;
     assert_eq!(during.connections, room);
     wait::until("what was refused to be closed, and nothing else", wait::PATIENCE, || async {
         (idle.iter().filter(|stream| is_closed(stream)).count() == during.refused).then_some(())

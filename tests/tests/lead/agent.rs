@@ -58,6 +58,10 @@ impl Agent {
         command.args(["--endpoints", &cluster.addresses().join(",")]);
         // The interval is also the timeout of a check, which has to start a shell.
         command.args(["--check-command", r#"test -e "$ABLE""#, "--check-interval", "2s", "--check-failures", "2"]);
+        // With the default TTL, a stall of two seconds would demote the application.
+        if !options.contains(&"--ttl") {
+            command.args(["--ttl", "1h"]);
+        }
         command.args(["--hook", hook]).args(options).env("ABLE", &able).env("HISTORY", &history);
         let process = Process::start(command, &file("log"));
         Self { process, address, able, history }
@@ -104,7 +108,7 @@ async fn an_agent_leads_while_its_application_works_and_tells_the_hook_of_each_c
     let directory = tempfile::tempdir().unwrap();
     let mut one = Agent::start(&cluster, &directory, 1, TELL, &[]);
     let first = one.leads().await;
-    let client = Client::builder().endpoints(cluster.addresses()).build().unwrap();
+    let client = cluster.client(PATIENCE);
     let election = client.election(ELECTION);
     let said = wait::until("the address to be known", PATIENCE, || async {
         election.leader().await.unwrap().filter(|leader| !leader.value.is_empty())
@@ -112,7 +116,7 @@ async fn an_agent_leads_while_its_application_works_and_tells_the_hook_of_each_c
     let said = said.await;
     assert_eq!((&said.value[..], said.token), (&b"app-1:80"[..], first));
 
-    let two = Agent::start(&cluster, &directory, 2, TELL, &[]);
+    let two = Agent::start(&cluster, &directory, 2, TELL, &["--ttl", "8s"]);
     two.answers("/replica", 200).await;
     two.answers("/primary", 503).await;
     one.answers("/replica", 503).await;
@@ -147,7 +151,7 @@ async fn an_agent_leads_while_its_application_works_and_tells_the_hook_of_each_c
 async fn an_agent_that_cannot_reach_the_cluster_does_not_lead_until_that_is_back() {
     let mut cluster = Cluster::start(1).await;
     let directory = tempfile::tempdir().unwrap();
-    let agent = Agent::start(&cluster, &directory, 1, TELL, &["--ttl", "2s"]);
+    let agent = Agent::start(&cluster, &directory, 1, TELL, &["--ttl", "8s"]);
     let first = agent.leads().await;
     let client = Client::builder().endpoints(cluster.addresses()).build().unwrap();
     cluster.node_mut(1).process().pause();
@@ -268,7 +272,7 @@ const PROMOTES_SLOWLY: &str = r#"
 async fn no_process_of_a_stopped_hook_is_left_when_the_successor_leads() {
     let cluster = Cluster::start(1).await;
     let directory = tempfile::tempdir().unwrap();
-    let one = Agent::start(&cluster, &directory, 1, PROMOTES_SLOWLY, &["--hook-timeout", "1h", "--ttl", "1h"]);
+    let one = Agent::start(&cluster, &directory, 1, PROMOTES_SLOWLY, &["--hook-timeout", "1h"]);
     let promotion = one.promotion().await;
     assert!(promotion.exists());
     std::fs::remove_file(&one.able).unwrap();
@@ -311,7 +315,7 @@ async fn a_process_that_the_agent_may_not_kill_does_not_prevent_the_demotion() {
     let (cluster, directory) = (Cluster::start(1).await, tempfile::tempdir().unwrap());
     let mut command = bound_to_this_thread(Path::new("setpriv"));
     command.args(no_kill).arg(built("d-engine-lead"));
-    let agent = Agent::start_by(command, &cluster, &directory, 1, hook, &["--hook-timeout", "1h", "--ttl", "1h"]);
+    let agent = Agent::start_by(command, &cluster, &directory, 1, hook, &["--hook-timeout", "1h"]);
     std::fs::write(&agent.able, "").unwrap();
     let daemon = agent.promotion().await;
     std::fs::remove_file(&agent.able).unwrap();
@@ -345,11 +349,11 @@ async fn until_published(client: &Client, address: &str) {
 async fn a_restarted_agent_withdraws_its_address_before_it_demotes_the_application() {
     let cluster = Cluster::start(1).await;
     let (client, directory) = (cluster.client(PATIENCE), tempfile::tempdir().unwrap());
-    let mut killed = Agent::start(&cluster, &directory, 1, TELL, &["--ttl", "1h"]);
+    let mut killed = Agent::start(&cluster, &directory, 1, TELL, &[]);
     until_published(&client, "app-1:80").await;
     killed.process.kill();
     let before = killed.history();
-    let restarted = Agent::start(&cluster, &directory, 1, TELL, &["--ttl", "1h", "--demote-delay", "1h"]);
+    let restarted = Agent::start(&cluster, &directory, 1, TELL, &["--demote-delay", "1h"]);
     until_published(&client, "").await;
     restarted.answers("/primary", 503).await;
     assert_eq!(restarted.history(), before);
@@ -362,10 +366,10 @@ async fn a_requested_failover_needs_a_standby_and_waits_for_the_primary() {
     let endpoints = cluster.addresses().join(",");
     let failover = ["failover", ELECTION, "--endpoints", &endpoints];
     assert!(refused(&failover).contains("has no leader"));
-    let one = Agent::start(&cluster, &directory, 1, TELL, &["--ttl", "1h"]);
+    let one = Agent::start(&cluster, &directory, 1, TELL, &[]);
     let first = one.leads().await;
     assert!(refused(&failover).contains("no healthy standby"));
-    let two = Agent::start(&cluster, &directory, 2, TELL, &["--ttl", "1h"]);
+    let two = Agent::start(&cluster, &directory, 2, TELL, &[]);
     wait::until("a standby", PATIENCE, || async { client.lock(ELECTION).status().await.unwrap().waiters.pop() }).await;
 
     let output = Command::new(built("d-engine-lead")).args(failover).output().unwrap();
@@ -385,20 +389,20 @@ async fn a_requested_failover_needs_a_standby_and_waits_for_the_primary() {
 async fn a_requested_failover_fails_if_the_old_primary_is_elected_again() {
     let cluster = Cluster::start(1).await;
     let (client, directory) = (cluster.client(PATIENCE), tempfile::tempdir().unwrap());
-    let _one = Agent::start(&cluster, &directory, 1, TELL, &["--ttl", "1h"]);
+    let _one = Agent::start(&cluster, &directory, 1, TELL, &[]);
     until_published(&client, "app-1:80").await;
-    let _two = Agent::start(&cluster, &directory, 2, r#"test "$D_ENGINE_ROLE" = replica"#, &["--ttl", "1h"]);
+    let _two = Agent::start(&cluster, &directory, 2, r#"test "$D_ENGINE_ROLE" = replica"#, &[]);
     wait::until("a standby", PATIENCE, || async { client.lock(ELECTION).status().await.unwrap().waiters.pop() }).await;
     let said = refused(&["failover", ELECTION, "--endpoints", &cluster.addresses().join(",")]);
     assert!(said.contains("app-1:80 is the primary again"), "{said}");
 }
 
-/// With this TTL, the end of the lease cannot be what demotes the application.
+/// With a TTL of an hour, the end of the lease cannot be what demotes the application.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_primary_steps_down_and_exits_after_a_restore() {
     let mut cluster = Cluster::start(1).await;
     let (backup, directory) = (cluster.back_up(), tempfile::tempdir().unwrap());
-    let mut agent = Agent::start(&cluster, &directory, 1, TELL, &["--ttl", "1h"]);
+    let mut agent = Agent::start(&cluster, &directory, 1, TELL, &[]);
     let token = agent.leads().await;
     agent.logs("the replica is active").await;
     cluster.restore(&backup).await;
@@ -422,7 +426,7 @@ async fn a_primary_steps_down_without_its_permission_and_notices_a_deletion_afte
     run("role grant-permission app readwrite elections/app/ --prefix");
     run("user add app --new-password-file password --role app");
     run("auth enable");
-    let agent = Agent::start(&cluster, &directory, 1, TELL, &["--ttl", "1h", "--user", "app:secret-1"]);
+    let agent = Agent::start(&cluster, &directory, 1, TELL, &["--user", "app:secret-1"]);
     agent.logs("the replica is active").await;
     run("--user root:secret-1 user revoke-role app app");
     agent.answers("/replica", 200).await;

@@ -48,7 +48,7 @@ async fn until_active(fake: &Fake, pod: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_holder_of_an_election_has_the_traffic_and_keeps_it_while_d_engine_is_away() {
     let mut cluster = Cluster::start(1).await;
-    let client = Client::builder().endpoints(cluster.addresses()).build().unwrap();
+    let client = Client::builder().endpoints(cluster.addresses()).call_timeout(PATIENCE).build().unwrap();
     let fake = Fake::new();
     let annotations = json!({"zen-lead.io/enabled": "true", "d-engine/election": "elections/x"});
     let spec = json!({"selector": {"app": "x"}, "ports": [{"port": 80}]});

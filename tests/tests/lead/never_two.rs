@@ -88,10 +88,14 @@ fn of_replicas_that_die_or_stand_still_or_are_cut_off_two_never_lead() {
         let over = Arc::new(AtomicBool::new(false));
         let witnesses: Vec<_> = (1..=3).map(|id| witness(id, &over)).collect();
 
-        let mut leaders = 1;
-        let mut active = wait::until("a first answer", PATIENCE, || answering(service)).await;
+        // On a busy machine, the primary also changes without a fault.
+        let current =
+            || wait::until("a primary with the traffic", PATIENCE, || async { claim(answering(service).await?).await });
+        let mut claims = Vec::new();
         for fault in ["dies", "stands still", "is cut off"] {
-            let token = wait::until("its claim", PATIENCE, || primary(agent_address(active))).await;
+            let before = current().await;
+            let (active, token) = (before.replica, before.token);
+            claims.push(before);
             let machine = replicas.iter_mut().find(|machine| machine.id == active).unwrap();
             let began = Instant::now();
             match fault {
@@ -133,10 +137,10 @@ fn of_replicas_that_die_or_stand_still_or_are_cut_off_two_never_lead() {
                 matches!(http::get(address, "/replica").await, Ok((200, _))).then_some(())
             })
             .await;
-            (active, leaders) = (next, leaders + 1);
         }
         // The witnesses may not have seen the last leader yet.
-        let mut claims = vec![wait::until("the last claim", PATIENCE, || claim(active)).await];
+        claims.push(current().await);
+        let leaders = claims.len();
         over.store(true, Ordering::Relaxed);
         for witness in witnesses {
             claims.extend(witness.await.unwrap());

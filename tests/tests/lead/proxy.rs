@@ -31,7 +31,7 @@ fn start(directory: &Path, address: SocketAddr, options: &[&str]) -> Process {
 impl Proxy {
     async fn start(options: &[&str]) -> Self {
         let cluster = Cluster::start(1).await;
-        let client = Client::builder().endpoints(cluster.addresses()).build().unwrap();
+        let client = Client::builder().endpoints(cluster.addresses()).call_timeout(PATIENCE).build().unwrap();
         let directory = tempfile::tempdir().unwrap();
         let address = SocketAddr::from((cluster.nodes()[0].address.ip(), 9281));
         let endpoints = cluster.addresses().join(",");

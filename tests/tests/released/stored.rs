@@ -159,8 +159,8 @@ async fn a_directory_that_was_upgraded_before_opens_whole() {
 /// A member of the first release could not apply the requests of etcd's clients, so each member is asked for its version.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_of_the_first_release_serves_the_clients_of_etcd_once_every_member_has_answered() {
-    let mut cluster = Cluster::prepare(Shape { nodes: 2, ..Shape::default() }).await;
-    cluster.node(1).write_config(&[(1, cluster.node(1).address)], "");
+    let mut cluster = Cluster::prepare(Shape { nodes: 2, ..Shape::stable() }).await;
+    cluster.node(1).write_config(&[(1, cluster.node(1).address)], &Shape::stable().extra);
     cluster.node(2).joins();
     Release::named(FIRST).unpack(&directory("Segments"), &cluster.node(1).data());
     cluster.start_all().await;
