@@ -104,7 +104,9 @@ impl Engine {
     pub(in crate::engine) fn audited_command(&self, command: &Command) -> Option<Box<Event>> {
         let audit = self.inner.audit.get()?;
         let is_own = matches!(command, Command::Tick(_) | Command::StateCheck(_) | Command::LeaseRenewals(_));
-        if is_own {
+        // `accept_plans` proposes this in a new cluster. It compacts nothing, and no client has requested it.
+        let accepts_plans = matches!(command, Command::Forget(forget) if forget.raise && forget.before == 0);
+        if is_own || accepts_plans {
             return None;
         }
         let scope = if matches!(command, Command::Access(_)) { AuditScope::Changes } else { AuditScope::Writes };
