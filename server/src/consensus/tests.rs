@@ -26,7 +26,7 @@ use tokio_stream::wrappers::TcpListenerStream;
 
 use super::*;
 use crate::clock::Moment;
-use crate::cluster::{PATIENCE, consensus_config, listen, member, until, within};
+use crate::cluster::{PATIENCE, consensus_config, listen, member, poll_pause, until, until_some, within};
 use crate::config::RaftNodeConfig;
 use crate::engine::{CustomEngine, ReadPolicy};
 use crate::log_reader::read_log;
@@ -243,7 +243,7 @@ impl Cluster {
     }
 
     async fn start_stable(voters: usize) -> Self {
-        Self::start_with(&vec![STABLE; voters], voters).await
+        Self::start_with(&vec![STABLE; voters], voters).await.formed().await
     }
 
     async fn start_with_learners(voters: usize, learners: usize) -> Self {
@@ -268,15 +268,21 @@ impl Cluster {
     async fn leader(&self) -> &Node {
         // It leads a moment before it says who leads.
         let leads = |node: &&Node| node.consensus.is_leader() && node.consensus.leader().is_some();
-        let deadline = tokio::time::Instant::now() + PATIENCE;
-        let mut checks = tokio::time::interval(Duration::from_millis(1));
-        loop {
-            if let Some(leader) = self.nodes.iter().find(leads) {
-                return leader;
-            }
-            assert!(tokio::time::Instant::now() < deadline, "no leader");
-            checks.tick().await;
+        until_some("a leader", || self.nodes.iter().find(leads)).await
+    }
+
+    /// Waits until every node has confirmed a read, so it knows the leader and has applied the membership. A quorum is
+    /// enough for there to be a leader.
+    async fn formed(self) -> Self {
+        for node in &self.nodes {
+            within(async {
+                while node.consensus.leader().is_none() || node.consensus.confirm_read().await.is_err() {
+                    poll_pause().await;
+                }
+            })
+            .await;
         }
+        self
     }
 
     /// Proposes a command to the current leader until one acknowledges it. If leadership moves meanwhile, it may be
@@ -286,7 +292,7 @@ impl Cluster {
         while let Err(error) = within(self.leader().await.consensus.propose(command.clone())).await {
             let moved = matches!(error, ProposeError::NotLeader | ProposeError::LeadershipLost);
             assert!(moved && tokio::time::Instant::now() < deadline, "{error}");
-            tokio::task::yield_now().await;
+            poll_pause().await;
         }
     }
 }
@@ -309,7 +315,7 @@ async fn start_on<E: StorageEngine + 'static>(logs: &[Arc<E>], timings: &[Timing
 /// The runtime has one thread, that of the test.
 #[tokio::test]
 async fn commands_that_may_block_do_not_hold_up_other_tasks() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::start_stable(1).await;
     let leader = cluster.leader().await;
     let applied_by = within(leader.consensus.propose(Bytes::from_static(MAY_BLOCK))).await.unwrap();
     assert_ne!(applied_by, format!("{:?}", std::thread::current().id()));
@@ -504,7 +510,7 @@ async fn another_nodes_directory_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn proposals_past_the_bound_are_refused_at_once() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::start_stable(1).await;
     let leader = cluster.leader().await;
     let refused = leader.consensus.propose(Bytes::from(vec![0; 1 << 20])).await.unwrap_err();
     assert_eq!(refused, ProposeError::Overloaded { pending_bytes_max: 1 << 20 });

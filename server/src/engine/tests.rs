@@ -20,8 +20,10 @@ use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
 use super::*;
-use crate::cluster::{PATIENCE, consensus_config, listen, member, until, within};
-use crate::config::RaftNodeConfig;
+use crate::cluster::{
+    PATIENCE, consensus_config, engine_config as config, listen, member, poll_pause, stable_config, until,
+    until_plans_are_accepted, until_some, within,
+};
 use crate::services::serve;
 use crate::state_machine::{StateMachine, StoreTime};
 use crate::storage::MemoryStorageEngine;
@@ -39,17 +41,6 @@ struct Node {
 }
 
 struct Cluster(Vec<Node>);
-
-fn config() -> EngineConfig {
-    EngineConfig {
-        read_policy: ReadPolicy { default: Consistency::Linearizable, allow_client_override: true },
-        watches_enabled: true,
-        leases_enabled: true,
-        history_retention: None,
-        check_interval: None,
-        data_directories: Vec::new(),
-    }
-}
 
 impl Cluster {
     async fn start(nodes: usize) -> Self {
@@ -79,12 +70,7 @@ impl Cluster {
         for (listener, id) in listeners.into_iter().zip(1..) {
             let directory = tempfile::tempdir().unwrap();
             let kv = Arc::new(KvStateMachine::open(&directory.path().join("state")).unwrap());
-            // Long timeouts: a busy machine must not depose the leader. Nothing waits for a lease to end: the first
-            // election needs none, and a leader that hands over gives its own up.
-            let mut node_config = RaftNodeConfig::default();
-            node_config.raft.read_consistency.lease_duration = Duration::from_secs(10);
-            node_config.raft.election.heartbeat_interval = Some(Duration::from_secs(1));
-            node_config.network.call_timeout = PATIENCE;
+            let node_config = stable_config();
             let consensus_config = consensus_config(id, &members, &node_config, directory.path());
             let address = consensus_config.client_address.clone();
             let metrics = Arc::new(Metrics::new());
@@ -106,23 +92,18 @@ impl Cluster {
         Self(started)
     }
 
-    /// The leader, once it serves, and the others, once they know it.
+    /// The leader, once it serves, and the others, once they know it and have joined.
     async fn roles(&self) -> (&Node, Vec<&Node>) {
-        let leading = async {
-            loop {
-                let leads = |node: &&Node| node.engine.is_leader() && node.engine.consensus().store_time().is_some();
-                match self.0.iter().find(leads) {
-                    Some(leader) => return leader,
-                    None => tokio::task::yield_now().await,
-                }
-            }
-        };
-        let leader = within(leading).await;
+        let leads = |node: &&Node| node.engine.is_leader() && node.engine.consensus().store_time().is_some();
+        let leader = until_some("a leader", || self.0.iter().find(leads)).await;
+        until_plans_are_accepted(&leader.kv).await;
         let id = leader.engine.consensus().node_id();
         let followers: Vec<_> = self.0.iter().filter(|node| node.engine.consensus().node_id() != id).collect();
         for follower in &followers {
             let mut known = follower.engine.consensus().leader_changes();
-            within(known.wait_for(Option::is_some)).await.unwrap();
+            within(known.wait_for(|known| known.is_some_and(|known| known.leader_id == id.get()))).await.unwrap();
+            until_plans_are_accepted(&follower.kv).await;
+            within(follower.engine.until_joined()).await;
         }
         (leader, followers)
     }
@@ -359,10 +340,10 @@ async fn renew(leader: &Node, lease: LeaseId) -> Result<bool, EngineError> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_entry_ends_a_lease_that_was_renewed_in_memory() {
-    const TTL: Duration = Duration::from_secs(1);
+    const TTL: Duration = Duration::from_secs(3);
     let cluster = Cluster::start(1).await;
     let (leader, _) = cluster.roles().await;
-    let lease = leader.grant(1000).await;
+    let lease = leader.grant(3000).await;
     leader.engine.put(v1::PutRequest { lease: lease.get(), ..put("k") }, soon()).await.unwrap();
     let (mut renewed, mut remembered) = (Instant::now(), 0);
     let end = leader.now().after(4 * TTL);
@@ -375,6 +356,7 @@ async fn no_entry_ends_a_lease_that_was_renewed_in_memory() {
                 // Entries advance the store time past the deadline that the log knows.
                 while renewed.elapsed() < TTL / 4 {
                     leader.put("other").await;
+                    poll_pause().await;
                 }
                 leader.get("k", Consistency::Lease).await.is_some()
             }
@@ -458,7 +440,12 @@ async fn compaction_by_age_removes_only_what_is_older() {
     assert_eq!(code(compact(None).await), Some(ErrorCode::InvalidArgument));
     let kept = compact(Some(Target::OlderThanMs(LONG_MS))).await.unwrap();
     assert_eq!(kept.compacted_revision, leader.kv.current().compacted().get(), "nothing is that old");
-    within(async { while compact(Some(Target::OlderThanMs(1))).await.unwrap().compacted_revision < 3 {} }).await;
+    within(async {
+        while compact(Some(Target::OlderThanMs(1))).await.unwrap().compacted_revision < 3 {
+            poll_pause().await;
+        }
+    })
+    .await;
 
     let read = v1::ReadOptions { revision: 2, ..Default::default() };
     let get = v1::GetRequest { key: "a".into(), read: Some(read) };
@@ -501,7 +488,7 @@ async fn a_node_makes_one_backup_at_a_time() {
     let copy = data.path().join(BACKUP_DIRECTORY);
     let next = within(async {
         loop {
-            tokio::task::yield_now().await;
+            poll_pause().await;
             if !copy.exists()
                 && let Ok(next) = leader.engine.backup().await
             {

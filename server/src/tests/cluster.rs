@@ -13,6 +13,7 @@ use tokio::net::TcpListener;
 
 use crate::config::RaftNodeConfig;
 use crate::consensus::{ConsensusConfig, SnapshotPolicy};
+use crate::engine::{EngineConfig, ReadPolicy};
 use crate::state_machine::kv::KvStateMachine;
 use crate::state_machine::{AppliedState, CommittedEntry, StateMachine};
 use crate::storage::{LogPosition, StorageError};
@@ -26,12 +27,51 @@ pub(crate) async fn within<T>(future: impl Future<Output = T>) -> T {
 
 /// Waits until something holds that nothing announces.
 pub(crate) async fn until(what: &str, holds: impl Fn() -> bool) {
-    let waiting = async {
-        while !holds() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
+    until_some(what, || holds().then_some(())).await;
+}
+
+/// Polls `find` until it returns a value.
+pub(crate) async fn until_some<T>(what: &str, find: impl Fn() -> Option<T>) -> T {
+    let deadline = tokio::time::Instant::now() + PATIENCE;
+    loop {
+        if let Some(found) = find() {
+            return found;
         }
-    };
-    tokio::time::timeout(PATIENCE, waiting).await.expect(what);
+        assert!(tokio::time::Instant::now() < deadline, "timed out: {what}");
+        poll_pause().await;
+    }
+}
+
+/// The pause between two polls. Spinning would take the processor from the nodes that the test waits for.
+pub(crate) async fn poll_pause() {
+    tokio::time::sleep_until(tokio::time::Instant::now() + Duration::from_millis(1)).await;
+}
+
+/// Waits for the entry that a new cluster proposes by itself, which would otherwise land among those of the test.
+pub(crate) async fn until_plans_are_accepted(kv: &KvStateMachine) {
+    until("the new cluster accepts plans", || kv.current().state().newer_commands).await;
+}
+
+/// Long timeouts: a busy machine must not depose the leader. Nothing waits for a lease to end: the first election needs
+/// none, and a leader that transfers leadership gives its own up.
+pub(crate) fn stable_config() -> RaftNodeConfig {
+    let mut config = RaftNodeConfig::default();
+    config.raft.read_consistency.lease_duration = Duration::from_secs(10);
+    config.raft.election.heartbeat_interval = Some(Duration::from_secs(1));
+    config.network.call_timeout = PATIENCE;
+    config
+}
+
+/// An engine with watches and leases, and without periodic compactions or checks.
+pub(crate) fn engine_config() -> EngineConfig {
+    EngineConfig {
+        read_policy: ReadPolicy { default: v1::Consistency::Linearizable, allow_client_override: true },
+        watches_enabled: true,
+        leases_enabled: true,
+        history_retention: None,
+        check_interval: None,
+        data_directories: Vec::new(),
+    }
 }
 
 /// Listens on a free port. On Linux it has a loopback address of its own, so that no other test gets the port of a node

@@ -67,7 +67,7 @@ impl Drop for Opened<'_> {
 async fn start(nodes: usize) -> (Cluster, Vec<Arc<Stalling>>) {
     let disks: Vec<Arc<Stalling>> = (0..nodes).map(|_| Arc::default()).collect();
     let nodes = start_on(&disks, &vec![STABLE; nodes], nodes).await;
-    (Cluster { nodes, engines: vec![] }, disks)
+    (Cluster { nodes, engines: vec![] }.formed().await, disks)
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -19,7 +19,7 @@ struct Leader {
 
 impl Leader {
     async fn start() -> Self {
-        let cluster = Cluster::start(1).await;
+        let cluster = Cluster::start_stable(1).await;
         cluster.leader().await;
         let gone = Arc::new(Notify::new());
         let handler = move |call: Bytes, _| -> futures_util::future::BoxFuture<'static, Bytes> {

@@ -28,7 +28,7 @@ async fn answers(gathering: &Gathering, count: usize) -> Vec<(u64, Answer)> {
 
 #[tokio::test]
 async fn a_group_is_applied_in_its_order_and_each_command_has_its_own_answer() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::start_stable(1).await;
     let leader = cluster.leader().await;
     let gathering = Gathering::default();
     leader.consensus.propose_all(group(&[(1, b"a"), (2, b"b")]), &gathering);
@@ -41,7 +41,7 @@ async fn a_group_is_applied_in_its_order_and_each_command_has_its_own_answer() {
 
 #[tokio::test]
 async fn only_a_queued_proposal_can_be_withdrawn() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::start_stable(1).await;
     let leader = cluster.leader().await;
     let gathering = Gathering::default();
     leader.consensus.propose_all(group(&[(1, b"a"), (2, b"b"), (3, b"c")]), &gathering);
@@ -55,7 +55,7 @@ async fn only_a_queued_proposal_can_be_withdrawn() {
 
 #[tokio::test]
 async fn nothing_is_proposed_for_a_caller_that_is_gone() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::start_stable(1).await;
     let leader = cluster.leader().await;
     let gathering = Gathering::default();
     leader.consensus.propose_all(group(&[(1, b"a"), (2, b"b")]), &gathering);
@@ -67,7 +67,7 @@ async fn nothing_is_proposed_for_a_caller_that_is_gone() {
 
 #[tokio::test]
 async fn the_answers_to_a_caller_that_is_gone_are_given_to_nobody_else() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::start_stable(1).await;
     let leader = cluster.leader().await;
     let (gone, other) = (Gathering::default(), Gathering::default());
     leader.consensus.propose_all(group(&[(1, b"a"), (2, b"b")]), &gone);
@@ -84,7 +84,7 @@ async fn the_answers_to_a_caller_that_is_gone_are_given_to_nobody_else() {
 async fn a_refused_command_does_not_affect_the_others_of_its_group() {
     static LARGE: [u8; 500 << 10] = [0; 500 << 10];
     static TOO_LARGE: [u8; crate::limits::COMMAND_BYTES_MAX + 1] = [0; crate::limits::COMMAND_BYTES_MAX + 1];
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::start_stable(1).await;
     let leader = cluster.leader().await;
     let gathering = Gathering::default();
     let commands = group(&[(1, &TOO_LARGE), (2, &LARGE), (3, b"small"), (4, &LARGE), (5, &LARGE), (6, b"small")]);
@@ -118,7 +118,7 @@ async fn a_group_is_refused_by_a_node_that_does_not_lead() {
 
 #[tokio::test]
 async fn a_group_that_a_node_took_before_it_stopped_is_answered() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::start_stable(1).await;
     let leader = cluster.leader().await;
     let gathering = Gathering::default();
     leader.consensus.stop().await;

@@ -63,7 +63,7 @@ async fn change(cluster: &Cluster, change: MemberChange) -> Result<(), ChangeErr
             made => return made,
         }
         assert!(tokio::time::Instant::now() < deadline, "nobody makes the change");
-        tokio::task::yield_now().await;
+        poll_pause().await;
     }
 }
 
@@ -122,11 +122,14 @@ async fn a_leader_without_a_quorum_reports_no_change_as_made_and_no_member_as_un
 
 #[tokio::test(flavor = "multi_thread")]
 async fn harmful_membership_changes_and_transfers_are_refused_with_the_reason() {
-    let mut cluster = Cluster::start_stable(3).await;
+    // The test waits for three liveness timeouts, which derive from this.
+    let timings = Timings { election_max: Duration::from_millis(4500), ..STABLE };
+    let mut cluster = Cluster::start_with(&[timings; 3], 3).await.formed().await;
     let leader = cluster.leader().await.consensus.clone();
     let refused = leader.change_members(MemberChange::Remove(NodeId(7)), false).await.unwrap_err();
     assert_eq!(refused, ChangeError::NoMember { id: NodeId(7) });
-    let nowhere = MemberChange::Add { peer_address: "127.0.0.1:1".into(), promotable: true };
+    let closed = listen().await.local_addr().unwrap().to_string();
+    let nowhere = MemberChange::Add { peer_address: closed, promotable: true };
     let refused = within(leader.change_members(nowhere, false)).await.unwrap_err();
     assert!(matches!(refused, ChangeError::Unreachable { .. }), "{refused}");
     let follower = cluster.nodes.iter().find(|node| node.consensus.node_id() != leader.node_id()).unwrap();
@@ -150,11 +153,13 @@ async fn harmful_membership_changes_and_transfers_are_refused_with_the_reason() 
     let live = cluster.nodes.iter().map(|node| node.consensus.node_id()).find(|id| *id != leader.node_id()).unwrap();
     let needed = ChangeError::QuorumAtRisk { voters: 2, live: 1, needed: 2 };
     // Nobody counts as silent before two election timeouts have passed.
-    let _ = tokio::time::timeout(STABLE.liveness_timeout() + STABLE.heartbeat, std::future::pending::<()>()).await;
-    let refused = leader.transfer_leadership(Some(dead_id)).await.unwrap_err();
-    assert_eq!(refused, TransferError::NotReady { id: dead_id, behind: None });
-    let refused = within(leader.change_members(MemberChange::Remove(live), false)).await.unwrap_err();
-    assert_eq!(refused, needed);
+    let _ = tokio::time::timeout(timings.liveness_timeout() + timings.heartbeat, std::future::pending::<()>()).await;
+    let (transfer, removal) = tokio::join!(
+        leader.transfer_leadership(Some(dead_id)),
+        within(leader.change_members(MemberChange::Remove(live), false)),
+    );
+    assert_eq!(transfer.unwrap_err(), TransferError::NotReady { id: dead_id, behind: None });
+    assert_eq!(removal.unwrap_err(), needed);
     let refused = within(leader.change_members(MemberChange::Demote(live), false)).await.unwrap_err();
     assert_eq!(refused, needed);
     assert_eq!(voters(cluster.leader().await).len(), 3, "nothing was changed");
@@ -205,7 +210,7 @@ async fn a_member_that_moved_is_found_and_the_membership_says_where_it_is() {
 /// The leader begins to send it to the member's old address.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_moved_gets_the_snapshot_that_it_needs() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start(3).await.formed().await;
     let leader = cluster.leader().await.consensus.node_id();
     // It finds the others by what its log says of them.
     cluster.write(&Bytes::from_static(b"all are there")).await;
@@ -263,7 +268,7 @@ async fn both_members_of_a_cluster_find_each_other_after_both_have_moved() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_replays_the_log_of_a_lost_directory_does_not_campaign() {
     let (mut cluster, initial) = founder().await;
-    within(cluster.nodes[0].consensus.propose(Bytes::from_static(b"x"))).await.unwrap();
+    cluster.write(&Bytes::from_static(b"x")).await;
     cluster.nodes.remove(0).stop().await;
     let engine = cluster.engines.remove(0);
     let identity = engine.state().unwrap().identity.unwrap();
@@ -290,7 +295,7 @@ async fn a_node_that_replays_the_log_of_a_lost_directory_does_not_campaign() {
 /// No other node is there to tell it that it lost its disk. Only the incarnation in the messages keeps it from voting.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_that_lost_its_disk_neither_votes_nor_acknowledges_as_its_former_self() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start(3).await.formed().await;
     cluster.write(&Bytes::from_static(b"x")).await;
     let initial = cluster.members();
     for node in cluster.nodes.drain(..) {

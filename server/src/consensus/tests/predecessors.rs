@@ -24,10 +24,9 @@ impl Follower {
     }
 
     async fn of(cluster: Cluster) -> Self {
-        let leader = cluster.leader().await;
-        let info = leader.consensus.leader().unwrap();
+        let info = until_some("a leader", || cluster.nodes[0].consensus.leader()).await;
+        let leader = &cluster.nodes[info.leader_id as usize - 1];
         let follower = &cluster.nodes[info.leader_id as usize % 3];
-        within(follower.consensus.leader_changes().wait_for(Option::is_some)).await.unwrap();
         let (_, to_leader) = reach(&cluster, leader).await;
         let (client, route) = reach(&cluster, follower).await;
         let route = v1::Route { from: to_leader.to, from_incarnation: to_leader.to_incarnation, ..route };
@@ -94,7 +93,7 @@ async fn a_former_leader_is_never_told_that_its_id_leads_in_a_later_term() {
 /// As after the leader's disk was rolled back: the other follower knows nothing of the later term.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_steps_down_for_a_member_that_followed_its_id_in_a_later_term() {
-    let mut follower = Follower::of(Cluster::start_with(&[TIMINGS; 3], 3).await).await;
+    let mut follower = Follower::of(Cluster::start(3).await.formed().await).await;
     let later = v1::Vote { term: follower.leader.term + 5, ..follower.leader };
     let [appended, ..] = follower.lead(follower.route, later).await;
     appended.unwrap();

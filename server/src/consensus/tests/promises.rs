@@ -43,7 +43,7 @@ fn begin(route: v1::Route, manifest: &v1::SnapshotManifest) -> v1::SnapshotReque
 
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshot_of_another_state_machine_is_rejected() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::start_stable(1).await;
     let (mut peer, route) = reach(&cluster, cluster.leader().await).await;
     let mut request = begin(route, &v1::SnapshotManifest { term: 99, index: 100, ..Default::default() });
     let Some(v1::snapshot_request::Part::Begin(begin)) = &mut request.part else { panic!("{request:?}") };
@@ -56,7 +56,7 @@ async fn snapshot_of_another_state_machine_is_rejected() {
 /// A snapshot is sent again if the answer was lost.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_that_is_sent_again_still_updates_the_vote() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::start_stable(1).await;
     let node = cluster.leader().await;
     within(node.consensus.propose(Bytes::from_static(b"x"))).await.unwrap();
     let LogPosition { term, index } = node.list.applied().position.unwrap();
@@ -74,7 +74,7 @@ async fn a_snapshot_that_is_sent_again_still_updates_the_vote() {
 #[tokio::test]
 async fn a_node_whose_disk_has_no_room_for_a_snapshot_says_so_once() {
     let (logged, _logging) = read_log();
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::start_stable(1).await;
     let (mut peer, route) = reach(&cluster, cluster.leader().await).await;
     let file = v1::SnapshotFile { path: "large".into(), bytes: 1 << 60, crc32c: 0 };
     let manifest = v1::SnapshotManifest { term: 99, index: 1000, files: vec![file], ..Default::default() };
@@ -90,7 +90,7 @@ async fn a_node_whose_disk_has_no_room_for_a_snapshot_says_so_once() {
 #[tokio::test]
 async fn a_node_that_its_former_cluster_calls_says_so_once_in_a_while() {
     let (logged, _logging) = read_log();
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::start_stable(1).await;
     let (mut peer, route) = reach(&cluster, cluster.leader().await).await;
     let former = route.cluster_id ^ 1;
     // A member of its own cluster may lag, and know a directory that was replaced.
@@ -104,7 +104,7 @@ async fn a_node_that_its_former_cluster_calls_says_so_once_in_a_while() {
 /// The watch over leadership is late, as on a busy machine.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_deposed_leader_elects_nobody_while_it_still_answers_reads_under_its_lease() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::start_stable(3).await;
     let leader = cluster.leader().await;
     let (mut peer, route) = reach(&cluster, leader).await;
     let candidacy = |term, leadership_transfer| v1::VoteRequest {
@@ -159,7 +159,7 @@ async fn a_node_whose_state_is_far_behind_its_log_still_answers_the_leader() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_has_stopped_ends_the_streams_of_a_leader_that_has_nothing_to_say() {
     // A learner, which never campaigns.
-    let mut cluster = Cluster::start_with_learners(1, 1).await;
+    let mut cluster = Cluster::start_with(&[STABLE; 2], 1).await;
     let leader = cluster.leader().await.consensus.clone();
     let node = cluster.nodes.pop().unwrap();
     within(node.consensus.leader_changes().wait_for(Option::is_some)).await.unwrap();
@@ -220,7 +220,7 @@ async fn a_leader_that_reigns_goes_by_the_shorter_times_of_a_voter_as_soon_as_it
         while !leader.is_leader() {
             // Until it is ready, it looks at its lease whenever something is applied.
             let _ = leader.propose(Bytes::from_static(b"x")).await;
-            tokio::task::yield_now().await;
+            poll_pause().await;
         }
     })
     .await;

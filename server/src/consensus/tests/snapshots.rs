@@ -16,7 +16,7 @@ async fn propose(node: &Node, commands: std::ops::Range<u32>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_is_of_what_is_applied_and_is_found_again_while_nothing_changes() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::start_stable(1).await;
     let leader = cluster.leader().await;
     propose(leader, 0..5).await;
     let applied = leader.list.applied().position.unwrap().index;
@@ -28,7 +28,7 @@ async fn a_snapshot_is_of_what_is_applied_and_is_found_again_while_nothing_chang
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_log_is_kept_as_far_as_the_state_machine_is_not_durable_whatever_the_snapshot_holds() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::start_stable(1).await;
     let leader = cluster.leader().await;
     let purged = || cluster.engines[0].state().unwrap().purged;
     let purged_to = async |position| {

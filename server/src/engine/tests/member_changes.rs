@@ -15,9 +15,7 @@ async fn learner_with_responses(errors: Vec<v1::ErrorDetail>) -> (Engine, [tempf
     let listeners = [listen().await, listen().await];
     let members = [member(1, &listeners[0]), v1::InitialMember { learner: true, ..member(2, &listeners[1]) }];
     let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let mut node_config = RaftNodeConfig::default();
-    node_config.raft.read_consistency.lease_duration = Duration::from_secs(10);
-    node_config.raft.election.heartbeat_interval = Some(Duration::from_secs(1));
+    let node_config = stable_config();
     let mut nodes = Vec::new();
     for ((listener, directory), id) in listeners.into_iter().zip(&directories).zip(1..) {
         let kv = Arc::new(KvStateMachine::open(&directory.path().join("state")).unwrap());

@@ -73,6 +73,8 @@ async fn the_audit_log_has_who_did_what_but_no_value_and_no_secret() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("audit.log");
     node.engine.audit_to(&path, AuditScope::Writes).unwrap();
+    // A real node opens the audit log before it does this. It is no request, and gets no line.
+    within(node.engine.accept_plans()).await;
     add_users(&node).await;
     change(&node, Change::SetMode(AccessMode::On.into())).await;
     let mut kv = node.kv().await;
@@ -81,14 +83,9 @@ async fn the_audit_log_has_who_did_what_but_no_value_and_no_secret() {
     kv.get(logged_in(&node, "app", v1::GetRequest { key: "app/a".into(), read: None }).await).await.unwrap();
     kv.get(logged_in(&node, "app", v1::GetRequest { key: "c".into(), read: None }).await).await.unwrap_err();
 
-    // Nine lines: seven changes, a put, and two refusals. The log is written on another thread.
-    let text = loop {
-        let text = std::fs::read_to_string(&path).unwrap();
-        if text.lines().count() >= 10 {
-            break text;
-        }
-        tokio::task::yield_now().await;
-    };
+    // Ten lines: seven changes, a put, and two denials. The log is written on another thread.
+    let written = || Some(std::fs::read_to_string(&path).unwrap()).filter(|text| text.matches('\n').count() >= 10);
+    let text = until_some("ten complete lines", written).await;
     assert!(!text.contains(SECRET), "{text}");
     let lines: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let told = |line: &Value| {

@@ -27,7 +27,7 @@ async fn the_log_tells_who_sends_slow_calls_by_themselves_or_in_a_pipeline() {
     let mut writer = kv.clone();
     let write = async {
         let mut in_vain = Request::new(v1::GetRequest { key: "key".into(), read: read(1_000_000) });
-        in_vain.set_timeout(2 * SLOW_CALL);
+        in_vain.set_timeout(10 * SLOW_CALL);
         writer.get(in_vain).await.unwrap_err();
         writer.put(put("other", "v")).await.unwrap();
     };

@@ -23,10 +23,13 @@ use tokio::sync::{oneshot, watch};
 use tonic::service::Routes;
 use tonic::{Request, Status};
 
-use crate::cluster::{Held, Hold, PATIENCE, consensus_config, hold_up, hold_up_from, listen, member, until};
-use crate::config::{AuditScope, RaftNodeConfig, TlsConfig};
+use crate::cluster::{
+    Held, Hold, PATIENCE, consensus_config, engine_config, hold_up, hold_up_from, listen, member, stable_config, until,
+    until_plans_are_accepted,
+};
+use crate::config::{AuditScope, TlsConfig};
 use crate::consensus::Consensus;
-use crate::engine::{Deadline, Engine, EngineConfig, Issuer, ReadPolicy};
+use crate::engine::{Deadline, Engine, EngineConfig, Issuer};
 use crate::metrics::Metrics;
 use crate::services::calls::Calls;
 use crate::services::deadline::Deadlines;
@@ -132,6 +135,9 @@ impl Stage {
         let follower = Member::start("follower", 2, second, &members[..3], &Hold::default()).await;
         let behind = Member::start("follower that is behind", 3, third, &members[..3], &behind_hold).await;
         until("a leader", || leader.engine.is_leader()).await;
+        for member in [&leader, &follower, &behind] {
+            until_plans_are_accepted(&member.kv).await;
+        }
 
         leader.write_keys().await;
         let before_users = leader.applied();
@@ -175,22 +181,13 @@ impl Member {
     ) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let path = |name| directory.path().join(name);
-        let mut config = RaftNodeConfig::default();
-        config.raft.read_consistency.lease_duration = Duration::from_secs(10);
-        config.raft.election.heartbeat_interval = Some(Duration::from_secs(1));
+        let config = stable_config();
         let (kv, metrics) = (Arc::new(KvStateMachine::open(&path("state")).unwrap()), Arc::new(Metrics::new()));
         let (storage, held) = (Arc::new(MemoryStorageEngine::default()), Arc::new(Held::new(kv.clone(), hold.clone())));
         let consensus_config = consensus_config(id, members, &config, directory.path());
         let (consensus, peers) =
             Consensus::start(consensus_config, storage, held, metrics.clone(), None).await.unwrap();
-        let engine_config = EngineConfig {
-            read_policy: ReadPolicy { default: v1::Consistency::Linearizable, allow_client_override: true },
-            watches_enabled: true,
-            leases_enabled: true,
-            history_retention: None,
-            check_interval: None,
-            data_directories: vec![directory.path().to_owned()],
-        };
+        let engine_config = EngineConfig { data_directories: vec![directory.path().to_owned()], ..engine_config() };
         let engine = Engine::new(consensus, kv.clone(), engine_config, metrics.clone());
         engine.audit_to(&path("audit"), AuditScope::All).unwrap();
         // The `SubjectPublicKeyInfo` of an Ed25519 key, as in RFC 8410.

@@ -119,7 +119,7 @@ fn overwriting_with_compaction_takes_bounded_space() {
     let deadline = std::time::Instant::now() + GENEROUS;
     while disk_bytes(directory.path()) > 8 << 20 {
         assert!(std::time::Instant::now() < deadline, "{} bytes", disk_bytes(directory.path()));
-        std::thread::yield_now();
+        std::thread::park_timeout(Duration::from_millis(10));
     }
 }
 
@@ -142,7 +142,7 @@ fn a_compaction_frees_the_disk_without_further_writes() {
     let deadline = std::time::Instant::now() + GENEROUS;
     while disk_bytes(directory.path()) > 4 << 20 {
         assert!(std::time::Instant::now() < deadline, "{} bytes", disk_bytes(directory.path()));
-        std::thread::yield_now();
+        std::thread::park_timeout(Duration::from_millis(10));
     }
 }
 

@@ -247,7 +247,7 @@ impl Contents {
                 return contents;
             }
             assert!(std::time::Instant::now() < deadline, "{} entries are not cleaned", contents.left(compacted));
-            std::thread::yield_now();
+            std::thread::park_timeout(std::time::Duration::from_millis(10));
         }
     }
 }
