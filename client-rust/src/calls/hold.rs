@@ -237,10 +237,10 @@ mod tests {
 
     #[tokio::test]
     async fn watchers_see_a_state_that_was_only_asked_for() {
-        let hold = Hold::new(LeaseId(1), TTL, Moment::now(), CancellationToken::new());
+        let hold = Hold::new(LeaseId(1), Duration::from_secs(3600), Moment::now(), CancellationToken::new());
         let states = hold.states.subscribe();
         assert_eq!((hold.lease_state(), *states.borrow()), (LeaseState::Alive, LeaseState::Alive));
-        hold.validity.lock().confirmed = Moment::default();
+        hold.validity.lock().ttl = Duration::ZERO;
         assert_eq!((hold.lease_state(), *states.borrow()), (LeaseState::Lost, LeaseState::Lost));
     }
 

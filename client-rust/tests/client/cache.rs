@@ -7,7 +7,7 @@ use d_engine_client::{
 };
 use d_engine_proto::{ErrorCode, v1};
 
-use crate::fake_store::{Break, FakeStore, How, client, delete, eventually, nodes, put, soon, start_at};
+use super::fake_store::{Break, FakeStore, How, client, delete, eventually, nodes, put, soon, start_at};
 use crate::seed::seed;
 
 fn below_k() -> KeyRange {

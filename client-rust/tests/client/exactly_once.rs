@@ -8,10 +8,12 @@ use d_engine_proto::{ErrorCode, v1};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 
-use crate::support::{Behaviour, PATIENCE, builder, client, cluster, elect, eventually, refusal};
+use super::support::{Behaviour, PATIENCE, builder, client, cluster, elect, eventually, refusal};
+use crate::virtual_time;
 
 #[tokio::test]
 async fn a_write_whose_answers_are_lost_is_applied_once() {
+    virtual_time::start();
     let nodes = cluster(1);
     let store = nodes[0].store();
     let client = client(&[&nodes[0]], PATIENCE);
@@ -32,6 +34,7 @@ async fn a_write_whose_answers_are_lost_is_applied_once() {
 
 #[tokio::test]
 async fn every_unknown_outcome_is_settled_by_the_next_leader() {
+    virtual_time::start();
     let unknown = |code| Behaviour::ApplyAndRefuse(refusal(code, v1::Outcome::Unknown, false));
     for behaviour in [
         unknown(ErrorCode::LeadershipLost),
@@ -56,6 +59,7 @@ async fn every_unknown_outcome_is_settled_by_the_next_leader() {
 
 #[tokio::test]
 async fn calls_at_once_share_one_registration_and_have_their_own_numbers() {
+    virtual_time::start();
     let nodes = cluster(1);
     let client = client(&[&nodes[0]], PATIENCE);
     let answers = join_all((0..100).map(|_| client.put("k", "v").into_future())).await;
@@ -134,6 +138,7 @@ async fn a_session_is_renewed_while_a_call_under_it_is_not_answered() {
 
 #[tokio::test]
 async fn a_dropped_call_gives_its_number_back() {
+    virtual_time::start();
     let nodes = cluster(1);
     let client = client(&[&nodes[0]], PATIENCE);
     client.put("k", "1").await.unwrap();
@@ -150,6 +155,7 @@ async fn a_dropped_call_gives_its_number_back() {
 
 #[tokio::test]
 async fn a_full_window_makes_calls_wait_and_says_so_at_their_deadline() {
+    virtual_time::start();
     let nodes = cluster(1);
     let client = client(&[&nodes[0]], PATIENCE);
     client.put("k", "1").await.unwrap();
@@ -211,6 +217,7 @@ async fn a_write_that_nobody_polls_any_more_does_not_hold_up_those_with_large_an
 
 #[tokio::test]
 async fn a_write_that_nobody_polls_while_it_registers_the_session_does_not_keep_it_from_others() {
+    virtual_time::start();
     let nodes = cluster(1);
     let client = client(&[&nodes[0]], PATIENCE);
     let mut left = client.put("left", "v").into_future();

@@ -3,7 +3,7 @@
 use d_engine_client::Client;
 pub(crate) use d_engine_fake_nodes::fake_store::*;
 
-use crate::support::{self, FakeNode};
+use super::support::{self, FakeNode};
 
 pub(crate) fn client(nodes: &[FakeNode]) -> Client {
     support::client(&nodes.iter().collect::<Vec<_>>(), PATIENCE)

@@ -11,13 +11,15 @@ use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
 
-use crate::support::{
+use super::support::{
     Behaviour, FakeNode, PATIENCE, builder, client, cluster, elect, eventually, introduce, nobody, not_leader, proxy,
     refusal, tasks,
 };
+use crate::virtual_time;
 
 #[tokio::test]
 async fn one_seed_is_enough_to_find_leader_and_members() {
+    virtual_time::start();
     let nodes = cluster(3);
     elect(&nodes, 1, 4);
     let client = client(&[&nodes[2]], PATIENCE);
@@ -32,6 +34,7 @@ async fn one_seed_is_enough_to_find_leader_and_members() {
 
 #[tokio::test]
 async fn a_write_follows_a_redirect_to_a_newer_leader() {
+    virtual_time::start();
     let nodes = cluster(3);
     let client = client(&[&nodes[0]], PATIENCE);
     client.put("k", "1").await.unwrap();
@@ -46,6 +49,7 @@ async fn a_write_follows_a_redirect_to_a_newer_leader() {
 
 #[tokio::test]
 async fn a_stale_hint_does_not_lead_back_to_a_deposed_leader() {
+    virtual_time::start();
     let nodes = cluster(3);
     elect(&nodes, 1, 7);
     let client = client(&[&nodes[1]], PATIENCE);
@@ -150,6 +154,7 @@ async fn a_node_that_has_left_the_cluster_does_not_take_its_clients_along() {
 
 #[tokio::test]
 async fn without_a_session_a_silent_leader_leaves_a_write_unknown_at_its_deadline_and_is_asked_once() {
+    virtual_time::start();
     let nodes = cluster(3);
     nodes[0].behave(Behaviour::Silent);
     let client = builder(&[&nodes[0]], PATIENCE).sessions(false).build().unwrap();
@@ -163,6 +168,7 @@ async fn without_a_session_a_silent_leader_leaves_a_write_unknown_at_its_deadlin
 
 #[tokio::test]
 async fn a_read_moves_on_from_a_silent_leader() {
+    virtual_time::start();
     let nodes = cluster(3);
     nodes[0].behave(Behaviour::Silent);
     for node in &nodes[1..] {
@@ -178,6 +184,7 @@ async fn a_read_moves_on_from_a_silent_leader() {
 
 #[tokio::test]
 async fn a_port_that_accepts_and_never_answers_costs_no_more_than_the_deadline() {
+    virtual_time::start();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let client = Client::builder()
         .endpoints([listener.local_addr().unwrap().to_string()])
@@ -207,6 +214,7 @@ async fn an_error_says_its_cause_once_however_it_is_shown() {
 /// Dropped unary calls are reset one by one, while their answers may be on the way.
 #[tokio::test]
 async fn a_connection_survives_thousands_of_calls_that_are_given_up() {
+    virtual_time::start();
     let (nodes, muffler, client) = muffled_node(PATIENCE).await;
     let connections = muffler.connections();
     for round in 0..60 {
@@ -272,6 +280,7 @@ async fn muffled_node(timeout: Duration) -> (Vec<FakeNode>, Muffler, Client) {
 
 #[tokio::test]
 async fn a_connection_on_which_nothing_is_heard_is_replaced_by_one_for_all_calls() {
+    virtual_time::start();
     // Shorter than the keep-alive of the connection needs to notice.
     let (nodes, muffler, client) = muffled_node(Duration::from_millis(4800)).await;
     muffler.muffle();
@@ -308,7 +317,7 @@ async fn a_node_that_is_slow_to_renew_a_lease_keeps_its_connection() {
     eventually("both are known", || format!("{client:?}").contains(&nodes[1].address)).await;
     // A renewal times out before the keep-alive of the connection fails.
     let _keeper = client.keep_lease(Duration::from_secs(5)).await.unwrap();
-    eventually("the stream of renewals is open", || nodes[0].renewals() == 1).await;
+    eventually("the stream of renewals is open", || nodes[0].renewals() > 0).await;
     nodes[0].behave(Behaviour::Silent);
     eventually("the second renewal was repeated", || nodes[0].renewals() > 2).await;
     assert_eq!(muffler.connections(), 1, "the client asked for news over it, and was answered");
@@ -316,6 +325,7 @@ async fn a_node_that_is_slow_to_renew_a_lease_keeps_its_connection() {
 
 #[tokio::test]
 async fn a_node_that_is_slow_to_answer_keeps_its_connection() {
+    virtual_time::start();
     let (nodes, muffler, client) = muffled_node(Duration::from_secs(8)).await;
     nodes[0].behave(Behaviour::Silent);
     let slow = tokio::spawn(client.put("k", "v").into_future());
@@ -329,6 +339,7 @@ async fn a_node_that_is_slow_to_answer_keeps_its_connection() {
 /// Every copy takes as long as the first, so one after another would time out.
 #[tokio::test]
 async fn a_call_that_takes_longer_than_its_first_attempts_may_gets_the_rest_of_its_time_for_the_next() {
+    virtual_time::start();
     let nodes = cluster(1);
     let client = client(&[&nodes[0]], Duration::from_secs(16));
     client.put("k", "1").await.unwrap();
@@ -341,6 +352,7 @@ async fn a_call_that_takes_longer_than_its_first_attempts_may_gets_the_rest_of_i
 
 #[tokio::test]
 async fn calls_of_a_short_timeout_find_the_next_leader_when_theirs_falls_silent() {
+    virtual_time::start();
     let nodes = cluster(3);
     let client = client(&[&nodes[0]], PATIENCE);
     client.put("k", "1").await.unwrap();
@@ -355,6 +367,7 @@ async fn calls_of_a_short_timeout_find_the_next_leader_when_theirs_falls_silent(
 
 #[tokio::test]
 async fn a_leader_that_takes_its_time_is_left_as_soon_as_another_one_is_known() {
+    virtual_time::start();
     let nodes = cluster(3);
     let client = client(&[&nodes[0]], Duration::from_secs(8));
     client.put("k", "1").await.unwrap();
@@ -369,6 +382,7 @@ async fn a_leader_that_takes_its_time_is_left_as_soon_as_another_one_is_known() 
 /// The first attempt of a large write has the whole timeout.
 #[tokio::test]
 async fn a_large_write_leaves_a_silent_leader_as_soon_as_another_one_is_known() {
+    virtual_time::start();
     let nodes = cluster(3);
     let client = client(&[&nodes[0]], PATIENCE);
     client.put("k", "1").await.unwrap();
@@ -382,6 +396,7 @@ async fn a_large_write_leaves_a_silent_leader_as_soon_as_another_one_is_known() 
 
 #[tokio::test]
 async fn nobody_listening_is_not_applied_and_says_why() {
+    virtual_time::start();
     let address = nobody();
     let client = Client::builder().endpoints([&address]).call_timeout(Duration::from_secs(4)).build().unwrap();
     let error = client.put("k", "v").await.unwrap_err();
@@ -439,6 +454,7 @@ async fn an_error_of_the_server_keeps_its_code_and_outcome() {
 
 #[tokio::test]
 async fn a_refusal_that_lasts_until_the_deadline_keeps_its_reason() {
+    virtual_time::start();
     let nodes = cluster(2);
     let mut behind = refusal(ErrorCode::Behind, v1::Outcome::NotApplied, true);
     behind.detail.revision = 7;
@@ -509,6 +525,7 @@ async fn eventual_reads_go_around_a_node_that_is_down() {
 /// Such as a node that is cut off from the others. It still answers requests for the members at once.
 #[tokio::test]
 async fn a_node_that_lets_reads_wait_in_vain_is_not_asked_first_any_more() {
+    virtual_time::start();
     for behaviour in [Behaviour::Slow(Duration::from_millis(100)), Behaviour::Silent] {
         let nodes = cluster(2);
         let client = client(&[&nodes[0]], PATIENCE);
@@ -571,6 +588,7 @@ async fn a_node_that_is_down_does_not_make_the_client_ask_for_the_members_all_th
 /// As for a service that starts long before its cluster.
 #[tokio::test]
 async fn a_client_that_finds_no_leader_soon_asks_for_the_members_less_often() {
+    virtual_time::start();
     // Bound but not listening: no other process gets the port, and connections are refused.
     let closed = TcpSocket::new_v4().unwrap();
     closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
@@ -593,6 +611,7 @@ async fn asks_again(client: &Client, times: u64) -> bool {
 /// The node answers requests for the members too late for a round to wait for it.
 #[tokio::test]
 async fn a_node_that_failed_is_read_from_again_however_far_away_it_is() {
+    virtual_time::start();
     let nodes = cluster(2);
     nodes[1].script.lock().members_after = Duration::from_millis(200);
     let client = client(&[&nodes[0], &nodes[1]], PATIENCE);

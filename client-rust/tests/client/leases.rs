@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use d_engine_client::{Client, ErrorKind, KeyRange, LeaseId, LeaseKeeper, LeaseState};
 
-use crate::support::{Behaviour, PATIENCE, client, cluster, elect, eventually, not_leader, tasks};
+use super::support::{Behaviour, PATIENCE, client, cluster, elect, eventually, not_leader, tasks};
 
 /// Long enough for renewals on a busy machine, short enough to expire within a test.
 const TTL: Duration = Duration::from_secs(12);
@@ -60,7 +60,7 @@ async fn a_lease_that_exists_is_kept_alive_by_who_adopts_it() {
 
 #[tokio::test]
 async fn a_lease_lives_although_there_was_no_leader_for_longer_than_that() {
-    let ttl = Duration::from_secs(2);
+    let ttl = Duration::from_secs(5);
     let nodes = cluster(1);
     nodes[0].behave(Behaviour::Refuse(not_leader(None)));
     nodes[0].script.lock().leader = None;
@@ -155,7 +155,7 @@ async fn a_keeper_recovers_from_a_pause_of_the_servers() {
 async fn a_lease_that_does_not_exist_is_lost_at_once() {
     let nodes = cluster(1);
     let client = client(&[&nodes[0]], PATIENCE);
-    let keeper = client.keep_lease(Duration::from_secs(3)).await.unwrap();
+    let keeper = keeper(&client).await;
     nodes[0].store().lock().leases.clear();
     let states = keeper.states();
     lost(&keeper).await;

@@ -14,6 +14,8 @@ mod pipeline;
 mod recipes;
 mod runtimes;
 mod support;
+mod unary;
+mod virtual_time;
 mod watch;
 
 use d_engine_test_seed as seed;

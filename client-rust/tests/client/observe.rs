@@ -11,6 +11,7 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber};
 
 use crate::support::{Behaviour, FakeNode, PATIENCE, builder, cluster, elect, eventually, refusal};
+use crate::virtual_time;
 
 /// The events of one call.
 #[derive(Clone, Debug, Default)]
@@ -117,6 +118,7 @@ async fn a_redirect_is_two_attempts_of_one_call() {
 
 #[tokio::test]
 async fn calls_that_fail_or_are_dropped_end_once_too() {
+    virtual_time::start();
     let nodes = cluster(1);
     let (client, recorder) = observed(&nodes, PATIENCE);
     client.put("k", "1").await.unwrap();
@@ -312,6 +314,7 @@ async fn a_client_has_a_bounded_number_of_observers() {
 async fn the_metrics_are_those_of_the_document_and_count_what_happened() {
     use std::collections::BTreeSet;
 
+    virtual_time::start();
     use d_engine_client::ClientMetrics;
     use prometheus_client::registry::Registry;
 

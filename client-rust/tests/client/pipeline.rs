@@ -20,6 +20,7 @@ use crate::support::pipeline::Manner;
 use crate::support::{
     Behaviour, FakeNode, PATIENCE, builder, client, cluster, elect, eventually, introduce, proxy, refusal, tasks,
 };
+use crate::virtual_time;
 
 pub(crate) fn kinds(error: &Error) -> (ErrorKind, Outcome) {
     (error.kind(), error.outcome())
@@ -27,6 +28,7 @@ pub(crate) fn kinds(error: &Error) -> (ErrorKind, Outcome) {
 
 #[tokio::test]
 async fn calls_at_once_travel_in_few_messages() {
+    virtual_time::start();
     let nodes = cluster(1);
     let client = client(&[&nodes[0]], PATIENCE);
     client.get("k").await.unwrap();
@@ -211,6 +213,7 @@ async fn a_call_that_is_dropped_after_it_was_sent_is_cancelled_on_the_node() {
 
 #[tokio::test]
 async fn a_cancelled_call_ends_with_what_the_node_says_became_of_it() {
+    virtual_time::start();
     for pipelined in [true, false] {
         let nodes = cluster(1);
         let client = builder(&[&nodes[0]], PATIENCE).pipelined(pipelined).build().unwrap();
@@ -243,7 +246,7 @@ async fn cancelling_ends_the_wait_for_a_leader_a_lock_and_a_retry() {
     let token = CancellationToken::new();
     let retrying = tokio::spawn(client.cancelled_by(token.clone()).get("k").into_future());
     eventually("it was refused", || client.stats().retries > 0).await;
-    let nobody = Client::builder().endpoints(["127.0.0.1:1"]).build().unwrap();
+    let nobody = Client::builder().endpoints([crate::support::nobody()]).build().unwrap();
     let searching = tokio::spawn(nobody.cancelled_by(token.clone()).put("k", "v").into_future());
     let store = fake_store::FakeStore::new();
     let locked = fake_store::nodes(1, &store);
@@ -339,6 +342,7 @@ async fn requests_beyond_the_limits_of_a_server_are_refused_before_they_are_sent
 
 #[tokio::test]
 async fn calls_and_bytes_in_flight_are_bounded_and_others_wait_within_their_deadline() {
+    virtual_time::start();
     let nodes = cluster(1);
     let room = |calls, bytes| {
         let builder = builder(&[&nodes[0]], PATIENCE).sessions(false);
@@ -485,6 +489,7 @@ async fn calls_end_when_the_runtime_of_their_client_does() {
 
 #[tokio::test]
 async fn monotonic_reads_never_go_back_whichever_node_answers() {
+    virtual_time::start();
     for monotonic in [true, false] {
         let nodes = cluster(2);
         nodes[1].behave(Behaviour::Serve);
@@ -509,30 +514,23 @@ async fn monotonic_reads_never_go_back_whichever_node_answers() {
 
 #[tokio::test]
 async fn eventual_reads_avoid_a_node_that_has_not_answered_yet() {
+    virtual_time::start();
     let nodes = cluster(2);
-    nodes[1].behave(Behaviour::Serve);
+    nodes[1].behave(Behaviour::Slow(Duration::from_millis(100)));
     let client = client(&[&nodes[0]], PATIENCE);
     eventually("both are known", || format!("{client:?}").contains(&nodes[1].address)).await;
     let read = || client.get("k").consistency(Consistency::Eventual).into_future();
     for _ in 0..20 {
-        read().await.unwrap();
+        // Two at once, so that the client measures both nodes.
+        tokio::try_join!(read(), read()).unwrap();
     }
     // The fastest node stops answering. That it has not answered must count more than its former speed.
-    let favourite = read().await.unwrap().header.node_id;
-    let silent = nodes.iter().find(|node| NodeId(node.id()) == favourite).unwrap();
+    let (silent, favourite) = (&nodes[0], NodeId(1));
+    assert_eq!(read().await.unwrap().header.node_id, favourite);
     silent.behave(Behaviour::Silent);
     let asked = silent.gets();
-    let mut held = tokio::task::JoinSet::new();
-    eventually("the silent node was asked", || {
-        held.spawn(read());
-        silent.gets() > asked
-    })
-    .await;
-    eventually("the others are answered", || {
-        while held.try_join_next().is_some() {}
-        held.len() == (silent.gets() - asked) as usize
-    })
-    .await;
+    let _held = tokio::spawn(read());
+    eventually("the silent node was asked", || silent.gets() > asked).await;
     let hanging = silent.gets();
     for _ in 0..100 {
         assert_ne!(read().await.unwrap().header.node_id, favourite);

@@ -6,9 +6,9 @@ use d_engine_client::{CancellationToken, Client, Compare, ErrorKind, LockGuard, 
 use d_engine_proto::v1;
 use futures_util::FutureExt;
 
-use crate::fake_store;
-use crate::fake_store::{FakeStore, client, delete, eventually, nodes, put, soon};
-use crate::support::FakeNode;
+use super::fake_store;
+use super::fake_store::{FakeStore, client, delete, eventually, nodes, put, soon};
+use super::support::FakeNode;
 
 fn places(store: &FakeStore) -> Vec<v1::KeyValue> {
     let mut places = store.list(&v1::KeyRange::default(), store.revision());
@@ -204,7 +204,7 @@ async fn a_claim_whose_lease_ends_while_it_waits_fails() {
     let held = acquire(&nodes).await;
     let waiting = tokio::spawn({
         let client = client(&nodes);
-        async move { client.lock("l").ttl(Duration::from_secs(2)).acquire().await }
+        async move { client.lock("l").ttl(Duration::from_secs(5)).acquire().await }
     });
     eventually("it is in the queue", || places(&store).len() == 2).await;
     let lease = places(&store)[1].lease;
@@ -222,7 +222,7 @@ async fn a_claimant_that_waits_through_outages_replaces_its_lost_place_and_never
     let held = acquire(&nodes).await;
     let waiting = tokio::spawn({
         let client = client(&nodes);
-        async move { client.lock("l").ttl(Duration::from_secs(2)).through_outages().acquire().await }
+        async move { client.lock("l").ttl(Duration::from_secs(5)).through_outages().acquire().await }
     });
     let place = || {
         let places = places(&store);
@@ -250,10 +250,10 @@ async fn a_campaign_fails_if_no_node_answers_at_the_beginning() {
 async fn a_holder_out_of_contact_stops_believing_and_its_token_is_smaller_than_the_next() {
     let store = FakeStore::new();
     let nodes = nodes(1, &store);
-    let held = client(&nodes).lock("l").ttl(Duration::from_secs(2)).acquire().await.unwrap();
+    let held = client(&nodes).lock("l").ttl(Duration::from_secs(5)).acquire().await.unwrap();
     let next = tokio::spawn({
         let client = client(&nodes);
-        async move { client.lock("l").acquire().await }
+        async move { client.lock("l").ttl(Duration::from_secs(3600)).acquire().await }
     });
     eventually("the next one waits", || places(&store).len() == 2).await;
     nodes[0].set(|script| script.deaf = true);

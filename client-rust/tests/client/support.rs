@@ -1,4 +1,4 @@
-//! The fake nodes, with clients that send requests as this test binary says: pipelined or unary.
+//! The fake nodes, with clients that send requests as the parent module says: pipelined or unary.
 
 use std::time::Duration;
 
@@ -11,5 +11,5 @@ pub(crate) fn client(seeds: &[&FakeNode], timeout: Duration) -> Client {
 }
 
 pub(crate) fn builder(seeds: &[&FakeNode], timeout: Duration) -> ClientBuilder {
-    d_engine_fake_nodes::builder(seeds, timeout).pipelined(crate::PIPELINED)
+    d_engine_fake_nodes::builder(seeds, timeout).pipelined(super::PIPELINED)
 }

@@ -10,6 +10,7 @@ use futures_util::future::join_all;
 
 use crate::fake_store::{Break, FakeStore, How, client, delete, eventually, introduce, nodes, put, soon, start_at};
 use crate::seed::seed;
+use crate::virtual_time;
 
 const EVERY_HOW: [How; 6] = [
     How::End,
@@ -449,6 +450,7 @@ async fn a_reader_that_does_not_read_delays_nobody_and_loses_nothing() {
 
 #[tokio::test]
 async fn a_node_that_does_not_answer_is_left_for_another() {
+    virtual_time::start();
     let store = eventful();
     let nodes = nodes(2, &store);
     nodes[0].set(|script| script.mute = true);
@@ -459,6 +461,7 @@ async fn a_node_that_does_not_answer_is_left_for_another() {
 
 #[tokio::test]
 async fn opening_ends_at_its_timeout_and_says_why() {
+    virtual_time::start();
     let store = eventful();
     let nodes = nodes(1, &store);
     nodes[0].set(|script| script.mute = true);
@@ -467,7 +470,7 @@ async fn opening_ends_at_its_timeout_and_says_why() {
     assert_eq!(error.kind(), ErrorKind::DeadlineExceeded, "{error}");
     assert_eq!(error.endpoint(), Some(&nodes[0].address[..]));
 
-    let nobody = Client::builder().endpoints(["127.0.0.1:1"]).build().unwrap();
+    let nobody = Client::builder().endpoints([crate::support::nobody()]).build().unwrap();
     let error = nobody.watch("k").timeout(Duration::from_secs(4)).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
 }

@@ -25,8 +25,7 @@ impl Lease for Service {
     }
 
     async fn renew(&self, request: Request<v1::LeaseRenewRequest>) -> Result<Response<v1::LeaseRenewResponse>, Status> {
-        self.0.lock().renewals += 1;
-        self.behave(|store, header| {
+        self.behave_as(self.receive(|script| script.renewals += 1), |store, header| {
             let lease = request.into_inner().lease;
             let ttl_ms = *store.leases.get(&lease).ok_or_else(|| refused(ErrorCode::LeaseNotFound))?;
             Ok(v1::LeaseRenewResponse { header: Some(header), lease, ttl_ms })
@@ -41,16 +40,16 @@ impl Lease for Service {
         requests: Request<Streaming<v1::LeaseRenewRequest>>,
     ) -> Result<Response<Self::KeepAliveStream>, Status> {
         let service = self.clone();
-        let heard = requests.into_inner().try_filter(move |_| {
+        let heard = requests.into_inner().try_filter_map(move |request| {
             let mut script = service.0.lock();
             script.renewals += 1;
-            future::ready(!script.deaf)
+            future::ready(Ok((!script.deaf).then(|| (request.lease, script.behaviour.clone()))))
         });
         let service = self.clone();
-        let answers = heard.and_then(move |v1::LeaseRenewRequest { lease }| {
+        let answers = heard.and_then(move |(lease, behaviour)| {
             let service = service.clone();
             async move {
-                let answer = service.behave(|store, header| {
+                let answer = service.behave_as(behaviour, |store, header| {
                     let ttl_ms = store.leases.get(&lease).copied().unwrap_or_default();
                     Ok(v1::LeaseRenewResponse { header: Some(header), lease, ttl_ms })
                 });

@@ -15,6 +15,7 @@ pub mod pipeline;
 pub mod store;
 pub mod watches;
 
+use std::cell::Cell;
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
@@ -34,8 +35,7 @@ use prost::Message;
 use store::{Store, inside, refused};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
-use tokio_stream::wrappers::TcpListenerStream;
-use tonic::transport::server::Router;
+use tonic::transport::server::{Router, TcpIncoming};
 use tonic::{Request, Response, Status};
 use watches::Break;
 
@@ -124,7 +124,7 @@ pub struct Script {
 pub struct FakeNode {
     pub address: String,
     pub script: Arc<Mutex<Script>>,
-    /// A runtime of its own, so that all its tasks end with it.
+    /// A runtime of its own, so that all its tasks end with it. `None` after [`share_runtime`].
     runtime: Option<Runtime>,
 }
 
@@ -132,6 +132,16 @@ pub struct FakeNode {
 struct Service(Arc<Mutex<Script>>);
 
 pub const CLUSTER: u64 = 0xc1;
+
+thread_local! {
+    static SHARES_RUNTIME: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Makes the nodes that this thread starts from now on run on its runtime, and so by its clock. Dropping such a node
+/// does not stop it.
+pub fn share_runtime() {
+    SHARES_RUNTIME.set(true);
+}
 
 impl FakeNode {
     pub fn start(id: u32) -> Self {
@@ -161,6 +171,10 @@ impl FakeNode {
             .add_service(SessionServer::new(service.clone()))
             .add_service(PipelineServer::new(service.clone()))
             .add_service(ClusterServer::new(service));
+        if SHARES_RUNTIME.get() {
+            tokio::spawn(accept(listener, server));
+            return Self { address, script, runtime: None };
+        }
         Self { address, script, runtime: Some(serve(listener, server)) }
     }
 
@@ -223,7 +237,7 @@ fn bind(address: &str) -> std::net::TcpListener {
             Ok(listener) => return listener,
             Err(error) => assert!(begun.elapsed() < PATIENCE, "{address}: {error}"),
         }
-        std::thread::yield_now();
+        std::thread::park_timeout(Duration::from_millis(1));
     }
 }
 
@@ -250,6 +264,8 @@ pub async fn proxy(target: String, mut join: impl FnMut(TcpStream, TcpStream) + 
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
             if let Ok(server) = TcpStream::connect(&target).await {
+                // This fails only for a connection that is closed already.
+                let _ = (client.set_nodelay(true), server.set_nodelay(true));
                 join(client, server);
             }
         }
@@ -259,13 +275,16 @@ pub async fn proxy(target: String, mut join: impl FnMut(TcpStream, TcpStream) + 
 
 /// Serves whoever connects to `listener`, on a runtime of its own.
 pub fn serve(listener: std::net::TcpListener, server: Router) -> Runtime {
-    listener.set_nonblocking(true).unwrap();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    runtime.spawn(async move {
-        let incoming = TcpListenerStream::new(TcpListener::from_std(listener).unwrap());
-        server.serve_with_incoming(incoming).await.unwrap();
-    });
+    runtime.spawn(accept(listener, server));
     runtime
+}
+
+async fn accept(listener: std::net::TcpListener, server: Router) {
+    listener.set_nonblocking(true).unwrap();
+    // As on a real node. Otherwise the kernel holds small responses back for up to 40 ms.
+    let incoming = TcpIncoming::from(TcpListener::from_std(listener).unwrap()).with_nodelay(Some(true));
+    server.serve_with_incoming(incoming).await.unwrap();
 }
 
 /// Starts `count` nodes that know each other, with the first as leader of term 1.
@@ -373,7 +392,22 @@ impl Service {
         &self,
         answer: impl FnOnce(&mut Store, v1::ResponseHeader) -> Result<T, DetailedStatus>,
     ) -> Result<Response<T>, Status> {
-        let behaviour = self.0.lock().behaviour.clone();
+        self.behave_as(self.receive(|_| {}), answer).await
+    }
+
+    /// Records a request and returns the behaviour for it, in one step: a test that has seen the request arrive may
+    /// change the behaviour without affecting it.
+    fn receive(&self, record: impl FnOnce(&mut Script)) -> Behaviour {
+        let mut script = self.0.lock();
+        record(&mut script);
+        script.behaviour.clone()
+    }
+
+    async fn behave_as<T>(
+        &self,
+        behaviour: Behaviour,
+        answer: impl FnOnce(&mut Store, v1::ResponseHeader) -> Result<T, DetailedStatus>,
+    ) -> Result<Response<T>, Status> {
         match behaviour {
             Behaviour::Refuse(status) => return Err(status.into()),
             Behaviour::Silent => return std::future::pending().await,
@@ -429,23 +463,28 @@ fn timeout_of<T>(request: &Request<T>) -> Option<String> {
 #[tonic::async_trait]
 impl Kv for Service {
     async fn put(&self, request: Request<v1::PutRequest>) -> Result<Response<v1::PutResponse>, Status> {
-        {
-            let mut script = self.0.lock();
+        let behaviour = self.receive(|script| {
             script.puts += 1;
             script.timeout = timeout_of(&request);
             let traceparent = request.metadata().get(d_engine_proto::TRACEPARENT);
             script.traceparent = traceparent.map(|value| value.to_str().unwrap().to_owned());
-        }
-        self.write(request, |put| &mut put.session, |answer| &mut answer.header, Store::put).await
+        });
+        self.behave_as(behaviour, |store, header| {
+            let response = store.mutate(request.into_inner(), |put| &mut put.session, Store::put)?;
+            Ok(v1::PutResponse {
+                header: Some(v1::ResponseHeader { revision: store.revision(), ..header }),
+                ..response
+            })
+        })
+        .await
     }
 
     async fn get(&self, request: Request<v1::GetRequest>) -> Result<Response<v1::GetResponse>, Status> {
-        {
-            let mut script = self.0.lock();
+        let behaviour = self.receive(|script| {
             script.gets += 1;
             script.timeout = timeout_of(&request);
-        }
-        self.behave(|store, mut header| {
+        });
+        self.behave_as(behaviour, |store, mut header| {
             let request = request.into_inner();
             let kv = store.read(request.read, &mut header)?.remove(&request.key);
             Ok(v1::GetResponse { header: Some(header), kv })
