@@ -214,6 +214,7 @@ pub fn check(files: &[SourceFile]) -> Vec<Violation> {
     }
     undocumented_protocol(files, &mut violations);
     orphans(files, &mut violations);
+    disabled_tests(files, &mut violations);
     violations
 }
 
@@ -423,26 +424,8 @@ fn undocumented_protocol(files: &[SourceFile], violations: &mut Vec<Violation>) 
 
 /// Source files that no module declares: code that is never compiled, and tests that never run.
 fn orphans(files: &[SourceFile], violations: &mut Vec<Violation>) {
-    let mut declared = BTreeSet::new();
-    for file in files.iter().filter(|file| has_extension(file, "rs")) {
-        let (directory, name) = file.path.rsplit_once('/').unwrap_or(("", &file.path));
-        let stem = name.trim_end_matches(".rs");
-        let children = match stem {
-            "lib" | "main" | "mod" => directory.to_owned(),
-            _ => format!("{directory}/{stem}"),
-        };
-        let mut path_attribute = None;
-        for (_, text) in code(file) {
-            let text = text.trim();
-            if let Some(path) = text.strip_prefix("#[path = \"").and_then(|rest| rest.strip_suffix("\"]")) {
-                path_attribute = Some(format!("{directory}/{path}"));
-            } else if let Some(module) = declared_module(text) {
-                declared.insert(format!("{children}/{module}.rs"));
-                declared.insert(format!("{children}/{module}/mod.rs"));
-                declared.extend(path_attribute.take());
-            }
-        }
-    }
+    let declared: BTreeSet<String> =
+        files.iter().filter(|file| has_extension(file, "rs")).flat_map(module_paths).collect();
     for file in files.iter().filter(|file| has_extension(file, "rs")) {
         let Some((_, inside)) = file.path.split_once("src/") else { continue };
         let is_root = ["lib.rs", "main.rs"].contains(&inside) || inside.starts_with("bin/");
@@ -451,6 +434,106 @@ fn orphans(files: &[SourceFile], violations: &mut Vec<Violation>) {
             violations.push(Violation { path: file.path.clone(), line: 0, rule });
         }
     }
+}
+
+/// The paths that the modules which a file declares may have.
+fn module_paths(file: &SourceFile) -> Vec<String> {
+    let (directory, name) = file.path.rsplit_once('/').unwrap_or(("", &file.path));
+    let children = match name.trim_end_matches(".rs") {
+        "lib" | "main" | "mod" => directory.to_owned(),
+        _ if directory.ends_with("src/bin") || directory.ends_with("examples") => directory.to_owned(),
+        stem => format!("{directory}/{stem}"),
+    };
+    let (mut paths, mut path_attribute) = (Vec::new(), None);
+    for (_, text) in code(file) {
+        let text = text.trim();
+        if let Some(path) = text.strip_prefix("#[path = \"").and_then(|rest| rest.strip_suffix("\"]")) {
+            path_attribute = Some(format!("{directory}/{path}"));
+        } else if let Some(module) = declared_module(text) {
+            paths.extend([format!("{children}/{module}.rs"), format!("{children}/{module}/mod.rs")]);
+            paths.extend(path_attribute.take());
+        }
+    }
+    paths
+}
+
+/// A target without tests has `test = false` and `bench = false`, which saves linking an empty test binary, and maybe
+/// `doctest = false`. Cargo would silently skip a test that is added to it later.
+fn disabled_tests(files: &[SourceFile], violations: &mut Vec<Violation>) {
+    for manifest in files {
+        let Some(directory) = manifest.path.strip_suffix("Cargo.toml") else { continue };
+        let Ok(table) = manifest.text.parse::<toml::Table>() else { continue };
+        let mut reject = |roots: Vec<String>, find: fn(&SourceFile) -> Option<usize>, remedy: &str| {
+            for file in with_modules(files, roots) {
+                let rule = format!("this test never runs: {remedy}");
+                violations.extend(find(file).map(|line| Violation { path: file.path.clone(), line, rule }));
+            }
+        };
+        for (target, roots) in targets(&table) {
+            for (key, find) in [("test", first_test as fn(&SourceFile) -> Option<usize>), ("doctest", first_doctest)] {
+                if target.get(key).and_then(toml::Value::as_bool) == Some(false) {
+                    let roots = roots.iter().map(|root| format!("{directory}{root}")).collect();
+                    reject(roots, find, &format!("remove `{key} = false` from {}", manifest.path));
+                }
+            }
+        }
+        let examples = format!("{directory}examples/");
+        let is_example = |path: &&String| {
+            let name = path.strip_prefix(&examples).filter(|name| name.ends_with(".rs"));
+            name.is_some_and(|name| !name.trim_end_matches("/main.rs").contains('/'))
+        };
+        let roots = files.iter().map(|file| &file.path).filter(is_example).cloned().collect();
+        reject(roots, first_test, "Cargo only builds examples, so move it to tests/");
+    }
+}
+
+/// The targets that a manifest lists, each with the paths at which Cargo looks for its root.
+fn targets(manifest: &toml::Table) -> Vec<(&toml::Value, Vec<String>)> {
+    let text = |table: &toml::Value, key: &str| table.get(key).and_then(toml::Value::as_str).map(str::to_owned);
+    let package = manifest.get("package").and_then(|package| text(package, "name"));
+    let library = manifest.get("lib").map(|library| (library, vec!["src/lib.rs".to_owned()]));
+    let binaries = manifest.get("bin").and_then(toml::Value::as_array).into_iter().flatten().map(|binary| {
+        let name = text(binary, "name").unwrap_or_default();
+        let mut roots = vec![format!("src/bin/{name}.rs"), format!("src/bin/{name}/main.rs")];
+        roots.extend((Some(name) == package).then(|| "src/main.rs".to_owned()));
+        (binary, roots)
+    });
+    let targets = library.into_iter().chain(binaries);
+    targets.map(|(target, roots)| (target, text(target, "path").map_or(roots, |path| vec![path]))).collect()
+}
+
+/// The files at `paths`, and all modules below them.
+fn with_modules(files: &[SourceFile], mut paths: Vec<String>) -> Vec<&SourceFile> {
+    let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
+    while let Some(path) = paths.pop() {
+        if let Some(file) = files.iter().find(|file| file.path == path)
+            && seen.insert(path)
+        {
+            paths.extend(module_paths(file));
+            found.push(file);
+        }
+    }
+    found
+}
+
+/// The line of the first attribute such as `#[test]`, `#[tokio::test]` or `#[cfg(test)]`.
+fn first_test(file: &SourceFile) -> Option<usize> {
+    let is_test = |attribute: &str| attribute.split(['(', ')', ']', ':', ',']).any(|word| word.trim() == "test");
+    code(file).find(|(_, text)| text.trim_start().strip_prefix("#[").is_some_and(is_test)).map(|(line, _)| line)
+}
+
+/// The line of the first code block in a doc comment that may be Rust, or of the first included document.
+fn first_doctest(file: &SourceFile) -> Option<usize> {
+    let mut is_in_block = false;
+    let index = file.text.lines().map(str::trim).position(|text| {
+        let Some(comment) = text.strip_prefix("///").or(text.strip_prefix("//!")) else {
+            return text.starts_with('#') && text.contains("doc = include_str!");
+        };
+        let Some(language) = comment.trim_start().strip_prefix("```") else { return false };
+        is_in_block = !is_in_block;
+        is_in_block && !["text", "console", "sh", "toml", "json", "yaml", "c"].contains(&language)
+    });
+    index.map(|index| index + 1)
 }
 
 /// The name in `mod name;`, with any visibility.

@@ -173,3 +173,32 @@ fn a_crate_without_the_lints_is_seen() {
     is_refused("server/Cargo.toml", "[package]\nname = \"x\"\n", "must take the workspace's lints");
     is_accepted("Cargo.toml", "[workspace]\n");
 }
+
+#[test]
+fn a_test_that_cargo_would_skip_is_seen() {
+    let skipped = |targets: &str, path: &str, text: &str| {
+        let manifest = format!("[package]\nname = \"a\"\n{targets}");
+        let files = [
+            ("a/Cargo.toml", manifest.as_str()),
+            ("a/src/lib.rs", "pub mod of_lib;"),
+            ("a/src/main.rs", "mod of_main;"),
+            (path, text),
+        ];
+        let files = files.map(|(path, text)| SourceFile { path: path.to_owned(), text: text.to_owned() });
+        check(&files).iter().any(|violation| violation.path == path && violation.rule.contains("never runs"))
+    };
+    for test in ["#[test]", "    #[tokio::test(start_paused = true)]", "#[cfg(all(unix, test))]"] {
+        assert!(skipped("[lib]\ntest = false", "a/src/of_lib.rs", test));
+        assert!(skipped("[[bin]]\nname = \"a\"\ntest = false", "a/src/of_main.rs", test));
+        assert!(skipped("[[bin]]\nname = \"b\"\npath = \"src/main.rs\"\ntest = false", "a/src/of_main.rs", test));
+        assert!(skipped("[[bin]]\nname = \"b\"\ntest = false", "a/src/bin/b/main.rs", test));
+        assert!(skipped("", "a/examples/b.rs", test));
+        assert!(!skipped("[lib]\ntest = false", "a/src/of_main.rs", test));
+        assert!(!skipped("[lib]\ndoctest = false", "a/src/of_lib.rs", test));
+    }
+    for example in ["/// ```\n/// f();\n/// ```", "//! ```no_run", "#![doc = include_str!(\"a.md\")]"] {
+        assert!(skipped("[lib]\ndoctest = false", "a/src/of_lib.rs", example));
+        assert!(!skipped("[lib]\ntest = false", "a/src/of_lib.rs", example));
+    }
+    assert!(!skipped("[lib]\ndoctest = false", "a/src/of_lib.rs", "//! ```text\n//! a diagram\n//! ```"));
+}

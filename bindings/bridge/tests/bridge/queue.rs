@@ -1,5 +1,4 @@
 //! The completion queue, over a fake core that echoes, also in hosts that fork.
-#![allow(clippy::expect_used, clippy::panic, reason = "a failed step ends the test")]
 #![expect(unsafe_code, reason = "the tests fork, as hosts do")]
 
 use std::collections::HashSet;

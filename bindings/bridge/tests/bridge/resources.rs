@@ -1,5 +1,4 @@
 //! Resources behind handles: how they end, and how they are released. The nodes are fakes.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a failed step ends the test")]
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, sync_channel};
