@@ -1,12 +1,12 @@
 //! Requests of operators to a single node: comparing the members' states, and backups. These calls are rare and long,
-//! so they use neither the pipeline nor retries.
+//! so they do not use the pipeline, and are retried only for authentication.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use d_engine_proto::{LogIndex, NodeId, v1};
+use d_engine_proto::{ErrorCode, LogIndex, NodeId, v1};
 use futures_util::{Stream, TryStreamExt};
 use tokio::time::Instant;
 use tonic::client::Grpc;
@@ -179,7 +179,10 @@ impl Client {
         .await
     }
 
-    /// Sends one request to one node, without a retry.
+    /// Sends a request to one node.
+    ///
+    /// A client that authenticated while the node was slow to reach a quorum has a provisional token. The node rejects
+    /// that as `Unavailable` until it has caught up, so such a rejection is retried within the call timeout.
     async fn ask_node<T>(
         &self,
         operation: &'static str,
@@ -189,7 +192,7 @@ impl Client {
     ) -> Result<T, Error> {
         let (shared, deadline, begun) = (self.shared(), self.deadline(timeout), Instant::now());
         let asked = async {
-            let mut logged_in = false;
+            let (mut logged_in, mut retries) = (false, 0);
             loop {
                 let connection = shared.network.connections.get(address).await?;
                 let mut grpc = Grpc::new(connection.channel.clone()).max_decoding_message_size(PIECE_BYTES_MAX);
@@ -197,6 +200,16 @@ impl Client {
                 match ask(grpc).await.map_err(stream_failure) {
                     Err(refusal) if shared.can_log_in_after(&refusal, &mut logged_in) => {
                         shared.network.log_in(address, &connection);
+                    }
+                    Err(refusal)
+                        if refusal.is_refused_as(ErrorCode::Unavailable) && shared.network.connections.can_log_in() =>
+                    {
+                        let pause = shared.backoff(retries);
+                        if begun.elapsed() + pause >= self.call_timeout() {
+                            return Err(refusal);
+                        }
+                        tokio::time::sleep(pause).await;
+                        retries = retries.saturating_add(1);
                     }
                     answer => return answer,
                 }
