@@ -1,17 +1,17 @@
 //! Users, roles and credentials.
 
-use std::process::{Command, Output};
+use std::process::Output;
 
 use serde_json::json;
 
-use crate::shell::{PROGRAM, Server, code_and_message, run};
+use crate::shell::{Server, code_and_message};
 
 pub(crate) const ROOT: &str = "--user=root:root-secret";
 const ALICE: &str = "--user=alice:alice:secret";
 
 /// Runs `user add` with these arguments, and with the password on standard input.
 pub(crate) fn add_user(server: &Server, arguments: &[&str], password: &[u8]) -> Output {
-    run(&server.address, &[&["user", "add", "--new-password-file", "-"], arguments].concat(), password)
+    server.run_with_input(&[&["user", "add", "--new-password-file", "-"], arguments].concat(), password)
 }
 
 /// A server with authentication enabled, and with the users root, alice (who may use `a/`) and `team:bob`.
@@ -30,8 +30,7 @@ pub(crate) fn secured() -> Server {
 }
 
 fn with_variables(server: &Server, variables: &[(&str, &str)], arguments: &[&str]) -> Output {
-    let mut command = Command::new(PROGRAM);
-    command.args(["--endpoints", &server.address]).args(arguments).envs(variables.iter().copied()).output().unwrap()
+    server.command().args(arguments).envs(variables.iter().copied()).output().unwrap()
 }
 
 #[test]
@@ -138,7 +137,7 @@ fn a_rejected_change_names_the_object_and_the_rule() {
 #[test]
 fn status_blames_missing_or_wrong_credentials_not_the_members() {
     let server = secured();
-    for command in [&["status", "--timeout=60s"][..], &["status", "--timeout=60s", "--user=root:wrong"]] {
+    for command in [&["status"][..], &["status", "--user=root:wrong"]] {
         let output = server.run(command);
         assert!(String::from_utf8_lossy(&output.stdout).contains("unauthenticated"), "{output:?}");
         let (code, message) = code_and_message(output);

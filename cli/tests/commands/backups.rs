@@ -1,12 +1,12 @@
 //! Backups at the shell: what is printed about them is true, whatever their names are.
 
 use std::ffi::OsStr;
-use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::process::{Command, Stdio};
-use std::time::Instant;
+use std::process::Command;
+use std::sync::atomic::{AtomicI32, Ordering};
 
+use d_engine_fake_nodes::{nobody, refusal, serve};
 use d_engine_proto::v1::maintenance_server::{Maintenance, MaintenanceServer};
 use d_engine_proto::{ErrorCode, v1};
 use futures_util::StreamExt;
@@ -16,16 +16,18 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tonic::{Request, Response, Status};
 
-use crate::shell::{PATIENCE, PROGRAM, Server, code_and_message, ended, run};
-use crate::support::{nobody, refusal, serve};
+use crate::access::ROOT;
+use crate::process::start_with_flags;
+use crate::shell::{LONG_TIMEOUT, PROGRAM, Server, code_and_message, ended, output_of, run, until};
 
 /// A node that never sends a complete backup.
-#[derive(Clone, Copy)]
 enum Fake {
     /// It begins, and never continues.
     Stuck,
     /// It reports that its own data is damaged.
     Damaged,
+    /// It rejects this many requests as it would a provisional token, and then reports damaged data.
+    CatchingUp(AtomicI32),
 }
 
 #[tonic::async_trait]
@@ -33,7 +35,10 @@ impl Maintenance for Fake {
     type SnapshotStream = BoxStream<'static, Result<v1::SnapshotPiece, Status>>;
 
     async fn snapshot(&self, _: Request<v1::SnapshotSaveRequest>) -> Result<Response<Self::SnapshotStream>, Status> {
-        if let Self::Damaged = self {
+        if matches!(self, Self::CatchingUp(left) if left.fetch_sub(1, Ordering::Relaxed) > 0) {
+            return Err(refusal(ErrorCode::Unavailable, v1::Outcome::NotApplied, true).into());
+        }
+        if let Self::Damaged | Self::CatchingUp(_) = self {
             return Err(refusal(ErrorCode::Internal, v1::Outcome::NotApplied, false).into());
         }
         let first = v1::SnapshotPiece { data: "begun".into(), total_bytes: 1000 };
@@ -67,11 +72,7 @@ fn an_interrupted_save_removes_only_its_own_unfinished_file() {
     let save = ["snapshot", "save", file.to_str().unwrap()];
     let names = || -> Vec<_> { root.path().read_dir().unwrap().map(|entry| entry.unwrap().file_name()).collect() };
     let mut first = Command::new(PROGRAM).args(save).env("D_ENGINE_ENDPOINTS", &address).spawn().unwrap();
-    let started = Instant::now();
-    while names().is_empty() {
-        assert!(started.elapsed() < PATIENCE, "it never began");
-    }
-    let begun = names();
+    let begun = until("the unfinished file", || Some(names()).filter(|names| !names.is_empty()));
     let nobody = nobody();
     let (code, message) = code_and_message(run(&nobody, &save, b""));
     assert_eq!(code, 5, "{message}");
@@ -98,6 +99,19 @@ fn a_node_that_is_down_is_passed_over_and_one_with_damaged_data_is_not() {
     let nobody = nobody();
     let (code, message) = save(&nobody);
     assert_eq!(code, 0, "{message}");
+}
+
+/// `top` and `check` send their requests in the same way.
+#[test]
+fn a_user_waits_for_a_node_that_is_catching_up_until_the_timeout() {
+    let save = |rejections: i32, timeout: &str| {
+        let (address, _runtime) = Fake::CatchingUp(rejections.into()).start();
+        code_and_message(run(&address, &["snapshot", "save", "-", ROOT, timeout], b"")).1
+    };
+    let message = save(3, LONG_TIMEOUT);
+    assert!(message.contains("(Internal)"), "{message}");
+    let message = save(i32::MAX, "--timeout=300ms");
+    assert!(message.contains("(Unavailable)"), "{message}");
 }
 
 /// As after a pause of the daily job, or a night with a wrong clock.
@@ -132,13 +146,8 @@ fn a_backup_goes_through_pipes() {
     let server = Server::start();
     server.text(&["kv", "put", "k", "v"]);
     let root = TempDir::new().unwrap();
-    let piped = |arguments: &[&str], input: &[u8]| {
-        let mut command = Command::new(PROGRAM);
-        command.args(arguments).current_dir(root.path()).env("D_ENGINE_ENDPOINTS", &server.address);
-        let mut command = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        let _ = command.stdin.take().unwrap().write_all(input);
-        command.wait_with_output().unwrap()
-    };
+    let piped =
+        |arguments: &[&str], input: &[u8]| output_of(server.command().args(arguments).current_dir(root.path()), input);
     let saved = piped(&["snapshot", "save", "-"], b"");
     let said = String::from_utf8(saved.stderr).unwrap();
     assert!(saved.status.success() && said.contains("1 key") && said.contains("verified"), "{said}");
@@ -219,7 +228,8 @@ fn a_backup_can_be_restored_without_its_users() {
 
     server.text(&["snapshot", "restore", &file, "--data-dir", &data, "--node-id", "1", "--without-users"]);
     let member = ["--initial-cluster", "1=127.0.0.1:0"];
-    let restored = Server::start_with(&[&["--data-dir", &data, "--node-id", "1"][..], &member].concat());
+    let (_process, restored, _) =
+        start_with_flags(root.path(), &[&["--data-dir", &data, "--node-id", "1"][..], &member].concat());
     assert_eq!(restored.text(&["auth", "status"]), "authentication is disabled\n");
     assert_eq!(restored.text(&["kv", "get", "key", "--raw"]), "value");
     assert_eq!(restored.json(&["user", "list"])["users"], Value::Array(Vec::new()));
@@ -231,8 +241,8 @@ fn json_tells_of_a_path_that_is_no_text() {
     let root = TempDir::new().unwrap();
     let [file, data] = [&b"backup\xff"[..], &b"data\xff"[..]].map(|name| root.path().join(OsStr::from_bytes(name)));
     let json = |arguments: &[&OsStr]| -> Value {
-        let mut command = Command::new(PROGRAM);
-        command.args(["-o", "json", "snapshot"]).args(arguments).env("D_ENGINE_ENDPOINTS", &server.address);
+        let mut command = server.command();
+        command.args(["-o", "json", "snapshot"]).args(arguments);
         let output = command.output().unwrap();
         assert!(output.status.success(), "{output:?}");
         serde_json::from_slice(&output.stdout).unwrap()

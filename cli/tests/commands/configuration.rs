@@ -7,13 +7,13 @@ use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::Instant;
 
+use d_engine_fake_nodes::nobody;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::shell::{PATIENCE, PROGRAM, Server, code_and_message};
-use crate::support::nobody;
+use crate::process::start_with_flags;
+use crate::shell::{PROGRAM, code_and_message, until};
 
 /// `d-engine server` in a directory of its own.
 fn server(directory: &Path) -> Command {
@@ -279,16 +279,12 @@ fn ports_that_the_system_chose_are_told_served_and_known_to_the_cluster() {
     let root = TempDir::new().unwrap();
     // The second time the cluster exists, and its only member has a new address.
     for _ in 0..2 {
-        let server = Server::start_with(&["--data-dir", root.path().to_str().unwrap()]);
-        assert!(TcpStream::connect(&server.monitoring_address).is_ok());
-        let begun = Instant::now();
-        loop {
+        let (_process, server, monitoring_address) = start_with_flags(root.path(), &["--data-dir", "data"]);
+        assert!(TcpStream::connect(monitoring_address).is_ok());
+        until("the member to have its new address", || {
             let member = server.json(&["member", "list"])["members"][0].take();
-            if member["peer_address"] == *server.address && member["client_address"] == *server.address {
-                break;
-            }
-            assert!(begun.elapsed() < PATIENCE, "{member}");
-        }
+            (member["peer_address"] == *server.address && member["client_address"] == *server.address).then_some(())
+        });
     }
 }
 

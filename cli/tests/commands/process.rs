@@ -4,12 +4,13 @@ use std::io::{BufRead, BufReader, Lines, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Child, ChildStderr, Command, Stdio};
-use std::time::Instant;
 
+use d_engine_tests::cluster::process::{Process, bound_to_this_thread};
+use d_engine_tests::wait::PATIENCE;
 use rustix::fs::OFlags;
 use tempfile::TempDir;
 
-use crate::shell::{PATIENCE, PROGRAM, Server, ended, run};
+use crate::shell::{PROGRAM, Server, block_on, ended, run, until};
 
 /// `d-engine server` in a directory of its own, on ports that the system chooses.
 fn server(program: &str, options: &[&str], directory: &Path) -> Command {
@@ -35,16 +36,31 @@ fn said(log: &mut Lines<BufReader<ChildStderr>>, words: &str) -> bool {
     log.map_while(Result::ok).any(|line| line.contains(words))
 }
 
-/// Until `found` returns something.
-fn wait<T>(mut found: impl FnMut() -> Option<T>) -> T {
-    let begun = Instant::now();
-    loop {
-        if let Some(found) = found() {
-            return found;
-        }
-        assert!(begun.elapsed() < PATIENCE);
-        std::thread::park_timeout(std::time::Duration::from_millis(5));
-    }
+/// For tests of the server's flags: starts it on ports that the system chooses, and waits until it is ready. Returns the
+/// process, the server and its monitoring address.
+pub(crate) fn start_with_flags(directory: &Path, flags: &[&str]) -> (Process, Server, String) {
+    let mut command = bound_to_this_thread(Path::new(PROGRAM));
+    command.args(["server", "--listen-address", "127.0.0.1:0", "--monitoring-address", "127.0.0.1:0"]).args(flags);
+    command.current_dir(directory).env("TMPDIR", directory).env("D_ENGINE_LOG", "info");
+    let log = directory.join("log");
+    std::fs::write(&log, "").unwrap();
+    let mut process = Process::start(command, &log);
+    let (server, monitoring_address) = until("the server to be ready", || {
+        assert_eq!(process.ended(), None, "{}", process.output());
+        let log = process.output();
+        let after = |words: &str| Some(log.split_once(words)?.1.split_once([',', '\n'])?.0);
+        let (server, monitoring_address) = (Server::at(after("listening on ")?), after("health on ")?.to_owned());
+        server.run(&["status"]).status.success().then_some((server, monitoring_address))
+    });
+    (process, server, monitoring_address)
+}
+
+#[test]
+fn a_server_that_is_told_to_stop_stops_well() {
+    let root = TempDir::new().unwrap();
+    let (mut process, ..) = start_with_flags(root.path(), &["--dev"]);
+    let status = block_on(process.stop(PATIENCE));
+    assert!(status.success(), "{status}");
 }
 
 /// As a log driver without its backend, or a terminal that was stopped by Ctrl-S.
@@ -60,14 +76,14 @@ fn a_server_whose_log_nobody_reads_serves_and_stops() {
     let mut command = server(PROGRAM, &[], root.path());
     let mut server = command.env("D_ENGINE__CLUSTER__LOG_DIR", "logs").stderr(pipe).spawn().unwrap();
     // The files of the log are still written.
-    let address = wait(|| {
+    let address = until("its address in the log", || {
         assert_eq!(server.try_wait().unwrap(), None, "it ended");
         let file = root.path().join("logs").read_dir().ok()?.next()?.unwrap().path();
         let log = std::fs::read_to_string(file).unwrap();
         let (_, rest) = log.split_once("listening on ")?;
         Some(rest.split_once(',')?.0.to_owned())
     });
-    wait(|| run(&address, &["kv", "put", "k", "v"], b"").status.success().then_some(()));
+    until("a write", || run(&address, &["kv", "put", "k", "v"], b"").status.success().then_some(()));
     signal("-TERM", &server);
     assert!(ended(&mut server).success());
 }
@@ -83,12 +99,12 @@ fn a_server_ends_with_its_terminal() {
     terminal.env("TMPDIR", temporary.path());
     let mut terminal = terminal.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
     let logged = |words: &str| std::fs::read_to_string(&log).is_ok_and(|log| log.contains(words)).then_some(());
-    wait(|| logged("node started"));
+    until("its start", || logged("node started"));
     terminal.kill().unwrap();
     terminal.wait().unwrap();
-    wait(|| logged("stopped"));
+    until("its stop", || logged("stopped"));
     // Its own directory goes with it.
-    wait(|| temporary.path().read_dir().unwrap().next().is_none().then_some(()));
+    until("its directory to be deleted", || temporary.path().read_dir().unwrap().next().is_none().then_some(()));
 }
 
 /// `nohup` has programs ignore SIGHUP.

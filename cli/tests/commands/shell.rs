@@ -1,60 +1,55 @@
 //! A server, and commands that talk to it.
-#![allow(dead_code, reason = "each test program uses a part")]
 
 use std::io::{BufRead, BufReader, Write};
+use std::path::Path;
 use std::process::{Child, ChildStdin, Command, ExitStatus, Output, Stdio};
 use std::sync::mpsc;
-use std::time::{Duration, Instant};
 
+use d_engine_tests::cluster::{Cluster, Shape};
+use d_engine_tests::wait::{self, PATIENCE};
 use serde_json::Value;
-use tempfile::TempDir;
 
-/// How long to wait for what should happen soon.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_d-engine");
+/// For commands that expect a response: a loaded machine can stall for longer than the default timeout.
+pub(crate) const LONG_TIMEOUT: &str = "--timeout=60s";
 
-/// A server of one node, on ports that the system chose.
+/// The server that commands talk to.
 pub(crate) struct Server {
-    pub(crate) process: Child,
     pub(crate) address: String,
-    pub(crate) monitoring_address: String,
-    /// Contains the server's own directory: a killed server cannot delete it.
-    _temporary: TempDir,
+    _cluster: Option<Cluster>,
 }
 
 impl Server {
-    /// Starts a server whose data is temporary.
+    /// Starts a cluster of one node, and waits until it is ready.
     pub(crate) fn start() -> Self {
-        Self::start_with(&["--dev"])
+        // A node that stalls for longer than its lease reports that it has no leader. No test here needs a failover.
+        let extra = "[raft.read_consistency]\nlease_duration_ms = 8000\n".to_owned();
+        block_on(async {
+            let mut cluster = Cluster::prepare(Shape { nodes: 1, extra, ..Shape::default() }).await;
+            cluster.node_mut(1).runs_from_now_on(Path::new(PROGRAM));
+            cluster.start_all().await;
+            Self { address: cluster.node(1).address.to_string(), _cluster: Some(cluster) }
+        })
     }
 
-    pub(crate) fn start_with(arguments: &[&str]) -> Self {
-        let temporary = TempDir::new().unwrap();
-        let mut process = Command::new(PROGRAM)
-            .env("TMPDIR", temporary.path())
-            .args(["server", "--listen-address", "127.0.0.1:0", "--monitoring-address", "127.0.0.1:0"])
-            .args(arguments)
-            .env("D_ENGINE_LOG", "info")
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let mut log = BufReader::new(process.stderr.take().unwrap()).lines().map_while(Result::ok);
-        let told = log.find(|line| line.contains("listening on ")).unwrap();
-        let after = |words| told.split_once(words).and_then(|(_, rest)| rest.split(',').next()).unwrap().to_owned();
-        let (address, monitoring_address) = (after("listening on "), after("health on "));
-        // The server must not block on a full pipe.
-        std::thread::spawn(move || log.filter(|line| line.contains("ERROR")).for_each(|line| eprintln!("{line}")));
-        let mut server = Self { process, address, monitoring_address, _temporary: temporary };
-        let begun = Instant::now();
-        while !server.run(&["status"]).status.success() {
-            assert_eq!(server.process.try_wait().unwrap(), None, "the server ended");
-            assert!(begun.elapsed() < PATIENCE, "the server never got ready");
-        }
-        server
+    /// A server that already runs.
+    pub(crate) fn at(address: &str) -> Self {
+        Self { address: address.to_owned(), _cluster: None }
+    }
+
+    /// `d-engine` with this server as its endpoint, and a [`LONG_TIMEOUT`].
+    pub(crate) fn command(&self) -> Command {
+        let mut command = Command::new(PROGRAM);
+        command.arg(LONG_TIMEOUT).env("D_ENGINE_ENDPOINTS", &self.address);
+        command
     }
 
     pub(crate) fn run(&self, arguments: &[&str]) -> Output {
-        run(&self.address, arguments, b"")
+        self.run_with_input(arguments, b"")
+    }
+
+    pub(crate) fn run_with_input(&self, arguments: &[&str], input: &[u8]) -> Output {
+        output_of(self.command().args(arguments), input)
     }
 
     /// What a successful command prints.
@@ -75,22 +70,13 @@ impl Server {
     }
 }
 
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
+/// Runs a command with its default timeout.
+pub(crate) fn run(endpoint: &str, arguments: &[&str], input: &[u8]) -> Output {
+    output_of(Command::new(PROGRAM).args(arguments).env("D_ENGINE_ENDPOINTS", endpoint), input)
 }
 
-pub(crate) fn run(endpoint: &str, arguments: &[&str], input: &[u8]) -> Output {
-    let mut child = Command::new(PROGRAM)
-        .args(arguments)
-        .env("D_ENGINE_ENDPOINTS", endpoint)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
+pub(crate) fn output_of(command: &mut Command, input: &[u8]) -> Output {
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     // A command that reads nothing may have ended already.
     let _ = child.stdin.take().unwrap().write_all(input);
     child.wait_with_output().unwrap()
@@ -116,7 +102,7 @@ impl Server {
 
     /// Starts it through `env`, with this option for its signals.
     pub(crate) fn spawn_with(&self, signals: &str, arguments: &[&str]) -> Running {
-        self.spawn_program("env", &[&[signals, PROGRAM], arguments].concat())
+        self.spawn_program("env", &[&[signals, PROGRAM, LONG_TIMEOUT], arguments].concat())
     }
 
     /// Starts another program that runs such commands.
@@ -138,10 +124,9 @@ impl Server {
 
     /// Runs the command again and again until it prints this.
     pub(crate) fn prints(&self, arguments: &[&str], expected: &str) {
-        let begun = Instant::now();
-        while self.run(arguments).stdout != expected.as_bytes() {
-            assert!(begun.elapsed() < PATIENCE, "{arguments:?} never printed {expected:?}");
-        }
+        until(&format!("{arguments:?} to print {expected:?}"), || {
+            (self.run(arguments).stdout == expected.as_bytes()).then_some(())
+        });
     }
 }
 
@@ -182,12 +167,15 @@ impl Drop for Running {
 
 /// Waits for the end of a process.
 pub(crate) fn ended(child: &mut Child) -> ExitStatus {
-    let begun = Instant::now();
-    loop {
-        if let Some(status) = child.try_wait().unwrap() {
-            return status;
-        }
-        assert!(begun.elapsed() < PATIENCE, "it never ended");
-        std::thread::park_timeout(Duration::from_millis(5));
-    }
+    until("the process to end", || child.try_wait().unwrap())
+}
+
+/// Blocks until `condition` returns a value.
+pub(crate) fn until<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
+    block_on(wait::until(what, PATIENCE, || std::future::ready(condition())))
+}
+
+/// Runs on the test's own thread, with which the servers that it starts end.
+pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
 }

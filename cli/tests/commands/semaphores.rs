@@ -1,11 +1,8 @@
 //! Semaphores at the shell, and who holds a lock.
 
-#![allow(clippy::unwrap_used, clippy::panic)]
-
-mod shell;
-
 use serde_json::json;
-use shell::Server;
+
+use crate::shell::Server;
 
 #[test]
 fn permits_admit_that_many_holders_and_holders_lists_them() {

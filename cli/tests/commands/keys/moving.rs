@@ -3,8 +3,8 @@
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-use crate::numbered;
-use crate::shell::{PROGRAM, Server};
+use super::numbered;
+use crate::shell::{LONG_TIMEOUT, PROGRAM, Server};
 
 #[test]
 fn ls_shows_one_level() {
@@ -66,7 +66,7 @@ fn a_moved_key_keeps_its_lease_or_its_ttl() {
 
 /// Runs a command on a terminal, types a line, and returns what the terminal shows.
 fn on_terminal(server: &Server, arguments: &str, typed: &str) -> String {
-    shell_on_terminal(server, &format!("exec '{PROGRAM}' {arguments}"), typed)
+    shell_on_terminal(server, &format!("exec '{PROGRAM}' {LONG_TIMEOUT} {arguments}"), typed)
 }
 
 fn shell_on_terminal(server: &Server, commands: &str, typed: &str) -> String {
@@ -87,7 +87,7 @@ fn only_a_terminal_is_asked_before_a_large_delete() {
     on_terminal(&server, "kv del a/ --prefix", "Y\n");
     on_terminal(&server, "kv del b/ --prefix --yes", "");
     server.text(&["kv", "del", "c/", "--prefix"]);
-    shell_on_terminal(&server, &format!("'{PROGRAM}' kv del cc/ --prefix; echo a script"), "\n");
+    shell_on_terminal(&server, &format!("'{PROGRAM}' {LONG_TIMEOUT} kv del cc/ --prefix; echo a script"), "\n");
     on_terminal(&server, "kv del d/ --prefix", "");
     assert_eq!(server.content(), "");
 }

@@ -15,7 +15,7 @@ fn bench_reports_every_test_and_deletes_only_its_own_keys() {
 #[test]
 fn bench_cleans_up_after_ctrl_c() {
     let server = Server::start();
-    let mut bench = server.spawn(&["bench", "--duration", "10m", "--timeout", "60s"]);
+    let mut bench = server.spawn(&["bench", "--duration", "10m"]);
     server.prints(&["kv", "range", "--count-only"], "128\n");
     bench.signal("INT");
     assert_eq!((bench.code(), server.content().as_str()), (130, ""));

@@ -1,11 +1,8 @@
 //! Watches, history and compaction at the shell.
 
-#![allow(clippy::unwrap_used, clippy::panic)]
-
-mod shell;
-
 use serde_json::Value;
-use shell::Server;
+
+use crate::shell::Server;
 
 /// A store with a past: `a` and `b` written twice, then `a` deleted.
 fn store_with_a_past() -> Server {
@@ -56,7 +53,9 @@ fn a_watch_goes_on_after_the_keys_it_found() {
     assert_eq!(watch.line(), "4 [KEY] b = y");
     assert_eq!(watch.line(), "5 [BOOKMARK]");
     server.text(&["kv", "put", "c", "new"]);
-    assert_eq!(watch.line(), "6 [PUT] c = new");
+    // The bookmark may be repeated while the write is delayed.
+    let next = std::iter::repeat_with(|| watch.line()).find(|line| line != "5 [BOOKMARK]");
+    assert_eq!(next.unwrap(), "6 [PUT] c = new");
     server.text(&["kv", "del", "b"]);
     assert_eq!(watch.code(), 0);
     assert_eq!(watch.rest().last().unwrap(), "7 [DELETE] b");

@@ -1,10 +1,10 @@
 //! `kv export` and `kv import`.
 
 use std::io::{BufRead, BufReader, Read};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
-use crate::numbered;
-use crate::shell::{PROGRAM, Server, code_and_message};
+use super::numbered;
+use crate::shell::{Server, code_and_message};
 
 /// Recorded from etcdctl 3.4: `app/a` is `1`, `app/empty` is empty, and `app/l` has a lease.
 const ETCD: &str = r#"{"header":{"cluster_id":7222109305586615858,"member_id":17767816877210000001,"revision":4,"raft_term":2},"kvs":[{"key":"YXBwL2E=","create_revision":2,"mod_revision":2,"version":1,"value":"MQ=="},{"key":"YXBwL2VtcHR5","create_revision":3,"mod_revision":3,"version":1},{"key":"YXBwL2w=","create_revision":4,"mod_revision":4,"version":1,"value":"eA==","lease":6521672620834493703}],"count":3}"#;
@@ -124,7 +124,7 @@ fn an_export_shows_one_revision_or_reports_its_compaction() {
     let server = Server::with(&numbered("k", 4, &"v".repeat(600_000)));
     // The export has read one page, and waits for this test to read its output.
     let export_around = |meanwhile: &dyn Fn()| {
-        let mut command = Command::new(PROGRAM);
+        let mut command = server.command();
         command.args(["kv", "export", "--endpoints", &server.address]);
         let mut export = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let (mut output, mut file) = (BufReader::new(export.stdout.take().unwrap()), String::new());

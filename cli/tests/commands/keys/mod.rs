@@ -1,22 +1,14 @@
 //! Moving keys around at the shell: export, import, ls, cp, mv and edit, the confirmation of deletes, and bench.
 
-#![allow(clippy::unwrap_used, clippy::panic)]
-
-#[path = "keys/bench.rs"]
 mod bench;
-#[path = "keys/counters.rs"]
 mod counters;
-#[path = "keys/editing.rs"]
 mod editing;
-#[path = "keys/files.rs"]
 mod files;
-#[path = "keys/moving.rs"]
 mod moving;
-mod shell;
 
 use std::process::Output;
 
-use shell::{Server, run};
+use crate::shell::Server;
 
 impl Server {
     /// Starts a server and imports these lines.
@@ -27,7 +19,7 @@ impl Server {
     }
 
     fn import(&self, options: &[&str], file: impl AsRef<[u8]>) -> Output {
-        run(&self.address, &[&["kv", "import", "--timeout", "60s"], options].concat(), file.as_ref())
+        self.run_with_input(&[&["kv", "import"], options].concat(), file.as_ref())
     }
 
     /// What a successful import prints.
@@ -39,7 +31,7 @@ impl Server {
 
     /// All keys and values, as the lines of an export.
     fn content(&self) -> String {
-        let export = self.text(&["kv", "export", "--include-leased", "--timeout", "60s"]);
+        let export = self.text(&["kv", "export", "--include-leased"]);
         export.split_inclusive('\n').filter(|line| !line.starts_with('#')).collect()
     }
 

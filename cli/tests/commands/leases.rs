@@ -1,10 +1,6 @@
 //! Leases at the shell.
 
-#![allow(clippy::unwrap_used, clippy::panic)]
-
-mod shell;
-
-use shell::Server;
+use crate::shell::Server;
 
 #[test]
 fn a_lease_takes_its_keys_along_when_it_is_revoked() {
@@ -64,8 +60,8 @@ fn a_lease_that_does_not_exist_has_the_exit_code_of_what_does_not_exist() {
         let (code, message) = server.failure(command);
         assert_eq!(code, 1, "{command:?}: {message}");
     }
-    server.text(&["lease", "grant", "10s", "--id", "5"]);
-    assert_eq!(server.failure(&["lease", "grant", "10s", "--id", "5"]).0, 5, "the id is taken");
+    server.text(&["lease", "grant", "1h", "--id", "5"]);
+    assert_eq!(server.failure(&["lease", "grant", "1h", "--id", "5"]).0, 5, "the id is taken");
     assert_eq!(server.failure(&["lease", "grant", "1ms"]).0, 2, "shorter than a lease can live");
 }
 
@@ -84,13 +80,13 @@ fn a_key_with_a_time_to_live_goes_by_itself() {
 #[test]
 fn a_lease_lives_while_it_is_kept_alive() {
     let server = Server::start();
-    server.text(&["lease", "grant", "6s", "--id", "3"]);
+    server.text(&["lease", "grant", "9s", "--id", "3"]);
     server.text(&["kv", "put", "k", "v", "--lease", "3"]);
-    assert_eq!(server.text(&["lease", "keep-alive", "3", "--once"]), "lease 3 renewed, TTL 6s\n");
+    assert_eq!(server.text(&["lease", "keep-alive", "3", "--once"]), "lease 3 renewed, TTL 9s\n");
     let keeping = server.spawn(&["lease", "keep-alive", "3"]);
     // It is renewed three times per TTL, so five renewals span more than one TTL.
     for _ in 0..5 {
-        assert_eq!(keeping.line(), "lease 3 renewed, TTL 6s");
+        assert_eq!(keeping.line(), "lease 3 renewed, TTL 9s");
     }
     assert_eq!(server.text(&["kv", "get", "k", "--raw"]), "v");
     drop(keeping);

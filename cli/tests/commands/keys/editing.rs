@@ -1,16 +1,14 @@
 //! `kv edit`, with shell commands as editors.
 
-use std::process::Command;
-
 use tempfile::TempDir;
 
-use crate::shell::{PROGRAM, Server, code_and_message};
+use crate::shell::{LONG_TIMEOUT, PROGRAM, Server, code_and_message};
 
 /// Edits the key `k` with a script whose `$1` is the file. Returns the exit code, the messages and the temporary files.
 fn edit(server: &Server, script: &str) -> (i32, String, TempDir) {
     let temporary = tempfile::Builder::new().prefix("with space").tempdir().unwrap();
-    let mut command = Command::new(PROGRAM);
-    command.args(["kv", "edit", "k"]).env("D_ENGINE_ENDPOINTS", &server.address).env("TMPDIR", temporary.path());
+    let mut command = server.command();
+    command.args(["kv", "edit", "k"]).env("TMPDIR", temporary.path());
     command.env("TERM", "xterm").env("EDITOR", "false").env("VISUAL", format!("edit() {{ {script}; }}; edit"));
     let (code, message) = code_and_message(command.output().unwrap());
     (code, message, temporary)
@@ -46,7 +44,7 @@ fn a_trailing_newline_never_changes_unnoticed() {
 #[test]
 fn an_edit_that_is_not_written_is_kept() {
     let server = Server::with("k = old");
-    for (then, expected) in [(format!("'{PROGRAM}' kv put k theirs"), 3), ("false".to_owned(), 5)] {
+    for (then, expected) in [(format!("'{PROGRAM}' {LONG_TIMEOUT} kv put k theirs"), 3), ("false".to_owned(), 5)] {
         let (code, message, _temporary) = edit(&server, &format!(r#"printf mine > "$1"; {then}"#));
         assert_eq!((code, server.value("k").as_str()), (expected, "theirs"), "{message}");
         let file = message.lines().find_map(|line| line.strip_prefix("d-engine: your edit is kept in ")).unwrap();

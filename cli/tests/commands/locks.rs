@@ -1,16 +1,17 @@
 //! Locks and elections at the shell, and the commands that run under them.
 
-#![allow(clippy::unwrap_used, clippy::panic)]
-
-mod shell;
-
 use std::io::{BufRead, BufReader, IoSlice};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixDatagram;
 
+use d_engine_tests::wait::PATIENCE;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
-use shell::{Server, run};
+
+use crate::shell::{self, LONG_TIMEOUT, Server, until};
+
+/// For tests that wait for a TTL to pass. With less, a stall would cost the holder its lock before the test begins.
+const SHORT_TTL: &str = "10s";
 
 /// A command that says when it has begun, and when it gets SIGTERM.
 const POLITE: &str = "trap 'echo told; exit 0' TERM; echo begun; while :; do sleep 0.05; done";
@@ -37,20 +38,14 @@ fn runs(process: &str) -> bool {
 
 /// Waits until the process is in this state.
 fn becomes(process: &str, state: char) {
-    let begun = std::time::Instant::now();
-    let is = || std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap().contains(&format!(") {state} "));
-    while !is() {
-        assert!(begun.elapsed() < shell::PATIENCE, "{process} never was in state {state}");
-    }
+    until(&format!("{process} to be in state {state}"), || {
+        std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap().contains(&format!(") {state} ")).then_some(())
+    });
 }
 
 /// Waits until the process has ended.
 fn ends(process: &str) {
-    let begun = std::time::Instant::now();
-    while runs(process) {
-        assert!(begun.elapsed() < shell::PATIENCE, "{process} goes on without the lock");
-        std::thread::park_timeout(std::time::Duration::from_millis(5));
-    }
+    until(&format!("{process} to end without the lock"), || (!runs(process)).then_some(()));
 }
 
 /// The parent of a process.
@@ -86,7 +81,7 @@ fn a_command_learns_its_token_and_gives_its_exit_code() {
 #[test]
 fn a_command_reads_and_writes_as_without_a_lock() {
     let server = Server::start();
-    let output = run(&server.address, &["lock", "l", "--", "tr", "a-z", "A-Z"], b"through");
+    let output = server.run_with_input(&["lock", "l", "--", "tr", "a-z", "A-Z"], b"through");
     assert_eq!(output.stdout, b"THROUGH");
 }
 
@@ -162,7 +157,7 @@ fn a_signal_that_ends_the_holder_ends_its_command_and_all_descendants() {
 #[test]
 fn a_command_of_a_killed_holder_has_no_more_time_than_the_lock() {
     let server = Server::start();
-    let holder = server.spawn(&["lock", "l", "--ttl", "6s", "--grace", "1h", "--", "sh", "-c", PARENT]);
+    let holder = server.spawn(&["lock", "l", "--ttl", SHORT_TTL, "--grace", "1h", "--", "sh", "-c", PARENT]);
     let child = holder.line();
     holder.signal("KILL");
     ends(&child);
@@ -171,7 +166,7 @@ fn a_command_of_a_killed_holder_has_no_more_time_than_the_lock() {
 #[test]
 fn a_command_stops_with_its_holder_and_goes_on_with_it() {
     let server = Server::start();
-    let holder = server.spawn(&["lock", "l", "--", "sh", "-c", "echo $$; exec sleep 1000"]);
+    let holder = server.spawn(&["lock", "l", "--ttl", "1h", "--", "sh", "-c", "echo $$; exec sleep 1000"]);
     let command = holder.line();
     holder.signal("TSTP");
     becomes(&command, 'T');
@@ -194,8 +189,11 @@ fn a_command_whose_supervisor_is_killed_ends_too() {
 #[test]
 fn a_command_at_a_terminal_ends_with_its_holder() {
     let server = Server::start();
-    let command =
-        format!("{} lock l --ttl 1h --grace 100ms -- sh -c '{}'", shell::PROGRAM, PARENT.replace('\'', "'\\''"));
+    let command = format!(
+        "{} {LONG_TIMEOUT} lock l --ttl 1h --grace 100ms -- sh -c '{}'",
+        shell::PROGRAM,
+        PARENT.replace('\'', "'\\''")
+    );
     let terminal = server.spawn_program("script", &["-qec", &command, "/dev/null"]);
     let child = terminal.line().trim().to_owned();
     let holder = parent(&parent(&parent(&child)));
@@ -219,7 +217,7 @@ fn a_holder_that_is_told_to_end_ends_its_command_first() {
     let begun = std::time::Instant::now();
     while server.failure(&["lock", "l", "--try", "--", "true"]).0 != 0 {
         holder.signal("TERM");
-        assert!(begun.elapsed() < shell::PATIENCE, "the command goes on");
+        assert!(begun.elapsed() < PATIENCE, "the command goes on");
     }
     assert_eq!(holder.code(), 128 + 9);
 }
@@ -242,7 +240,7 @@ fn signals_that_come_together_leave_a_command_its_grace() {
             break;
         }
         // On a busy machine, the signals may have arrived too far apart.
-        assert!(begun.elapsed() < shell::PATIENCE, "it is killed each time");
+        assert!(begun.elapsed() < PATIENCE, "it is killed each time");
     }
 }
 
@@ -262,7 +260,7 @@ fn a_signal_that_is_ignored_stays_ignored() {
 #[test]
 fn a_holder_that_was_stopped_too_long_knows_it() {
     let server = Server::start();
-    let mut holder = server.spawn(&["lock", "l", "--ttl", "4s", "--", "sh", "-c", POLITE]);
+    let mut holder = server.spawn(&["lock", "l", "--ttl", SHORT_TTL, "--", "sh", "-c", POLITE]);
     assert_eq!(holder.line(), "begun");
     holder.signal("STOP");
     // Waits until the lock of the stopped holder has expired.
@@ -283,7 +281,8 @@ fn a_command_ends_at_the_deadline_while_its_holder_is_stopped() {
         (&["lock", "job control"], PARENT_OF_A_DAEMON, "TSTP"),
     ];
     let stopped = cases.map(|(claim, command, signal)| {
-        let holder = server.spawn(&[claim, &["--ttl", "4s", "--grace", "100ms", "--", "sh", "-c", command]].concat());
+        let holder =
+            server.spawn(&[claim, &["--ttl", SHORT_TTL, "--grace", "100ms", "--", "sh", "-c", command]].concat());
         let child = holder.line();
         holder.signal(signal);
         (holder, child)
@@ -298,7 +297,7 @@ fn a_command_ends_at_the_deadline_while_its_holder_is_stopped() {
 #[test]
 fn renewals_move_the_deadline_of_a_command() {
     let server = Server::start();
-    assert_eq!(server.text(&["lock", "l", "--ttl", "6s", "--", "sh", "-c", "sleep 7; echo done"]), "done\n");
+    assert_eq!(server.text(&["lock", "l", "--ttl", SHORT_TTL, "--", "sh", "-c", "sleep 11; echo done"]), "done\n");
 }
 
 /// This test is the holder, because a real one needs minutes of renewals to fill the socket.
@@ -324,7 +323,7 @@ fn a_supervisor_accepts_renewals_throughout_a_long_grace_period() {
     send("-TERM", &supervisor.id().to_string());
     let command = lines.next().unwrap();
 
-    socket.set_write_timeout(Some(shell::PATIENCE)).unwrap();
+    socket.set_write_timeout(Some(PATIENCE)).unwrap();
     // The first time, it may still be handling the signal.
     for _ in 0..2 {
         socket.set_nonblocking(true).unwrap();

@@ -1,30 +1,12 @@
-//! The commands against a real server, as a user runs them in a shell.
-
-#![allow(clippy::unwrap_used, clippy::panic)]
-
-#[path = "commands/access.rs"]
-mod access;
-#[path = "commands/backups.rs"]
-mod backups;
-#[path = "commands/configuration.rs"]
-mod configuration;
-#[path = "commands/import.rs"]
-mod import;
-#[path = "commands/manual.rs"]
-mod manual;
-#[path = "commands/process.rs"]
-mod process;
-mod shell;
-#[path = "commands/top.rs"]
-mod top;
+//! Reading and writing keys, and what all commands share: output, errors and exit codes.
 
 use std::fs::File;
 use std::process::{Command, Stdio};
 
-use d_engine_fake_nodes as support;
+use d_engine_fake_nodes::{Behaviour, cluster, nobody};
 use serde_json::{Value, json};
-use shell::{PROGRAM, Server, code_and_message, ended, run};
-use support::{Behaviour, cluster, nobody};
+
+use crate::shell::{LONG_TIMEOUT, PROGRAM, Server, code_and_message, run};
 
 #[test]
 fn a_key_can_be_written_read_changed_and_deleted() {
@@ -44,7 +26,7 @@ fn a_key_can_be_written_read_changed_and_deleted() {
 fn every_byte_survives_the_way_in_and_out() {
     let server = Server::start();
     let bytes: Vec<u8> = (0..=255).collect();
-    let written = run(&server.address, &["kv", "put", "\\x00\\xffkey", "-"], &bytes);
+    let written = server.run_with_input(&["kv", "put", "\\x00\\xffkey", "-"], &bytes);
     assert!(written.status.success(), "{written:?}");
     assert_eq!(server.run(&["kv", "get", "\\x00\\xffkey", "--raw"]).stdout, bytes);
     for encoding in ["text", "hex", "base64"] {
@@ -73,11 +55,11 @@ fn a_transaction_is_read_from_a_file_in_any_usual_encoding() {
     let text = r#"{ "then": [{ "put": { "key": "k", "value": "Zoë" } }] }"#;
     let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     for file in [[b"\xEF\xBB\xBF", text.as_bytes()].concat(), [b"\xFF\xFE", &utf16[..]].concat()] {
-        let output = run(&server.address, &["kv", "txn"], &file);
+        let output = server.run_with_input(&["kv", "txn"], &file);
         assert!(output.status.success(), "{output:?}");
         assert_eq!(server.text(&["kv", "get", "k", "--raw"]), "Zoë");
     }
-    let (code, message) = code_and_message(run(&server.address, &["kv", "txn"], b"{\n\"when\": \"Zo\xEB\"}"));
+    let (code, message) = code_and_message(server.run_with_input(&["kv", "txn"], b"{\n\"when\": \"Zo\xEB\"}"));
     assert_eq!(code, 2);
     assert!(message.contains("line 2") && message.contains("UTF-8"), "{message}");
 }
@@ -86,19 +68,19 @@ fn a_transaction_is_read_from_a_file_in_any_usual_encoding() {
 fn a_table_fits_the_terminal_and_is_whole_elsewhere() {
     let server = Server::start();
     let long = "v".repeat(100_000);
-    run(&server.address, &["kv", "put", "long", "-"], long.as_bytes());
+    server.run_with_input(&["kv", "put", "long", "-"], long.as_bytes());
     server.text(&["kv", "put", "short", "v"]);
     let whole = server.text(&["kv", "range"]);
     assert!(whole.contains(&long), "it is whole");
     assert!(whole.lines().any(|line| line == "short  v      2         2        1"), "and widens no other row");
 
-    let command = format!("stty cols 60 rows 24 && {PROGRAM} kv range");
+    let command = format!("stty cols 60 rows 24 && {PROGRAM} {LONG_TIMEOUT} kv range");
     let lines = server.spawn_program("script", &["-qec", &command, "/dev/null"]).rest();
     assert!(lines[..3].iter().all(|line| line.trim_end().chars().count() <= 60), "a row takes one line");
     assert!(lines[1].trim_end().ends_with("vvv…  1         1        1"), "{lines:?}");
     assert!(lines[3].contains("cut at …: 1)") && lines[3].contains("-o json"), "{lines:?}");
 
-    let command = format!("stty cols 60 rows 24 && {PROGRAM} watch --all --from 1 --count 2");
+    let command = format!("stty cols 60 rows 24 && {PROGRAM} {LONG_TIMEOUT} watch --all --from 1 --count 2");
     let lines = server.spawn_program("script", &["-qec", &command, "/dev/null"]).rest();
     assert!(lines[0].trim_end().ends_with("vvv…") && lines[0].trim_end().chars().count() == 60, "{lines:?}");
     assert!(lines.iter().any(|line| line.contains("-o json")), "{lines:?}");
@@ -147,7 +129,7 @@ fn an_interval_without_an_end_is_not_deleted() {
 fn the_largest_request_is_served_and_a_larger_one_names_the_limit() {
     let server = Server::start();
     const LIMIT: usize = 3 << 19;
-    let put = |value: &[u8]| run(&server.address, &["kv", "put", "k", "-"], value);
+    let put = |value: &[u8]| server.run_with_input(&["kv", "put", "k", "-"], value);
     // The key, the session and the headers of the fields take some bytes; each error says by how many the request was
     // too large.
     let mut largest = vec![b'v'; LIMIT];
@@ -180,22 +162,18 @@ fn conditions_that_do_not_hold_have_their_exit_code() {
 
     let txn = br#"{ "when": [{ "key": "k", "value": "2" }], "then": [{ "put": { "key": "k", "value": "3" } }],
         "otherwise": [{ "get": { "key": "k" } }] }"#;
-    let held = run(&server.address, &["kv", "txn"], txn);
+    let held = server.run_with_input(&["kv", "txn"], txn);
     assert!(held.status.success(), "{held:?}");
-    let failed = run(&server.address, &["-o", "json", "kv", "txn"], txn);
+    let failed = server.run_with_input(&["-o", "json", "kv", "txn"], txn);
     assert_eq!(failed.status.code(), Some(3));
     let answer: Value = serde_json::from_slice(&failed.stdout).unwrap();
     assert_eq!(answer["results"][0]["get"]["kv"]["value"], "3");
-    assert_eq!(run(&server.address, &["kv", "txn"], b"{ \"if\": [] }").status.code(), Some(2));
+    assert_eq!(server.run_with_input(&["kv", "txn"], b"{ \"if\": [] }").status.code(), Some(2));
 }
 
 #[test]
 fn the_cluster_is_shown_with_its_leader() {
-    // With the default lease, a node on a busy machine reports now and then that it has no leader.
-    let root = tempfile::tempdir().unwrap();
-    let [config, data] = ["n1.toml", "data"].map(|name| root.path().join(name).to_str().unwrap().to_owned());
-    std::fs::write(&config, "[raft.read_consistency]\nlease_duration_ms = 8000\n").unwrap();
-    let server = Server::start_with(&["--config", &config, "--data-dir", &data]);
+    let server = Server::start();
     let table = server.text(&["status"]);
     assert!(table.lines().nth(1).unwrap().starts_with("*  1 "), "{table}");
     assert_eq!(server.json(&["status"])[0]["role"], "leader");
@@ -247,8 +225,8 @@ fn full() -> File {
 fn a_message_that_nobody_can_read_changes_no_exit_code() {
     let server = Server::start();
     for (arguments, code) in [(&["kv", "get", "k"][..], 1), (&["kv", "range", "--limit", "5\r5"][..], 2)] {
-        let mut command = Command::new(PROGRAM);
-        command.args(arguments).env("D_ENGINE_ENDPOINTS", &server.address).env("D_ENGINE_LOG", "no-level");
+        let mut command = server.command();
+        command.args(arguments).env("D_ENGINE_LOG", "no-level");
         assert_eq!(command.stderr(full()).status().unwrap().code(), Some(code), "{arguments:?}");
     }
 }
@@ -257,8 +235,8 @@ fn a_message_that_nobody_can_read_changes_no_exit_code() {
 fn a_write_whose_answer_nobody_reads_is_not_called_undone() {
     let server = Server::start();
     let code = |arguments: &[&str], output: Stdio| {
-        let mut command = Command::new(PROGRAM);
-        command.args(arguments).env("D_ENGINE_ENDPOINTS", &server.address).stdout(output);
+        let mut command = server.command();
+        command.args(arguments).stdout(output);
         command.status().unwrap().code()
     };
     assert_eq!(code(&["kv", "put", "k", "v"], full().into()), Some(4));
@@ -346,16 +324,6 @@ fn a_server_that_cannot_start_says_why() {
     let (code, message) = server.failure(&["server", "--config", "/nowhere/n1.toml"]);
     assert_eq!(code, 2);
     assert!(message.contains("/nowhere/n1.toml"), "{message}");
-}
-
-#[test]
-#[cfg(unix)]
-fn a_server_that_is_told_to_stop_stops_well() {
-    let mut server = Server::start();
-    let told = Command::new("kill").args(["-TERM", &server.process.id().to_string()]).status().unwrap();
-    assert!(told.success());
-    let status = ended(&mut server.process);
-    assert!(status.success(), "{status}");
 }
 
 #[test]
