@@ -27,6 +27,8 @@ use tempfile::TempDir;
 const AGENTS: u32 = 3;
 const WITNESS: u32 = 3;
 const PATIENCE: Duration = Duration::from_secs(120);
+/// Longer than the default, for a loaded machine. A failover must still fit into the TTL of the primary's lease.
+const LEASE: &str = "[raft.read_consistency]\nlease_duration_ms = 500\n";
 /// Pause between two rows of one writer. Each runs a process: without a pause they would use up the machine.
 const PAUSE: Duration = Duration::from_millis(250);
 
@@ -92,7 +94,7 @@ impl Agents {
             let own = if id == WITNESS { String::new() } else { format!("{}:5432", End::Node(id).address()) };
             let text = format!(
                 "[cluster]\nnode_id = {id}\napplication_address = \"{own}\"\ninitial_cluster = [{}]\n\
-                 db_root_dir = \"{}\"\n[network]\ncall_timeout_ms = 1000\n",
+                 db_root_dir = \"{}\"\n[network]\ncall_timeout_ms = 1000\n{LEASE}",
                 members.join(", "),
                 directory.path().join(format!("engine{id}")).display(),
             );

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Instant;
 
 use d_engine::prelude::*;
 use d_engine::proto::{NodeId, v1};
@@ -96,33 +96,30 @@ async fn malformed_commands_are_answered_and_key_value_calls_are_unsupported() {
 fn entries_are_applied_while_the_file_is_written() {
     let directory = tempfile::tempdir().unwrap();
     let queue = JobQueue::open(directory.path()).unwrap();
-    // Odd while a flush is running.
-    let flushes = AtomicU32::new(0);
-    let most = std::thread::scope(|scope| {
-        let flushing = scope.spawn(|| {
-            for _ in 0..100 {
-                flushes.fetch_add(1, Ordering::SeqCst);
-                queue.flush().unwrap();
-                flushes.fetch_add(1, Ordering::SeqCst);
+    // Each flush writes to a temporary file with a new name.
+    let unfinished_file = || {
+        let mut files = directory.path().read_dir().unwrap().map(|entry| entry.unwrap().path());
+        files.find(|file| !file.ends_with("queue.json"))
+    };
+    std::thread::scope(|scope| {
+        let applying = scope.spawn(|| {
+            let (begun, mut indexes) = (Instant::now(), 1_u64..);
+            loop {
+                assert!(begun.elapsed() < PATIENCE, "entries always waited for the flush");
+                let Some(file) = unfinished_file() else { continue };
+                for index in indexes.by_ref().take(10) {
+                    let position = LogPosition { term: 1.into(), index: index.into() };
+                    queue.apply(&CommittedEntry { position, content: EntryContent::Blank }).unwrap();
+                }
+                if file.exists() {
+                    break;
+                }
             }
         });
-        let (mut flush, mut applied, mut most) = (0, 0, 0);
-        for index in 1_u64.. {
-            if flushing.is_finished() {
-                break;
-            }
-            let before = flushes.load(Ordering::SeqCst);
-            let position = LogPosition { term: 1.into(), index: index.into() };
-            queue.apply(&CommittedEntry { position, content: EntryContent::Blank }).unwrap();
-            if before % 2 == 1 && flushes.load(Ordering::SeqCst) == before {
-                applied = if flush == before { applied + 1 } else { 1 };
-                flush = before;
-                most = most.max(applied);
-            }
+        while !applying.is_finished() {
+            queue.flush().unwrap();
         }
-        most
     });
-    assert!(most >= 10, "no more than {most} within one flush");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -166,10 +166,10 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn queries_see_all_of_a_transaction_or_nothing() {
         const SETS: usize = 100;
-        let fleet = Fleet::of(2).await;
+        let fleet = Fleet::alone().await;
         let engine = fleet.leader().await;
-        let (client, address) = (engine.client(), engine.listen_address().unwrap().to_string());
-        let writer = Client::builder().endpoints([address]).call_timeout(PATIENCE).build().unwrap();
+        let client = engine.client();
+        let writer = engine.connect_with(Client::builder().call_timeout(PATIENCE)).await.unwrap();
         let mut zone = Zone::new(Name::from_ascii("example.test.").unwrap());
         let changes = zone.load(&client).await.unwrap();
         let puts = (0..SETS).map(|number| Op::put(format!("dns/n{number}.example.test/A"), "60 192.0.2.1"));

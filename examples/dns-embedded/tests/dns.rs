@@ -8,6 +8,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use d_engine_client::Client;
+use d_engine_tests::cluster::LONG_LEASE;
 use d_engine_tests::cluster::programs::Programs;
 use d_engine_tests::source::transcript;
 use d_engine_tests::wait::{self, PATIENCE};
@@ -22,9 +23,9 @@ struct Servers {
 
 impl Servers {
     async fn start() -> Self {
-        let programs = Programs::prepared(env!("CARGO_MANIFEST_DIR"), env!("CARGO_BIN_EXE_dns-embedded"), "");
+        let programs = Programs::prepared(env!("CARGO_MANIFEST_DIR"), env!("CARGO_BIN_EXE_dns-embedded"), LONG_LEASE);
         let client = Client::builder().endpoints((1..=NODES).map(|node| programs.address(9580 + node).to_string()));
-        let client = client.call_timeout(Duration::from_secs(2)).build().unwrap();
+        let client = client.call_timeout(PATIENCE).build().unwrap();
         let mut servers = Self { programs, client };
         for node in 1..=NODES {
             servers.start_one(node);
@@ -58,7 +59,7 @@ impl Servers {
     fn dig(&self, node: u16, question: &[&str]) -> String {
         let address = self.address(node);
         let at = [format!("@{}", address.ip()), "-p".to_owned(), address.port().to_string()];
-        let output = Command::new("dig").args(at).args(["+time=2", "+tries=2", "+noedns"]).args(question).output();
+        let output = Command::new("dig").args(at).args(["+time=10", "+tries=3", "+noedns"]).args(question).output();
         String::from_utf8(output.expect("dig is installed: scripts/setup test").stdout).unwrap()
     }
 
@@ -79,8 +80,7 @@ impl Servers {
     }
 
     async fn put(&self, key: &str, value: &str) {
-        let written = || async { self.client.put(key, value).await.ok() };
-        wait::until("a write", PATIENCE, written).await;
+        self.client.put(key, value).await.unwrap();
     }
 }
 
@@ -133,7 +133,7 @@ async fn answers_follow_the_store_and_go_on_without_a_quorum() {
         let address = Ipv4Addr::new(198, 51, 100, number);
         let asked: Vec<_> = (1..=NODES).map(|node| tokio::spawn(changes_to(address, servers.address(node)))).collect();
         let written = Instant::now();
-        servers.client.put("dns/www.example.test/A", format!("1 {address}")).timeout(PATIENCE).await.unwrap();
+        servers.client.put("dns/www.example.test/A", format!("1 {address}")).await.unwrap();
         for changed in asked {
             delays.push(changed.await.unwrap() - written);
         }
@@ -150,7 +150,8 @@ async fn answers_follow_the_store_and_go_on_without_a_quorum() {
     servers.say(&["www.example.test", "A"], &["192.0.2.3"]).await;
     servers.programs.kill(2);
     servers.programs.kill(3);
-    servers.client.put("dns/www.example.test/A", "60 192.0.2.4").await.expect_err("no quorum, no write");
+    let write = servers.client.put("dns/www.example.test/A", "60 192.0.2.4").timeout(Duration::from_secs(2));
+    write.await.expect_err("no quorum, no write");
     assert_eq!(servers.short(1, &["www.example.test", "A"]), ["192.0.2.3"], "it answers without a quorum");
     servers.programs.kill(1);
     servers.start_one(1);
@@ -166,7 +167,7 @@ async fn answers_follow_the_store_and_go_on_without_a_quorum() {
     servers.ready(3).await;
     servers.put("dns/www.example.test/A", "60 192.0.2.5").await;
     servers.say(&["www.example.test", "A"], &["192.0.2.5"]).await;
-    wait::until("a deletion", PATIENCE, || async { servers.client.delete("dns/www.example.test/A").await.ok() }).await;
+    servers.client.delete("dns/www.example.test/A").await.unwrap();
     servers.say(&["www.example.test", "A"], &[]).await;
     servers.programs.stop().await;
 }

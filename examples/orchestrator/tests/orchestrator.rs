@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a failed step ends the test")]
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::time::Instant;
@@ -32,6 +33,8 @@ impl Workers {
         let config = self.fleet.config(id);
         let mut command = bound_to_this_thread(Path::new(env!("CARGO_BIN_EXE_d-engine-example-orchestrator")));
         command.arg("--config-path").arg(&config).arg("--ledger").arg(config.with_file_name("ledger"));
+        // These tests do not assume that a leader stays, so they need not wait for the fleet's long lease.
+        command.env("D_ENGINE__RAFT__READ_CONSISTENCY__LEASE_DURATION_MS", "1000");
         self.processes.insert(id, Process::start(command, &config.with_extension("log")));
     }
 
@@ -41,6 +44,33 @@ impl Workers {
             self.ledger.entries().unwrap().last().copied().filter(|last| Some(last.token) > token)
         })
         .await
+    }
+
+    /// The last token that a node has announced. The ledger may not have it yet.
+    fn token_of(&self, node: u32) -> Token {
+        let output = self.processes[&node].output();
+        let token = output.lines().rev().find_map(|line| line.strip_prefix("leading with token ")).unwrap();
+        let (epoch, revision) = token.split_once(' ').unwrap();
+        Token { epoch: epoch.parse().unwrap(), revision: revision.parse().unwrap() }
+    }
+
+    /// Pauses a node whose step is about to write, and returns its ID. The test holds the ledger's lock meanwhile: a
+    /// node that is paused with that lock would block all others for ever.
+    async fn pause_during_a_step(&self) -> u32 {
+        let path = self.fleet.config(1).with_file_name("ledger").canonicalize().unwrap();
+        let ledger = File::open(&path).unwrap();
+        ledger.lock().unwrap();
+        let waits_for_lock = |process: &Process| {
+            let mut descriptors = std::fs::read_dir(format!("/proc/{}/fd", process.id())).unwrap().flatten();
+            descriptors.any(|descriptor| descriptor.path().read_link().is_ok_and(|file| file == path))
+        };
+        let (node, process) = wait::until("a step to open the ledger", PATIENCE, || async {
+            self.processes.iter().find(|(_, process)| waits_for_lock(process))
+        })
+        .await;
+        process.pause();
+        ledger.unlock().unwrap();
+        *node
     }
 
     /// No entry has a superseded token, and every token belongs to one node.
@@ -57,31 +87,19 @@ impl Workers {
 #[tokio::test]
 async fn a_paused_leader_is_refused_by_its_token() {
     let workers = Workers::start();
-    let mut refusals = 0;
-    let mut token = None;
-    for _ in 0..20 {
-        let leader = workers.works_after(token).await;
-        let process = &workers.processes[&leader.node];
-        let said = |what: &str| process.output().matches(what).count();
-        let (refused, ended) = (said("rejected: superseded"), said("no longer leading"));
-        process.pause();
-        let successor = workers.works_after(Some(leader.token)).await;
-        assert_ne!(successor.node, leader.node);
+    workers.works_after(None).await;
+    for _ in 0..2 {
+        let paused = workers.pause_during_a_step().await;
+        let process = &workers.processes[&paused];
+        let rejections = || process.output().matches("rejected: superseded").count();
+        let before = rejections();
+        let successor = workers.works_after(Some(workers.token_of(paused))).await;
+        assert_ne!(successor.node, paused);
         process.resume();
-        // The paused step ends now: it is refused, unless there was none at that moment.
-        wait::until("the paused leader to notice", PATIENCE, || async {
-            (said("rejected: superseded") + said("no longer leading") > refused + ended).then_some(())
-        })
-        .await;
-        refusals += said("rejected: superseded") - refused;
-        token = Some(leader.token);
+        wait::until("the paused step to be rejected", PATIENCE, || async { (rejections() > before).then_some(()) })
+            .await;
         workers.check();
-        if refusals >= 2 {
-            break;
-        }
     }
-    assert!(refusals > 0, "no step was under way when its process was paused: nothing was shown");
-    workers.check();
 }
 
 #[tokio::test]
@@ -92,7 +110,7 @@ async fn another_one_works_when_the_leader_is_killed() {
         let leader = workers.works_after(None).await;
         workers.processes.get_mut(&leader.node).unwrap().kill();
         let killed = Instant::now();
-        let successor = workers.works_after(Some(leader.token)).await;
+        let successor = workers.works_after(Some(workers.token_of(leader.node))).await;
         println!("work goes on {:?} after the leader was killed", killed.elapsed());
         assert_ne!(successor.node, leader.node);
         workers.run(leader.node);

@@ -68,6 +68,8 @@ async fn a_watcher_sees_every_registration_and_loss_once_and_in_order() {
 
     let leader = cluster.leader(&[]).await;
     cluster.node_mut(leader).kill();
+    // On a loaded machine, the election may take longer than the timeout of `admin`.
+    cluster.leader(&[]).await;
     succeeds(programs.admin("register", "node3", &["--endpoint", &endpoint(8083)])).await;
     sees(&all, &put("node3", 8083)).await;
     // Longer than the time to live: only the running program keeps its instance registered.

@@ -69,7 +69,7 @@ impl Service {
     async fn put(&self, port: u16, key: &str, value: &str, query: &str) -> (u16, String) {
         let url = format!("http://{}/kv{query}", self.address(port));
         let mut curl = Command::new("curl");
-        curl.args(["--silent", "--max-time", "5", "--json", &json!({"key": key, "value": value}).to_string()]);
+        curl.args(["--silent", "--max-time", "20", "--json", &json!({"key": key, "value": value}).to_string()]);
         curl.args(["--output", "/dev/null", "--write-out", "%{http_code} %{redirect_url}", &url]);
         let output = tokio::task::spawn_blocking(move || curl.output()).await.unwrap().expect("curl runs");
         let text = String::from_utf8(output.stdout).unwrap();
@@ -125,7 +125,8 @@ async fn a_program_ends_when_its_engine_cannot_go_on() {
 /// Kills the leader behind HAProxy under a steady stream of writes, and reports how long they fail.
 #[tokio::test]
 async fn writes_through_haproxy_go_on_when_the_leader_dies() {
-    let mut service = Service::start("").await;
+    // With the default lease, a loaded machine can be without a leader for longer than the test waits.
+    let mut service = Service::start("[raft.read_consistency]\nlease_duration_ms = 1000\n").await;
     let mut haproxy = bound_to_this_thread(Path::new("haproxy"));
     haproxy.args(["-db", "-f", &format!("{EXAMPLE}/haproxy.cfg")]).env("HOST", service.programs.host.to_string());
     let _haproxy = Process::start(haproxy, &service.programs.directory().join("haproxy.log"));
@@ -160,8 +161,9 @@ async fn writes_through_haproxy_go_on_when_the_leader_dies() {
     println!("writes through HAProxy failed for {milliseconds:?} ms after the leader was killed");
     for key in 0..acknowledged {
         let found = wait::until("a read", PATIENCE, || async {
-            let (status, found) = service.get(8080, &format!("key-{key}")).await;
-            [200, 404].contains(&status).then_some(found)
+            // HAProxy closes the connections to a node that misses a health check.
+            let (status, body) = http::get(service.address(8080), &format!("/kv/key-{key}")).await.ok()?;
+            [200, 404].contains(&status).then(|| serde_json::from_str::<Value>(&body).ok())?
         })
         .await;
         assert_eq!(found, json!({ "value": "kept" }), "key-{key} was acknowledged");

@@ -55,6 +55,9 @@ pub fn session(document: &str) -> Vec<Exchange> {
 pub fn run(session: &[Exchange], directory: &Path) -> Vec<String> {
     const MARK: &str = "--8<-- ";
     let mut script = String::from("exec 2>&1\ntrap 'kill $(jobs -p) 2>/dev/null; wait' EXIT\n");
+    // A command may follow the start of its server at once, which on a loaded machine takes longer than the default
+    // timeout. A command's own `--timeout` overrides this one.
+    script.push_str("shopt -s expand_aliases\nalias d-engine='d-engine --timeout 30s'\n");
     for exchange in session {
         script.push_str(&format!("echo; echo '{MARK}'\n{}\n", exchange.command));
     }
@@ -76,6 +79,10 @@ pub fn run(session: &[Exchange], directory: &Path) -> Vec<String> {
             bound_to_this_thread(Path::new("bash"))
         }
     };
+    // With the default lease, a loaded machine can be without a leader for long. `--dev` would only warn of the variable.
+    if !session.iter().any(|exchange| exchange.command.contains("--dev")) {
+        shell.env("D_ENGINE__RAFT__READ_CONSISTENCY__LEASE_DURATION_MS", "1000");
+    }
     let binaries = d_engine().parent().expect("a file lies somewhere").to_owned();
     let path = std::env::var("PATH").unwrap_or_default();
     let output = shell
