@@ -4,6 +4,7 @@ package servers
 import (
 	"context"
 	"fmt"
+	"math/rand/v2"
 	"net"
 	"os"
 	"os/exec"
@@ -37,10 +38,12 @@ func Directory(t testing.TB) string {
 	return directory
 }
 
-// FreeAddress returns an address with a port on loopback that was free a moment ago.
+// FreeAddress returns a free port on a random loopback address. On 127.0.0.1, any outgoing connection could take the
+// port before the server starts or restarts.
 func FreeAddress(t testing.TB) string {
 	t.Helper()
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	address := fmt.Sprintf("127.%d.%d.%d:0", 1+rand.IntN(254), rand.IntN(256), 1+rand.IntN(254))
+	listener, err := net.Listen("tcp", address)
 	if err != nil {
 		t.Fatal(err)
 	}
