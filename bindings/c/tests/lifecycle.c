@@ -28,13 +28,22 @@ static d_engine_client *open_client(void) {
     return client;
 }
 
-static int put(const d_engine_client *client) {
+static int put_value(const d_engine_client *client, d_engine_bytes value) {
     d_engine_answer *answer = NULL;
-    int code = d_engine_put(client, d_engine_text("key"), d_engine_text("value"), NULL, &answer);
+    int code = d_engine_put(client, d_engine_text("key"), value, NULL, &answer);
     assert(code != D_ENGINE_OK && d_engine_answer_outcome(answer) == D_ENGINE_NOT_APPLIED);
     assert(strlen(d_engine_answer_message(answer)) > 0);
     d_engine_answer_free(answer);
     return code;
+}
+
+static int put(const d_engine_client *client) { return put_value(client, d_engine_text("value")); }
+
+// Waits until a put reports the refused connection. On a loaded machine, the short timeout may end before the refusal.
+static int finds_no_server(const d_engine_client *client, d_engine_bytes value) {
+    int code = D_ENGINE_DEADLINE_EXCEEDED;
+    for (int i = 0; i < 100 && code == D_ENGINE_DEADLINE_EXCEEDED; i++) code = put_value(client, value);
+    return code == D_ENGINE_UNAVAILABLE;
 }
 
 // Whether `work` ends well in a forked child, which inherits `client`.
@@ -52,7 +61,7 @@ static int inherits(d_engine_client *client) {
     int refused = put(client) == D_ENGINE_USED_AFTER_FORK;
     d_engine_client_free(client);
     d_engine_client *own = open_client();
-    return refused && put(own) == D_ENGINE_UNAVAILABLE;
+    return refused && finds_no_server(own, d_engine_text("value"));
 }
 
 // Programs may free a resource even if it could not be opened: then it is null, whatever the variable held before.
@@ -95,7 +104,7 @@ static void use_an_unset_variable(const d_engine_client *client) {
     assert(d_engine_delete_range(client, d_engine_between(key, unset), NULL, NULL) == D_ENGINE_INVALID_ARGUMENT);
     assert(d_engine_put(client, key, unset, NULL, NULL) == D_ENGINE_INVALID_ARGUMENT);
     assert(d_engine_compare_and_swap(client, key, &unset, key, NULL, NULL) == D_ENGINE_INVALID_ARGUMENT);
-    assert(d_engine_put(client, key, none, NULL, NULL) == D_ENGINE_UNAVAILABLE);
+    assert(finds_no_server(client, none));
 }
 
 // Such as the result of a function that could not read a value.
@@ -118,14 +127,14 @@ int main(void) {
     assert(d_engine_client_new(&nowhere, &none, NULL) == D_ENGINE_INVALID_ARGUMENT && none == NULL);
 
     d_engine_client *client = open_client();
-    assert(put(client) == D_ENGINE_UNAVAILABLE);
+    assert(finds_no_server(client, d_engine_text("value")));
     open_in_vain(client);
     open_in_vain(NULL);
     forget_the_size(client);
     use_an_unset_variable(client);
     give_a_negative_length(client);
     for (int i = 0; i < 5; i++) assert(in_child(inherits, client));
-    assert(put(client) == D_ENGINE_UNAVAILABLE);
+    assert(finds_no_server(client, d_engine_text("value")));
 
     // A malformed operation, and a queue that ends.
     d_engine_queue *queue = NULL;
