@@ -19,6 +19,7 @@
   <properties>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <maven.compiler.release>17</maven.compiler.release>
+    <native.directory>lib</native.directory>
     <kotlin.version>2.4.21</kotlin.version>
     <kotlin.compiler.jvmTarget>17</kotlin.compiler.jvmTarget>
     <!-- The daemon would keep running after the build. -->
@@ -90,7 +91,7 @@
     <resources>
       <!-- The library that `build` has made, in the folder where JNA looks for that of its platform. -->
       <resource>
-        <directory>lib</directory>
+        <directory>${native.directory}</directory>
       </resource>
     </resources>
     <plugins>
@@ -219,4 +220,18 @@
       </plugin>
     </plugins>
   </build>
+
+  <profiles>
+    <!-- For `scripts/test kotlin`, which passes the library in native.directory. It has a build directory of its own, so
+         that `mvn install` replaces nothing that a running test uses. -->
+    <profile>
+      <id>stage</id>
+      <properties>
+        <exec.skip>true</exec.skip>
+      </properties>
+      <build>
+        <directory>${project.basedir}/target/stage</directory>
+      </build>
+    </profile>
+  </profiles>
 </project>

@@ -320,7 +320,7 @@ describe("with one node", () => {
     const observer = client.election("primary").observe();
     await observer.next();
     await using _ = await client.election("primary").campaign("one", { ttlMs });
-    const { prototype } = require("../dist/native.js").addon.NativeClient;
+    const { prototype } = require("./dist/native.js").addon.NativeClient;
     const { holdState, submit } = prototype;
     let isFull = false;
     t.mock.method(prototype, "submit", function (this: unknown, ...args: unknown[]): void {

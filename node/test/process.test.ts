@@ -95,12 +95,12 @@ describe("with one node", () => {
       await (async () => {
         const abandoned = new client.constructor({ callTimeoutMs: 60000 });
         await abandoned.get("key");
-        const { NativeClient } = require("../dist/native.js").addon;
+        const { NativeClient } = require("./dist/native.js").addon;
         const { stats } = NativeClient.prototype;
         NativeClient.prototype.stats = function () { registry.register(this, ""); return stats.call(this); };
         abandoned.stats;
       })();
-      for (let round = 0; round < 1000 && !isCollected; round++) { await new Promise(setImmediate); gc(); }
+      for (const end = Date.now() + 50000; !isCollected && Date.now() < end; ) { await new Promise(setImmediate); gc(); }
       console.log(isCollected, typeof registry);`,
       "--expose-gc",
     );

@@ -4,7 +4,7 @@ use anyhow::Result;
 use xshell::Cmd;
 
 use crate::checkout::Checkout;
-use crate::languages::{c, go, kotlin, node, python, rust, swift};
+use crate::languages::{self, c, go, kotlin, node, python, rust, swift};
 
 /// The stage `conformance`, which uses what earlier stages have built.
 pub fn test(x: &Checkout) -> Result<()> {
@@ -19,13 +19,12 @@ pub fn command<'a>(x: &'a Checkout, args: &[String]) -> Result<Cmd<'a>> {
     // `setup` does not install the compiler for Swift.
     let with_swift = named.contains(&"swift") || (named.is_empty() && !is_built && swift::is_installed(x));
     if !is_built {
-        let x = &x.with("PROFILE", "dev");
         rust::build_binaries(x, "dev", &["d-engine-faulty", "d-engine-conformance", "d-engine-driver-rust"])?;
-        go::build(x)?;
-        python::build(x)?;
-        node::build(x)?;
-        node::compile_tests(x)?;
-        kotlin::maven(x, &["process-test-classes"])?;
+        languages::build_test_libraries(x)?;
+        go::prepare_tests(x)?;
+        python::prepare_tests(x)?;
+        node::prepare_tests(x)?;
+        kotlin::prepare_tests(x)?;
         if with_swift {
             swift::build(x, &[])?;
         }

@@ -39,7 +39,11 @@ impl Task {
 }
 
 pub fn build(x: &Checkout, to: &Path) -> Result<()> {
-    let built = super::build_library(x, "d-engine-c", &super::profile(x))?;
+    assemble(x, &super::build_library(x, "d-engine-c", &super::profile(x))?, to)
+}
+
+/// Puts the libraries that cargo has built into a directory, with the header and the licences.
+fn assemble(x: &Checkout, built: &Path, to: &Path) -> Result<()> {
     x.install_into(&[HEADER], to)?;
     x.remove_path(to.join("libd_engine.a"))?;
     if built.join("libd_engine.so").exists() {
@@ -100,7 +104,12 @@ pub fn install(x: &Checkout, prefix: &Path) -> Result<()> {
     ensure!(prefix.is_absolute(), "PREFIX must be an absolute path, not {}", prefix.display());
     let work = tempfile::tempdir()?;
     build(x, work.path())?;
-    let (version, to, built) = (x.version()?, x.destination(prefix), x.at(work.path()));
+    install_from(x, work.path(), prefix)
+}
+
+/// Installs the directory of `build` or `test_library`.
+pub fn install_from(x: &Checkout, library: &Path, prefix: &Path) -> Result<()> {
+    let (version, to, built) = (x.version()?, x.destination(prefix), x.at(library));
     // An unchanged header keeps its modification time, so that its users are not compiled again.
     if !same_content(&built.path("d_engine.h"), &to.join("include/d_engine.h")) {
         built.install_into(&["d_engine.h"], to.join("include"))?;
@@ -133,55 +142,63 @@ pub fn install(x: &Checkout, prefix: &Path) -> Result<()> {
 /// The stage `c_client`.
 pub fn test(x: &Checkout) -> Result<()> {
     let x = &super::for_tests(x);
-    build(x, &test_library(x))?;
-    check(x, &test_library(x))?;
+    check(x, &test_library(x)?)?;
     Language::C.check_program(x)
 }
 
-fn test_library(x: &Checkout) -> PathBuf {
-    x.debug().join("c-library")
+/// A directory like that of `build`, with the libraries of the stage `build`.
+pub fn test_library(x: &Checkout) -> Result<PathBuf> {
+    let inputs = [&x.debug().join("libd_engine.a"), Path::new(HEADER), Path::new("bindings/licences")];
+    super::cached(x, "c-library", &inputs, |to| assemble(x, &x.debug(), to))
 }
 
-fn check(x: &Checkout, library: &Path) -> Result<()> {
-    // The client's runtime is never freed, which is no leak. Valgrind reports memory that nothing points to any more.
-    let x = &x.at("bindings/c").with("ASAN_OPTIONS", "detect_leaks=0");
-    let (directory, here) = (tempfile::tempdir()?, x.current_dir());
-    let work = directory.path();
-    let compile = |name: &str, source: &str, flags: &[&str]| -> Result<PathBuf> {
+/// Compiles the programs of `check` into `work`, in `bindings/c`.
+fn compile_tests(x: &Checkout, library: &Path, work: &Path) -> Result<()> {
+    let here = x.current_dir();
+    let compile = |name: &str, source: &str, flags: &[&str]| {
         cmd!(
             x,
             "cc -std=c11 -D_GNU_SOURCE -g {WARNINGS...} {flags...} -I{library} {here}/{source} {library}/libd_engine.a
                 {SYSTEM_LIBRARIES...} -o {work}/{name}"
         )
-        .run()?;
-        Ok(work.join(name))
+        .run()
     };
-    let run = |program: PathBuf| with_server(x, |x| Ok(x.cmd(program).run()?));
     let sanitized = &["-fsanitize=address"];
-
-    super::check_released_api(x, "c.txt", &cmd!(x, "{here}/declarations {library}/d_engine.h").read()?)?;
-    println!("applications compiled with a released header run with this library");
-    run(compile("lifecycle", "tests/lifecycle.c", sanitized)?)?;
-    println!("forks, and use at the wrong time: AddressSanitizer: no errors");
-    run(compile("without_answer", "tests/without_answer.c", sanitized)?)?;
-    println!("without a response, the error code says whether a request was applied");
+    compile("lifecycle", "tests/lifecycle.c", sanitized)?;
+    compile("without_answer", "tests/without_answer.c", sanitized)?;
+    compile("checked", "examples/coordination.c", sanitized)?;
+    compile("coordination", "examples/coordination.c", &[])?;
 
     // All of both libraries is linked, so that each symbol that both export is an error.
     cmd!(x, "rustc --crate-type staticlib --edition 2024 -o {work}/libsecond.a tests/second_library/lib.rs").run()?;
     let [second, ours] = [work.join("libsecond.a"), library.join("libd_engine.a")].map(|it| it.display().to_string());
     let both = ["-Wl,--whole-archive", &second, &ours, "-Wl,--no-whole-archive"];
-    run(compile("second_library", "tests/second_library/main.c", &both)?)?;
+    Ok(compile("second_library", "tests/second_library/main.c", &both)?)
+}
+
+fn check(x: &Checkout, library: &Path) -> Result<()> {
+    // The client's runtime is never freed, which is no leak. Valgrind reports memory that nothing points to any more.
+    let x = &x.at("bindings/c").with("ASAN_OPTIONS", "detect_leaks=0");
+    let here = x.current_dir();
+    let programs = super::cached(x, "c-tests", &[library, &here], |to| compile_tests(x, library, to))?;
+    let run = |name: &str| with_server(x, |x| Ok(x.cmd(programs.join(name)).run()?));
+
+    super::check_released_api(x, "c.txt", &cmd!(x, "{here}/declarations {library}/d_engine.h").read()?)?;
+    println!("applications compiled with a released header run with this library");
+    run("lifecycle")?;
+    println!("forks, and use at the wrong time: AddressSanitizer: no errors");
+    run("without_answer")?;
+    println!("without a response, the error code says whether a request was applied");
+    run("second_library")?;
     println!("an application can use a second library that is written in Rust");
 
     let expected = x.read_file("examples/coordination.txt")?;
-    let checked = compile("checked", "examples/coordination.c", sanitized)?;
-    with_server(x, |x| x.cmd(checked).prints(&expected))?;
-    let plain = compile("coordination", "examples/coordination.c", &[])?;
+    with_server(x, |x| cmd!(x, "{programs}/checked").prints(&expected))?;
     with_server(x, |x| {
         cmd!(
             x,
             "valgrind --quiet --error-exitcode=9 --suppressions={here}/tests/valgrind.supp --leak-check=full
-                --show-leak-kinds=definite --errors-for-leak-kinds=definite {plain}"
+                --show-leak-kinds=definite --errors-for-leak-kinds=definite {programs}/coordination"
         )
         .prints(&expected)
     })?;
@@ -190,7 +207,7 @@ fn check(x: &Checkout, library: &Path) -> Result<()> {
 }
 
 pub fn run_program(x: &Checkout, work: &Path) -> Result<()> {
-    let library = test_library(x);
+    let library = test_library(x)?;
     super::write_program(x, "c", work.join("greeting.c"))?;
     cmd!(x, "cc -std=c11 {WARNINGS...} -I{library} {work}/greeting.c {library}/libd_engine.a {SYSTEM_LIBRARIES...}")
         .arg("-o")
@@ -199,17 +216,21 @@ pub fn run_program(x: &Checkout, work: &Path) -> Result<()> {
     with_server(x, |x| cmd!(x, "{work}/greeting").prints("hello"))
 }
 
-/// Writes the conformance drivers. They link the library of the Go client, which every conformance run has.
+/// Writes the conformance drivers.
 pub fn write_drivers(x: &Checkout) -> Result<()> {
-    let (library, driver) = (super::go::library_directory(x)?, x.debug().join("d-engine-driver-c"));
-    let json = cmd!(x, "pkg-config --cflags --libs jansson").read()?;
-    let json = json.split_whitespace();
-    cmd!(
-        x,
-        "cc -std=c11 -D_GNU_SOURCE -O1 {WARNINGS...} -Igo/lib bindings/c/tests/conformance.c
-            bindings/c/tests/conformance_blocking.c {library}/libd_engine.a {json...} {SYSTEM_LIBRARIES...} -o {driver}"
-    )
-    .run()?;
+    let (library, sources) = (test_library(x)?, x.path("bindings/c/tests"));
+    let built = super::cached(x, "c-driver", &[&library, &sources], |to| {
+        let json = cmd!(x, "pkg-config --cflags --libs jansson").read()?;
+        let json = json.split_whitespace();
+        let compile = cmd!(
+            x,
+            "cc -std=c11 -D_GNU_SOURCE -O1 {WARNINGS...} -I{library} {sources}/conformance.c
+                {sources}/conformance_blocking.c {library}/libd_engine.a {json...} {SYSTEM_LIBRARIES...} -o {to}/driver"
+        );
+        Ok(compile.run()?)
+    })?;
+    let driver = built.join("driver");
+    x.write_launcher(&x.debug().join("d-engine-driver-c"), &[], &[&driver])?;
     x.write_launcher(&x.debug().join("d-engine-driver-c_blocking"), &[], &[&driver, &"blocking"])
 }
 

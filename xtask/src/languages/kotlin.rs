@@ -1,5 +1,6 @@
 //! The client for Kotlin and Java.
 
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
@@ -15,6 +16,9 @@ use crate::process::CmdExt as _;
 
 /// A JVM that does little work starts faster with only the first compiler and one thread for garbage collection.
 const QUICK_JVM: [&str; 2] = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"];
+
+/// The build directory of the profile `stage` in kotlin/pom.xml.
+const TESTED: &str = "kotlin/target/stage";
 
 /// Spring Boot sets older versions of Kotlin's libraries than the client asks for.
 const SPRING_BOOT: &str = "<parent><groupId>org.springframework.boot</groupId>\
@@ -39,6 +43,11 @@ impl Task {
 
 fn build(x: &Checkout) -> Result<()> {
     let built = super::build_library(x, "d-engine-c", &super::profile(x))?;
+    write_resources(x, &built, &x.path("kotlin/lib"))
+}
+
+/// Puts the library that cargo has built, and its licences, among the resources of the jar.
+fn write_resources(x: &Checkout, built: &Path, resources: &Path) -> Result<()> {
     // JNA's names of the platforms; it has none for musl.
     let target = platform::selected(x)?;
     let (system, library) = match &target {
@@ -47,8 +56,8 @@ fn build(x: &Checkout) -> Result<()> {
         target if target.ends_with("-musl") => ("linux-musl", "libd_engine.so"),
         _ => ("linux", "libd_engine.so"),
     };
-    let to =
-        x.create_dir(format!("kotlin/lib/{system}-{}", platform::processor(&target).replace("x86_64", "x86-64")))?;
+    let processor = platform::processor(&target).replace("x86_64", "x86-64");
+    let to = x.create_dir(resources.join(format!("{system}-{processor}")))?;
     if x.setting("TARGET").is_some() {
         x.install(built.join(library), to.join(library), 0o755)?;
     } else {
@@ -56,7 +65,7 @@ fn build(x: &Checkout) -> Result<()> {
         cmd!(x, "strip -S -o {to}/{library}.new {built}/{library}").run()?;
         fs::rename(to.join(format!("{library}.new")), to.join(library))?;
     }
-    let licences = x.path("kotlin/lib/META-INF");
+    let licences = resources.join("META-INF");
     x.remove_path(&licences)?;
     x.install_into(&["LICENSE"], &licences)?;
     super::write_licences(x, "bindings/c", &licences)
@@ -69,21 +78,51 @@ pub fn maven(x: &Checkout, args: &[&str]) -> Result<()> {
     Ok(cmd!(x, "mvn --batch-mode --quiet -Dstyle.color=never {args...}").run()?)
 }
 
+/// Runs Maven up to a phase, with the library of the stage `build`.
+fn maven_for_tests(x: &Checkout, phase: &str) -> Result<()> {
+    // Incremental compilation records absolute paths. In a copy of a checkout, it would compile the sources of both.
+    let (marker, root) = (x.path(TESTED).join("checkout"), x.root.display().to_string());
+    if !x.read_file(&marker).is_ok_and(|built_in| built_in == root) {
+        x.remove_path(TESTED)?;
+        x.write_file(marker, root)?;
+    }
+    // Cargo writes the archive together with the shared library, and it has the same name on every system.
+    let inputs = [&x.debug().join("libd_engine.a"), Path::new("bindings/licences")];
+    let resources = super::cached(x, "kotlin-library", &inputs, |to| write_resources(x, &x.debug(), to))?;
+    maven(x, &["--activate-profiles=stage", &format!("-Dnative.directory={}", resources.display()), phase])
+}
+
+/// Compiles the client, its tests and the conformance driver.
+pub fn prepare_tests(x: &Checkout) -> Result<()> {
+    maven_for_tests(x, "process-test-classes")
+}
+
+pub fn lint(x: &Checkout) -> Result<()> {
+    maven(x, &["ktlint:check"])
+}
+
 /// The stage `uniffi`: fails if the generated code through which Kotlin and Swift call the library is stale.
 pub fn check_generated(x: &Checkout) -> Result<()> {
-    let x = super::for_tests(x);
     Ok(cmd!(x, "cargo test --quiet --manifest-path bindings/uniffi/generate/Cargo.toml").run()?)
 }
 
 /// The stage `kotlin`.
 pub fn test(x: &Checkout) -> Result<()> {
     let x = &super::for_tests(x);
-    maven(x, &["verify"])?;
+    maven_for_tests(x, "package")?;
     Language::Kotlin.check_program(x)
 }
 
+pub fn run_program(x: &Checkout) -> Result<()> {
+    let libraries = [vec![x.path(TESTED).join("classes")], x.glob(TESTED, "dependency/*.jar")?];
+    let libraries = env::join_paths(libraries.concat())?;
+    let inputs = ["docs/guides/clients.md", "kotlin/pom.xml", "kotlin/src/main"].map(Path::new);
+    let classes = super::cached(x, "kotlin-program", &inputs, |to| compile_program(x, &libraries, to))?;
+    with_server(x, |x| cmd!(x, "java {QUICK_JVM...} -cp {classes}:{libraries} GreetingKt").prints("hello"))
+}
+
 /// Calls the compiler that Maven has downloaded, without a project.
-pub fn run_program(x: &Checkout, work: &Path) -> Result<()> {
+fn compile_program(x: &Checkout, libraries: &OsStr, work: &Path) -> Result<()> {
     super::write_program(x, "kotlin", work.join("Greeting.kt"))?;
     let project = x.read_file("kotlin/pom.xml")?;
     let project = roxmltree::Document::parse(&project)?;
@@ -93,20 +132,17 @@ pub fn run_program(x: &Checkout, work: &Path) -> Result<()> {
     let compiler =
         [x.glob(&downloaded, &format!("*/{version}/*.jar"))?, x.glob(&downloaded, "kotlin-reflect/*/*.jar")?];
     let compiler = env::join_paths(compiler.concat())?;
-    let libraries = [vec![x.path("kotlin/target/classes")], x.glob("kotlin/target/dependency", "*.jar")?];
-    let libraries = env::join_paths(libraries.concat())?;
     cmd!(
         x,
         "java {QUICK_JVM...} -cp {compiler}:{libraries} org.jetbrains.kotlin.cli.jvm.K2JVMCompiler
             -no-stdlib -no-reflect -Werror -cp {libraries} -d {work} {work}/Greeting.kt"
     )
     .run()?;
-    with_server(x, |x| cmd!(x, "java -cp {work}:{libraries} GreetingKt").prints("hello"))
+    Ok(())
 }
 
 pub fn write_driver(x: &Checkout) -> Result<()> {
-    let classes =
-        env::join_paths(["test-classes", "classes", "dependency/*"].map(|it| x.path("kotlin/target").join(it)))?;
+    let classes = env::join_paths(["test-classes", "classes", "dependency/*"].map(|it| x.path(TESTED).join(it)))?;
     let [compiler, collector] = QUICK_JVM;
     for language in ["kotlin", "java"] {
         let (driver, main) = (x.debug().join(format!("d-engine-driver-{language}")), "dengine.conformance.DriverKt");

@@ -2,6 +2,9 @@
 //!
 //! Builds read two variables. PROFILE is the cargo profile. TARGET is another platform, as `rustup target list` names
 //! it. Checks run the server in D_ENGINE_PROGRAM, or else `d-engine` on the PATH.
+//!
+//! The test stages build nothing with cargo, which could replace a file that another stage uses. They take the native
+//! libraries of the stage `build`.
 
 pub mod c;
 pub mod go;
@@ -16,6 +19,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::ValueEnum;
 use tempfile::TempDir;
+use walkdir::WalkDir;
 use xshell::cmd;
 
 use crate::cargo::{self, Rocksdb};
@@ -44,10 +48,10 @@ impl Language {
         let directory = shared_temp_dir()?;
         let work = directory.path();
         match self {
-            Self::Rust => bail!("the example in Rust is a doc test: run `scripts/test tests`"),
+            Self::Rust => bail!("the example in Rust is a doc test: run `scripts/test rustdoc`"),
             Self::C => c::run_program(x, work),
             Self::Go => go::run_program(x, work),
-            Self::Kotlin => kotlin::run_program(x, work),
+            Self::Kotlin => kotlin::run_program(x),
             Self::Python => python::run_program(x, work),
             Self::Node => node::run_program(x, work),
             Self::Swift => swift::run_program(x, work),
@@ -57,9 +61,34 @@ impl Language {
     }
 }
 
-/// A shell that builds libraries with the `dev` profile, and tests them with the server of the stage `build`.
+/// The stage `client_lint`: the linters, format checks and type checkers of all clients but Swift's, which needs its
+/// compiler. It needs only the stage `build`, but must not run beside the stages of the clients.
+pub fn lint(x: &Checkout) -> Result<()> {
+    [go::lint, python::lint, node::lint, kotlin::lint].into_iter().try_for_each(|lint| lint(x))
+}
+
+/// A shell whose tests run the server of the stage `build`.
 pub fn for_tests(x: &Checkout) -> Checkout {
-    x.with("PROFILE", "dev").with("D_ENGINE_PROGRAM", x.debug().join("d-engine"))
+    x.with("D_ENGINE_PROGRAM", x.debug().join("d-engine"))
+}
+
+/// Returns a directory of this name in the build directory. `fill` fills it, unless it has done so since xtask and
+/// the `inputs`, which are files or directories, last changed. Stages may ask for the same directory at the same time.
+fn cached(x: &Checkout, name: &str, inputs: &[&Path], fill: impl FnOnce(&Path) -> Result<()>) -> Result<PathBuf> {
+    let directory = x.debug().join("clients").join(name);
+    let (_lock, stamp) = (x.lock(directory.with_extension("lock"))?, directory.with_extension("inputs"));
+    let mut state = format!("{}\n", crate::SOURCES);
+    for entry in inputs.iter().flat_map(|input| WalkDir::new(x.path(input)).sort_by_file_name()) {
+        let entry = entry.context("an input is missing: run `scripts/test build`")?;
+        state += &format!("{} {:?}\n", entry.path().display(), entry.metadata()?.modified()?);
+    }
+    if !directory.exists() || !x.read_file(&stamp).is_ok_and(|earlier| earlier == state) {
+        x.remove_path(&stamp)?;
+        x.remove_path(&directory)?;
+        fill(&x.create_dir(&directory)?)?;
+        x.write_file(stamp, state)?;
+    }
+    Ok(directory)
 }
 
 /// A temporary directory in /tmp, the only place for temporary files that the Swift compiler sees.
@@ -92,7 +121,11 @@ pub fn with_server<T>(x: &Checkout, task: impl FnOnce(&Checkout) -> Result<T>) -
         let addresses = text.split(" listening on ").skip(1).filter_map(|rest| rest.split_once(is_end));
         Ok(addresses.map(|(address, _)| address.to_owned()).find(|address| !address.is_empty()))
     })?;
-    task(&x.with("D_ENGINE_ENDPOINTS", address))
+    // The server listens before it has a leader, which may take longer than the default timeout of a client.
+    cmd!(x, "{program} --endpoints {address} --timeout 60s kv range --count-only")
+        .read()
+        .map_err(anyhow::Error::from)
+        .and_then(|_| task(&x.with("D_ENGINE_ENDPOINTS", address)))
         .inspect_err(|_| eprintln!("the server's log ends with:\n{}", process::tail(&logged(), 10)))
 }
 
@@ -101,20 +134,29 @@ pub fn profile(x: &Checkout) -> String {
     x.setting("PROFILE").unwrap_or_else(|| "release".to_owned())
 }
 
+/// Builds the native libraries of all clients as the stage `build` does, for a task that runs without that stage.
+pub fn build_test_libraries(x: &Checkout) -> Result<()> {
+    let x = cargo::prepare(x, Rocksdb::Prebuilt)?;
+    // The examples bring in the features of the development dependencies. Without those, cargo would compile the
+    // libraries a second time, and replace the ones of that stage.
+    Ok(cmd!(x, "cargo build --locked --workspace --lib --examples").run()?)
+}
+
 /// Builds the library of a crate in `bindings/`, and returns the directory that it is in. For a TARGET, cargo-zigbuild
 /// builds it, on Linux for glibc 2.17 and later. For iOS, there is only a static library.
+///
+/// A library for users is built in the checkout's own `target`, as pip does it, unless CARGO_TARGET_DIR names another
+/// directory. So an installation neither waits for the tests in the shared build directory nor disturbs them.
 pub fn build_library(x: &Checkout, package: &str, profile: &str) -> Result<PathBuf> {
+    if profile == "dev" && x.setting("TARGET").is_none() {
+        build_test_libraries(x)?;
+        return Ok(x.debug());
+    }
+    let x = &if x.target == x.cache.join("target") { x.with_target(&x.root.join("target")) } else { x.clone() };
     let directory = if profile == "dev" { "debug" } else { profile };
     let Some(target) = x.setting("TARGET") else {
-        if profile == "dev" {
-            // Together with the whole workspace, which is usually up to date. Alone, its dependencies would have other
-            // features, and be compiled again.
-            let x = cargo::prepare(x, Rocksdb::Prebuilt)?;
-            cmd!(x, "cargo build --locked --workspace --lib").run()?;
-        } else {
-            let x = cargo::prepare(x, Rocksdb::Unused)?;
-            cmd!(x, "cargo build --locked --profile {profile} --package {package}").run()?;
-        }
+        let x = cargo::prepare(x, Rocksdb::Unused)?;
+        cmd!(x, "cargo build --locked --profile {profile} --package {package}").run()?;
         return Ok(x.target.join(directory));
     };
     platform::add_standard_library(x, &target)?;

@@ -15,11 +15,15 @@ use crate::process::CmdExt as _;
 /// What Biome formats and lints, relative to `node/`.
 const SOURCES: [&str; 3] = [".", "../examples/service-discovery-typescript", "../bench/languages/calls.mjs"];
 
+/// The compiled tests, with a copy of the package of their own. `npm install CHECKOUT/node` builds into `node/`, and
+/// must not replace the files of a running test.
+const TESTED: &str = "node/target";
+
 #[derive(Subcommand)]
 pub enum Task {
     /// Builds the native addon for PROFILE and TARGET, its licences and node/dist. npm runs this to install from source
     Build,
-    /// Lints, type-checks and tests the client that `build` has built, its example and the code in its guide
+    /// Builds, lints, type-checks and tests the client, its example and the code in its guide
     Check {
         /// Only formats
         #[arg(long)]
@@ -39,8 +43,11 @@ impl Task {
         match self {
             Self::Build => build(x),
             Self::Check { fix: true, .. } => format(x),
-            Self::Check { compile: true, .. } => compile_tests(x),
-            Self::Check { .. } => check(x),
+            Self::Check { compile, .. } => {
+                super::build_test_libraries(x)?;
+                prepare_tests(x)?;
+                if compile { Ok(()) } else { lint(x).and_then(|()| run_tests(x)) }
+            }
             Self::Package { directory, targets } => package(x, &x.create_dir(x.caller.join(directory))?, &targets),
             Self::PackageServer { directory } => package_server(x, &x.caller.join(directory)),
         }
@@ -57,11 +64,22 @@ fn napi_platform(target: &str) -> Result<Vec<&str>> {
     })
 }
 
+/// The file names of the native addon for TARGET.
+struct Addon {
+    built: &'static str,
+    installed: String,
+}
+
+fn addon(x: &Checkout) -> Result<Addon> {
+    let name = napi_platform(&platform::selected(x)?)?.join("-");
+    let built = if name.starts_with("darwin") { "libd_engine_node.dylib" } else { "libd_engine_node.so" };
+    Ok(Addon { built, installed: format!("d-engine.{name}.node") })
+}
+
 pub fn build(x: &Checkout) -> Result<()> {
-    let (name, profile) = (napi_platform(&platform::selected(x)?)?.join("-"), super::profile(x));
+    let (addon, profile) = (addon(x)?, super::profile(x));
     let built = super::build_library(x, "d-engine-node", &profile)?;
-    let library = if name.starts_with("darwin") { "libd_engine_node.dylib" } else { "libd_engine_node.so" };
-    x.install(built.join(library), format!("node/d-engine.{name}.node"), 0o755)?;
+    x.install(built.join(addon.built), Path::new("node").join(addon.installed), 0o755)?;
     if profile != "dev" {
         super::write_licences(x, "bindings/node", &x.path("node"))?;
     }
@@ -72,6 +90,8 @@ pub fn build(x: &Checkout) -> Result<()> {
 fn tool(x: &Checkout, name: &str, args: &[&str]) -> Result<()> {
     let x = x.at(x.root.join("node"));
     let installed = x.path("node_modules/.installed");
+    // `npm ci` first deletes what another one has installed.
+    let installing = x.lock("../target/npm.lock")?;
     if !same_content(&x.path("package-lock.json"), &installed) {
         // The options override those that an enclosing `npm install --global` or `--omit=dev` passes on.
         cmd!(x, "npm ci --prefix . --global=false --include=dev --include=optional")
@@ -79,6 +99,7 @@ fn tool(x: &Checkout, name: &str, args: &[&str]) -> Result<()> {
             .run_to_stderr()?;
         x.copy_file("package-lock.json", installed)?;
     }
+    drop(installing);
     Ok(x.cmd(x.path("node_modules/.bin").join(name)).args(args).run()?)
 }
 
@@ -86,11 +107,19 @@ pub fn format(x: &Checkout) -> Result<()> {
     tool(x, "biome", &[&["check", "--config-path", ".", "--write"][..], &SOURCES].concat())
 }
 
-/// Compiles the tests, the example and the programs of the guide.
-pub fn compile_tests(x: &Checkout) -> Result<()> {
+pub fn lint(x: &Checkout) -> Result<()> {
+    tool(x, "biome", &[&["ci", "--config-path", ".", "--error-on-warnings"][..], &SOURCES].concat())
+}
+
+/// Compiles the package with the addon of the stage `build`, the tests, the example and the programs of the guide.
+pub fn prepare_tests(x: &Checkout) -> Result<()> {
+    let (tested, addon) = (x.path(TESTED), addon(x)?);
+    x.remove_path(&tested)?;
+    x.install(x.debug().join(addon.built), tested.join(addon.installed), 0o755)?;
+    x.install_into(&["node/package.json"], &tested)?;
+    tool(x, "tsc", &["--outDir", &tested.join("dist").to_string_lossy()])?;
     // Inside the package, they can import it by its name. The directory stays: another test may be listing the tree.
     let shown = x.create_dir("node/test/shown")?;
-    x.remove_path("node/target")?;
     x.read_dir(&shown)?.iter().try_for_each(|file| x.remove_path(file))?;
     x.copy_file("examples/service-discovery-typescript/discovery.mts", &shown)?;
     for (index, program) in code_blocks(&x.read_file("docs/guides/node.md")?, "ts").iter().enumerate() {
@@ -99,26 +128,24 @@ pub fn compile_tests(x: &Checkout) -> Result<()> {
     tool(x, "tsc", &["--project", "test"])
 }
 
-fn check(x: &Checkout) -> Result<()> {
-    compile_tests(x)?;
-    tool(x, "biome", &[&["ci", "--config-path", ".", "--error-on-warnings"][..], &SOURCES].concat())?;
-    let x = x.at("node");
+fn run_tests(x: &Checkout) -> Result<()> {
+    let x = x.at(TESTED);
     // One file at a time, because other stages share the machine. The timeout only ends a test that hangs.
     let node =
         cmd!(x, "timeout --foreground --kill-after=10 900 node --test --test-concurrency=1 --test-reporter=spec");
-    Ok(node.args(x.glob("target", "*.test.js")?).run()?)
+    Ok(node.args(x.glob(x.current_dir(), "*.test.js")?).run()?)
 }
 
 /// The stage `node`.
 pub fn test(x: &Checkout) -> Result<()> {
     let x = &super::for_tests(x);
-    build(x)?;
-    check(x)?;
+    prepare_tests(x)?;
+    run_tests(x)?;
     Language::Node.check_program(x)
 }
 
 pub fn run_program(x: &Checkout, work: &Path) -> Result<()> {
-    x.link(x.path("node"), work.join("node_modules/d-engine"))?;
+    x.link(x.path(TESTED), work.join("node_modules/d-engine"))?;
     run_greeting(x, work)
 }
 
@@ -129,7 +156,7 @@ fn run_greeting(x: &Checkout, project: &Path) -> Result<()> {
 
 pub fn write_driver(x: &Checkout) -> Result<()> {
     let node = x.which("node").context("Node.js is missing: run `make setup`")?;
-    x.write_launcher(&x.debug().join("d-engine-driver-node"), &[], &[&node, &x.path("node/target/conformance.js")])
+    x.write_launcher(&x.debug().join("d-engine-driver-node"), &[], &[&node, &x.path(TESTED).join("conformance.js")])
 }
 
 /// Builds packages in napi-rs's layout. `d-engine` has the JavaScript, and an optional dependency on a package with the

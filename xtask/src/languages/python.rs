@@ -35,6 +35,15 @@ impl Task {
 
 pub fn build(x: &Checkout) -> Result<()> {
     let built = super::build_library(x, "d-engine-python", x.setting("PROFILE").as_deref().unwrap_or("dev"))?;
+    install_module(x, &built)
+}
+
+/// Puts the native module of the stage `build` into the package. pip builds its own, and leaves this one alone.
+pub fn prepare_tests(x: &Checkout) -> Result<()> {
+    install_module(x, &x.debug())
+}
+
+fn install_module(x: &Checkout, built: &Path) -> Result<()> {
     x.install(built.join("libd_engine_python.so"), "python/d_engine/_native.abi3.so", 0o755)
 }
 
@@ -51,10 +60,15 @@ pub fn format(x: &Checkout) -> Result<()> {
 /// The stage `python`.
 pub fn test(x: &Checkout) -> Result<()> {
     let x = &super::for_tests(x);
-    build(x)?;
+    prepare_tests(x)?;
     x.cmd(x.path("python/generate")).arg("--check").run()?;
     Language::Python.check_program(x)?;
+    let (x, tools) = (x.at("python"), tools(x));
+    Ok(cmd!(x, "{tools}/pytest --durations=10").env("PYTHONPATH", x.current_dir()).run()?)
+}
 
+pub fn lint(x: &Checkout) -> Result<()> {
+    prepare_tests(x)?;
     let (x, tools) = (x.at("python"), tools(x));
     cmd!(x, "{tools}/ruff format --check .").run()?;
     cmd!(x, "{tools}/ruff check .").run()?;
@@ -69,7 +83,7 @@ pub fn test(x: &Checkout) -> Result<()> {
     // The stub of the native module declares what the module has.
     cmd!(x, "{tools}/stubtest d_engine._native --mypy-config-file pyproject.toml --allowlist tests/beyond_stub.txt")
         .run()?;
-    Ok(cmd!(x, "{tools}/pytest").run()?)
+    Ok(())
 }
 
 pub fn run_program(x: &Checkout, work: &Path) -> Result<()> {

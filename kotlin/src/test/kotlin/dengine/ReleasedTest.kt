@@ -10,7 +10,8 @@ class ReleasedTest {
     /** Programs that were compiled with a released jar run with this one: every public class and member is there as it was. */
     @Test
     fun `everything released is there`() {
-        val classes = File("target/classes").walk().filter { it.extension == "class" }.asIterable()
+        val directory = File(Client::class.java.protectionDomain.codeSource.location.toURI())
+        val classes = directory.walk().filter { it.extension == "class" }.asIterable()
         val dump = StringBuilder()
         AbiTools.getInstance().printJvmDump(dump, classes, AbiFilters.EMPTY)
         // The members of a class stand in its braces, and what it extends behind a colon.

@@ -36,7 +36,8 @@ class DEngineClientTest {
 
     @Test
     void noSignatureHasAKotlinType() throws Exception {
-        for (String file : new File("target/classes/dengine/javaapi").list()) {
+        var directory = new File(DEngineClient.class.getResource("DEngineClient.class").toURI()).getParentFile();
+        for (String file : directory.list()) {
             Class<?> type = Class.forName("dengine.javaapi." + file.replace(".class", ""));
             if (!Modifier.isPublic(type.getModifiers()) || type.isAnonymousClass() || type.isSynthetic()) {
                 continue;
