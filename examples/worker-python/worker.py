@@ -21,6 +21,17 @@ TTL = 2
 PAUSE = 1
 """Seconds until a worker tries again."""
 
+TRANSIENT = (
+    d_engine.Behind,
+    d_engine.DeadlineExceeded,
+    d_engine.LeadershipLost,
+    d_engine.NotLeader,
+    d_engine.ResourceExhausted,
+    d_engine.SessionExpired,
+    d_engine.Unavailable,
+)
+"""The errors of a cluster that is unreachable, overloaded or electing a leader."""
+
 # The timeout is TTL: a worker that is suspended in the middle of a step keeps others waiting no longer than that.
 PREPARE = """
     SET idle_in_transaction_session_timeout = '2s';
@@ -86,7 +97,7 @@ def main(job: str, steps: int) -> None:
                 done = take_turn(client, job, steps)
             except d_engine.LeaseNotFound:
                 print(f"{os.getpid()} was replaced", flush=True)
-            except (d_engine.Unavailable, d_engine.DeadlineExceeded) as error:
+            except TRANSIENT as error:
                 print(f"{os.getpid()} tries again: {error}", file=sys.stderr)
             if not done:
                 time.sleep(PAUSE)

@@ -10,7 +10,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from fcntl import F_SETPIPE_SZ, fcntl
 from pathlib import Path
@@ -18,7 +18,7 @@ from typing import Any
 
 import psycopg
 import pytest
-from patience import PATIENCE
+from patience import PATIENCE, wait_until
 
 import d_engine
 from d_engine.testing import Server, _program
@@ -33,20 +33,29 @@ def test_every_example_of_the_documentation_runs(module: str) -> None:
 
 
 @contextmanager
-def in_time(*processes: subprocess.Popen[Any]) -> Iterator[None]:
-    """Kills processes at the end, or after a timeout, so that nobody waits for their output forever."""
+def in_time(*processes: subprocess.Popen[Any], progress: Callable[[], int] = lambda: 0) -> Iterator[None]:
+    """Kills processes at the end, or once `progress` stops growing, so that no test waits for their output forever."""
+    ended, hung = threading.Event(), threading.Event()
 
-    def end() -> None:
+    def supervise() -> None:
+        before = progress()
+        while not ended.wait(PATIENCE):
+            if progress() == before:
+                hung.set()
+                break
+            before = progress()
         for process in processes:
             process.kill()
 
-    limit = threading.Timer(PATIENCE, end)
-    limit.start()
+    supervisor = threading.Thread(target=supervise)
+    supervisor.start()
     try:
         yield
     finally:
-        limit.cancel()
-        end()
+        ended.set()
+        supervisor.join()
+        # Otherwise it would look as if they had exited by themselves.
+        assert not hung.is_set(), f"the test killed its processes after {PATIENCE} seconds without progress"
 
 
 def discovery(cluster: Server, *arguments: str) -> subprocess.Popen[str]:
@@ -58,6 +67,7 @@ def discovery(cluster: Server, *arguments: str) -> subprocess.Popen[str]:
 
 def test_service_discovery_survives_a_failover() -> None:
     registered: dict[str, str] = {}
+    reached: list[dict[str, str]] = []
 
     def follow_until(expected: dict[str, str]) -> None:
         """Reads changes until the registry is as expected. On a slow machine, a lease may be lost and come back."""
@@ -70,11 +80,12 @@ def test_service_discovery_survives_a_failover() -> None:
                     del registered[key]
                 case other:
                     pytest.fail(f"{other} after {registered}")
+        reached.append(expected)
 
     with Server(3) as cluster, ExitStack() as ends:
         watcher = discovery(cluster, "watch", "api")
         first = discovery(cluster, "register", "api", "node1", "10.0.0.1:80")
-        ends.enter_context(in_time(watcher, first))
+        ends.enter_context(in_time(watcher, first, progress=reached.__len__))
         follow_until({"services/api/node1": "10.0.0.1:80"})
         with cluster.client(call_timeout=PATIENCE) as client:
             # An election may be in progress.
@@ -83,7 +94,7 @@ def test_service_discovery_survives_a_failover() -> None:
                 assert time.monotonic() < deadline, "there is no leader"
         cluster.kill(leader.id - 1)
         second = discovery(cluster, "register", "api", "node2", "10.0.0.2:80")
-        ends.enter_context(in_time(second))
+        ends.enter_context(in_time(second, progress=reached.__len__))
         follow_until({"services/api/node1": "10.0.0.1:80", "services/api/node2": "10.0.0.2:80"})
         first.kill()
         follow_until({"services/api/node2": "10.0.0.2:80"})
@@ -107,7 +118,8 @@ def test_a_watcher_that_was_away_for_longer_than_the_history_tells_who_has_gone(
             cluster.restart(0)
             client.delete("services/api/node1")
             last = client.put("services/api/node2", "10.0.0.2:80").revision
-            subprocess.run([_program(), "compact", str(last), "--endpoints", *cluster.endpoints], check=True)
+            options = ["--timeout", f"{PATIENCE}s", "--endpoints", *cluster.endpoints]
+            subprocess.run([_program(), "compact", str(last), *options], check=True)
             watcher.send_signal(signal.SIGCONT)
             assert watcher.stdout.readline() == "- services/api/node1\n"
             assert watcher.stdout.readline() == "+ services/api/node2 10.0.0.2:80\n"
@@ -127,17 +139,17 @@ def database(tmp_path: Path) -> Iterator[str]:
         shutil.chown(data, user)
     initdb = [programs / "initdb", "--no-sync", "-A", "trust", "-U", "test", data]
     subprocess.run(initdb, check=True, stdout=subprocess.DEVNULL, user=user)
-    # On a busy disk, a thousand commits with fsync would outlast the timeout of the test.
+    # On a busy disk, a thousand commits with fsync would take minutes.
     settings = ["-c", "listen_addresses=", "-c", "fsync=off"]
     server = subprocess.Popen([programs / "postgres", "-D", data, "-k", data, *settings], user=user)
     address = f"postgresql://test@/postgres?host={data}"
+
+    def is_ready() -> bool:
+        assert server.poll() is None
+        return psycopg.pq.PGconn.ping(address.encode()) == psycopg.pq.Ping.OK
+
     try:
-        while True:
-            try:
-                psycopg.connect(address).close()
-                break
-            except psycopg.OperationalError:
-                assert server.poll() is None
+        wait_until(is_ready)
         yield address
     finally:
         server.send_signal(signal.SIGQUIT)
@@ -161,7 +173,7 @@ def test_a_job_goes_on_with_another_worker(database: str, end: signal.Signals) -
         """The steps in their order, each with its worker."""
         return [(int(words[-1]), int(words[0])) for words in said if "step" in words]
 
-    with in_time(*workers), os.fdopen(reading) as lines:
+    with in_time(*workers, progress=lambda: len(steps_done())), os.fdopen(reading) as lines:
         said.append(next(lines).split())
         (first,) = (worker for worker in workers if worker.pid == steps_done()[0][1])
         first.send_signal(end)
@@ -174,12 +186,14 @@ def test_a_job_goes_on_with_another_worker(database: str, end: signal.Signals) -
             with psycopg.connect(database) as connection:
                 others = "backend_type = 'client backend' AND pid <> pg_backend_pid()"
                 connection.execute(f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE {others}")
-        said.extend(line.split() for line in lines)
+        for line in lines:
+            said.append(line.split())
         for worker in workers:
-            worker.wait(PATIENCE)
+            assert worker.wait(PATIENCE) == (-end if worker is first and end == signal.SIGKILL else 0)
     numbers = [step for step, _ in steps_done()]
     assert len(numbers) == len(set(numbers)), "a step was done twice"
     assert max(numbers) == steps
     with psycopg.connect(database) as connection:
         assert connection.execute("SELECT count(*) FROM results").fetchall() == [(steps,)], "a result is there twice"
-    assert ([str(first.pid), "was", "replaced"] in said) == (end == signal.SIGSTOP)
+    # A worker may also say so before it is killed, if the machine has stalled for longer than the TTL.
+    assert end == signal.SIGKILL or [str(first.pid), "was", "replaced"] in said
