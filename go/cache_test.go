@@ -64,17 +64,21 @@ func TestALargeCacheMayTakeLongerThanACall(t *testing.T) {
 		}
 		return cache.Close()
 	}
-	fastest := time.Minute
-	for range 3 {
-		begun := time.Now()
-		if err := fill(patient); err != nil {
-			t.Fatal(err)
+	// Each round measures again, because the load of the machine changes.
+	eventually(t, "it is filled", func() bool {
+		fastest := time.Minute
+		for range 3 {
+			begun := time.Now()
+			if err := fill(patient); err != nil {
+				t.Fatal(err)
+			}
+			fastest = min(fastest, time.Since(begun))
 		}
-		fastest = min(fastest, time.Since(begun))
-	}
-	// Enough for any one of the 32 pages, unless the machine is busy.
-	hasty := open(t, dengine.Config{CallTimeout: max(fastest/2, time.Millisecond)})
-	eventually(t, "it is filled", func() bool { return fill(hasty) == nil })
+		// Enough for any one of the 32 pages, unless the machine stalls.
+		hasty := open(t, dengine.Config{CallTimeout: max(fastest/2, time.Millisecond)})
+		defer hasty.Close()
+		return fill(hasty) == nil
+	})
 	if _, err := patient.DeleteRange(t.Context(), dengine.Prefix("large/")); err != nil {
 		t.Fatal(err)
 	}

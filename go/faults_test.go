@@ -66,9 +66,7 @@ func TestALeaderIsKilledUnderAThousandWrites(t *testing.T) {
 			}
 		}()
 	}
-	for begun.Load() < 2*callers {
-		runtime.Gosched()
-	}
+	eventually(t, "the callers write", func() bool { return begun.Load() >= 2*callers })
 	cluster.Kill(int(members.Leader.ID) - 1)
 	close(killed)
 	calls.Wait()
@@ -158,7 +156,7 @@ func useAll(ctx context.Context, client *dengine.Client, caller, i int) error {
 		}
 		return watch.Close()
 	case i%100 == 51:
-		lock, err := client.Lock(ctx, key)
+		lock, err := client.Lock(ctx, key, dengine.WithHolderTTL(time.Minute))
 		if err != nil {
 			return err
 		}

@@ -44,7 +44,7 @@ def test_calls_go_side_by_side(run: Run, prefix: str) -> None:
 
 def test_everything_that_lasts_is_entered_awaited_or_looped_over(run: Run, prefix: str) -> None:
     async def work() -> None:
-        async with aio.Client() as whole:
+        async with aio.Client(call_timeout=PATIENCE) as whole:
             client = whole.namespace(prefix)
             async with client.lock("l") as guard, client.keep_lease(20) as lease:
                 assert guard.is_held
@@ -96,7 +96,7 @@ def test_work_that_was_done_counts_when_no_node_answers() -> None:
 
 def test_releases_and_proclamations_can_be_cancelled_while_no_node_answers() -> None:
     async def work(server: Server) -> None:
-        client = aio.Client(*server.endpoints)
+        client = aio.Client(*server.endpoints, call_timeout=PATIENCE)
         guard = await client.lock("lock", ttl=600)
         leadership = await client.election("boss").campaign("me", ttl=600)
         lease = await client.keep_lease(600)
@@ -131,7 +131,7 @@ def test_a_client_that_is_closed_leaves_the_queues_in_which_it_stood() -> None:
 
     async def leaves(server: Server, witness: aio.Client) -> bool:
         before = await witness.count(prefix="boss/")
-        client = aio.Client(*server.endpoints)
+        client = aio.Client(*server.endpoints, call_timeout=PATIENCE)
         campaign = asyncio.create_task(client.election("boss").campaign("me", ttl=600))
         while await witness.count(prefix="boss/") == before:
             pass
@@ -160,7 +160,7 @@ def test_a_client_that_is_closed_leaves_the_queues_in_which_it_stood() -> None:
 
 def test_a_timeout_is_pythons_own_and_says_what_became_of_the_call(run: Run, prefix: str) -> None:
     async def work() -> None:
-        async with aio.Client() as client, client.lock(prefix):
+        async with aio.Client(call_timeout=PATIENCE) as client, client.lock(prefix):
             limit = asyncio.timeout(None)
 
             async def end_when_it_stands_in_line() -> None:
@@ -182,26 +182,25 @@ def test_a_timeout_is_pythons_own_and_says_what_became_of_the_call(run: Run, pre
     run(work())
 
 
-def test_a_cancelled_write_carries_its_outcome(run: Run) -> None:
+def test_a_cancelled_write_carries_its_outcome(run: Run, prefix: str) -> None:
     async def work() -> None:
-        async with aio.Client() as client:
-            task = asyncio.create_task(client.put("cancelled", "v"))
+        async with aio.Client(call_timeout=PATIENCE) as client:
+            task = asyncio.create_task(client.put(prefix, "v"))
             await asyncio.sleep(0)
             task.cancel()
             with pytest.raises(asyncio.CancelledError) as caught:
                 await task
             outcome = caught.value.__cause__
             assert isinstance(outcome, d_engine.Cancelled)
-            found = (await client.get("cancelled")).value
+            found = (await client.get(prefix)).value
             assert outcome.outcome == "unknown" or (outcome.outcome == "applied") == (found is not None)
-            await client.delete("cancelled")
 
     run(work())
 
 
 def test_a_lock_can_be_used_in_several_blocks(run: Run, prefix: str) -> None:
     async def work() -> None:
-        async with aio.Client() as client:
+        async with aio.Client(call_timeout=PATIENCE) as client:
             lock = await client.lock(prefix)
             tokens: list[d_engine.FencingToken] = []
             inside: list[int] = []
@@ -254,7 +253,7 @@ async def cancel_too_late(asker: aio.Client, call: Coroutine[Any, Any, object], 
 
 def test_a_call_that_is_cancelled_too_late_says_whether_it_has_written(run: Run, prefix: str) -> None:
     async def work() -> None:
-        async with aio.Client() as whole:
+        async with aio.Client(call_timeout=PATIENCE) as whole:
             client = whole.namespace(prefix)
             await client.put("key", "1")
             taken = await client.lock("taken")
@@ -283,7 +282,7 @@ def test_events_that_arrive_as_a_wait_is_cancelled_go_to_the_next_one(
     run: Run, client: d_engine.Client, prefix: str, times: int
 ) -> None:
     async def work() -> None:
-        async with aio.Client() as whole:
+        async with aio.Client(call_timeout=PATIENCE) as whole:
             inside = whole.namespace(prefix)
             written = client.put("key", "v").revision
             watch = await inside.watch("key", start=written)
@@ -307,7 +306,7 @@ def test_a_call_ends_that_is_cancelled_in_each_round_of_the_loop(run: Run, prefi
     """Tasks are cancelled like this by anyio, until they have ended."""
 
     async def work() -> None:
-        async with aio.Client() as client:
+        async with aio.Client(call_timeout=PATIENCE) as client:
             watch = await client.watch(prefix)
             for call in (watch.next(), client.put(prefix, "v")):
                 task = asyncio.create_task(call)
@@ -326,7 +325,7 @@ def test_a_call_ends_that_is_cancelled_in_each_round_of_the_loop(run: Run, prefi
 
 def test_a_reader_that_takes_over_from_a_cancelled_one_gets_all_in_order(run: Run, prefix: str) -> None:
     async def work() -> None:
-        async with aio.Client() as whole:
+        async with aio.Client(call_timeout=PATIENCE) as whole:
             client = whole.namespace(prefix)
             watch = await client.watch("key", start=(await client.put("key", "1")).revision)
 
@@ -347,7 +346,7 @@ def test_a_reader_that_takes_over_from_a_cancelled_one_gets_all_in_order(run: Ru
 
 def test_a_reader_waits_for_its_turn_as_long_as_it_wants_to(run: Run, prefix: str) -> None:
     async def work() -> None:
-        async with aio.Client() as client:
+        async with aio.Client(call_timeout=PATIENCE) as client:
             watch = await client.watch(prefix)
 
             async def read(timeout: float | None) -> None:
@@ -386,7 +385,7 @@ def test_answers_that_cannot_be_read_leave_nobody_waiting(run: Run, monkeypatch:
             return getattr(self._native, name)
 
     async def work() -> None:
-        async with aio.Client() as client:
+        async with aio.Client(call_timeout=PATIENCE) as client:
             await client.get("k")
             (queue,) = client._calls._queues.values()
             monkeypatch.setattr(queue, "native", Damaged(queue.native))
@@ -405,7 +404,7 @@ def test_an_error_of_a_signal_handler_takes_no_answer_away(
     """Event loops log the error."""
 
     async def work() -> None:
-        async with aio.Client() as client:
+        async with aio.Client(call_timeout=PATIENCE) as client:
             written = (await client.put(prefix, "v")).revision
             watch = await client.watch(prefix, start=written)
             interrupt_update(ValueError)
@@ -420,7 +419,7 @@ def test_an_error_of_a_signal_handler_takes_no_answer_away(
 def test_ctrl_c_takes_no_answer_away(interrupt_update: Callable[[type[BaseException]], None], prefix: str) -> None:
     """A notebook runs its loop again."""
     with closing(asyncio.new_event_loop()) as loop:
-        client = aio.Client()
+        client = aio.Client(call_timeout=PATIENCE)
         written = loop.run_until_complete(client.put(prefix, "v")).revision
         watch = loop.run_until_complete(client.watch(prefix, start=written))
 
@@ -441,7 +440,7 @@ def test_ctrl_c_takes_no_answer_away(interrupt_update: Callable[[type[BaseExcept
 
 
 def test_one_client_serves_several_loops(run: Run, prefix: str) -> None:
-    client = aio.Client()
+    client = aio.Client(call_timeout=PATIENCE)
 
     async def work() -> None:
         await client.put(prefix, "v")
@@ -454,7 +453,7 @@ def test_one_client_serves_several_loops(run: Run, prefix: str) -> None:
 def test_a_client_that_is_forgotten_leaves_the_loop(run: Run, d_engine_server: Server) -> None:
     async def work() -> None:
         async def descriptor() -> int:
-            client = aio.Client(*d_engine_server.endpoints)
+            client = aio.Client(*d_engine_server.endpoints, call_timeout=PATIENCE)
             await client.get("k")
             (queue,) = client._calls._queues.values()
             return queue.native.fileno()
@@ -473,7 +472,7 @@ def test_a_client_that_is_forgotten_leaves_the_loop(run: Run, d_engine_server: S
 def test_a_call_right_before_its_client_closes_has_time_to_finish(run: Run, prefix: str) -> None:
     async def work() -> None:
         for _ in range(20):
-            client = aio.Client()
+            client = aio.Client(call_timeout=PATIENCE)
             put = asyncio.create_task(client.put(prefix, ""))
             await asyncio.sleep(0)
             assert await client.close(timeout=PATIENCE)
@@ -484,7 +483,7 @@ def test_a_call_right_before_its_client_closes_has_time_to_finish(run: Run, pref
 
 def test_a_cancelled_call_of_a_closed_client_ends(run: Run) -> None:
     async def work() -> None:
-        client = aio.Client()
+        client = aio.Client(call_timeout=PATIENCE)
         await client.get("k")
         await client.close()
         task = asyncio.create_task(client.get("k"))

@@ -7,6 +7,7 @@ import tomllib
 from pathlib import Path
 
 import pytest
+from patience import PATIENCE
 
 import d_engine
 from d_engine.testing import Server
@@ -61,7 +62,7 @@ def test_python_has_names_for_some(client: d_engine.Client) -> None:
 def test_endpoints_can_be_a_list(d_engine_server: Server) -> None:
     (address,) = d_engine_server.endpoints
     for endpoints in ([[address]], [(address, address)], [f"{address},"]):
-        with d_engine.connect(*endpoints):
+        with d_engine.connect(*endpoints, call_timeout=PATIENCE):
             pass
 
 

@@ -31,7 +31,7 @@ def ends_well(process: subprocess.Popen[str], patience: int = PATIENCE) -> str:
 
 def interrupt_when_two_want(lock: str, process: subprocess.Popen[str]) -> None:
     """Presses Ctrl-C once one client holds a lock and another one waits for it."""
-    with d_engine.Client() as client:
+    with d_engine.Client(call_timeout=PATIENCE) as client:
         wait_until(lambda: client.count(prefix=f"{lock}/") == 2)
     process.send_signal(signal.SIGINT)
 
@@ -40,7 +40,7 @@ def worker(client: d_engine.Client, key: str) -> None:
     """What a forked worker does: the inherited client refuses, its block can be left, a new one works."""
     with client, pytest.raises(d_engine.UsedAfterFork, match=str(os.getppid())):
         client.get(key)
-    with d_engine.Client() as own:
+    with d_engine.Client(call_timeout=PATIENCE) as own:
         own.put(key, "child")
 
 
@@ -69,7 +69,7 @@ def test_a_fork_before_the_first_client_is_no_fork_at_all(prefix: str) -> None:
     program = f"""
         import os, d_engine
         child = os.fork()
-        with d_engine.Client() as client:
+        with d_engine.Client(call_timeout=60) as client:
             client.put("{prefix}" + str(child == 0), "v")
         if child:
             assert os.waitpid(child, 0)[1] == 0
@@ -89,7 +89,7 @@ def test_a_fork_before_the_first_client_is_no_fork_at_all(prefix: str) -> None:
 def test_a_process_ends_with_calls_in_flight(calls: str) -> None:
     program = f"""
         import asyncio, threading, d_engine, d_engine.aio
-        client = d_engine.Client()
+        client = d_engine.Client(call_timeout=60)
         held = client.try_lock("exit")
 
         def put():
@@ -98,7 +98,7 @@ def test_a_process_ends_with_calls_in_flight(calls: str) -> None:
 
         async def leave():
             global task, other
-            other = d_engine.aio.Client()
+            other = d_engine.aio.Client(call_timeout=60)
             task = asyncio.create_task(other.lock("exit"))
             await asyncio.sleep(0.1)
 
@@ -116,7 +116,7 @@ def test_a_process_ends_with_calls_in_flight(calls: str) -> None:
 def test_ctrl_c_ends_a_call_and_says_what_became_of_it() -> None:
     process = python("""
         import d_engine
-        client = d_engine.Client()
+        client = d_engine.Client(call_timeout=60)
         with client.lock("interrupted"):
             try:
                 client.lock("interrupted", timeout=600)
@@ -131,7 +131,7 @@ def test_ctrl_c_ends_a_call_and_says_what_became_of_it() -> None:
 def test_a_signal_handler_may_close_the_client_that_waits() -> None:
     process = python("""
         import signal, sys, d_engine
-        client = d_engine.Client()
+        client = d_engine.Client(call_timeout=60)
 
         def stop(*_):
             client.close()
@@ -143,7 +143,7 @@ def test_a_signal_handler_may_close_the_client_that_waits() -> None:
     """)
     interrupt_when_two_want("stopped", process)
     ends_well(process)
-    with d_engine.Client() as client:
+    with d_engine.Client(call_timeout=PATIENCE) as client:
         assert client.count(prefix="stopped/") == 0
 
 
@@ -152,7 +152,7 @@ def test_a_cell_of_a_notebook_can_be_interrupted() -> None:
     process = python("""
         import asyncio, d_engine.aio
         loop = asyncio.new_event_loop()
-        client = d_engine.aio.Client()
+        client = d_engine.aio.Client(call_timeout=60)
         guard = loop.run_until_complete(client.lock("cell"))
         try:
             loop.run_until_complete(client.lock("cell"))

@@ -241,7 +241,7 @@ def test_leases_and_leaderships_can_be_used_in_several_blocks(client: d_engine.C
 
 
 def test_a_block_does_not_begin_with_a_lock_that_was_lost(client: d_engine.Client) -> None:
-    guard = client.lock("nightly", ttl=6)
+    guard = client.lock("nightly", ttl=600)
     client.revoke_lease(guard.lease)
     wait_until(lambda: not guard.is_held)
     with pytest.raises(d_engine.LeaseNotFound, match="before the block began"), guard:
@@ -251,7 +251,7 @@ def test_a_block_does_not_begin_with_a_lock_that_was_lost(client: d_engine.Clien
 
 
 def test_a_client_that_is_closed_releases_its_locks(client: d_engine.Client, prefix: str) -> None:
-    with d_engine.Client() as other:
+    with d_engine.Client(call_timeout=PATIENCE) as other:
         inside = other.namespace(prefix)
         guard, leadership = inside.lock("closed", ttl=600), inside.election("boss").campaign("me", ttl=600)
     assert (guard.is_held, leadership.is_held, client.count()) == (False, False, 0)
@@ -274,7 +274,7 @@ def test_only_who_still_holds_a_lock_or_leads_can_write(client: d_engine.Client)
 
 
 def test_a_lock_lasts_as_long_as_its_client_without_a_variable(client: d_engine.Client, prefix: str) -> None:
-    with d_engine.Client() as other:
+    with d_engine.Client(call_timeout=PATIENCE) as other:
         guard = weakref.ref(other.lock(f"{prefix}singleton"))
         gc.collect()
         assert client.try_lock("singleton") is None
@@ -285,7 +285,7 @@ def test_a_lock_lasts_as_long_as_its_client_without_a_variable(client: d_engine.
 
 def test_a_client_that_is_closed_leaves_the_queues_in_which_it_stands(client: d_engine.Client, prefix: str) -> None:
     with ThreadPoolExecutor() as threads, client.lock("closed"):
-        with d_engine.Client() as other:
+        with d_engine.Client(call_timeout=PATIENCE) as other:
             waiting = threads.submit(other.namespace(prefix).lock, "closed", ttl=600)
             wait_until(lambda: client.count(prefix="closed/") == 2)
         with pytest.raises(d_engine.Closed):
@@ -386,7 +386,7 @@ def test_the_log_names_the_leader(caplog: pytest.LogCaptureFixture) -> None:
         client.get("key")
         return "the leader is node 1" in caplog.text
 
-    with d_engine.Client() as client:
+    with d_engine.Client(call_timeout=PATIENCE) as client:
         # The notice comes with the first answer after the client has learned of the leader, which happens in the
         # background.
         wait_until(lambda: named(client))

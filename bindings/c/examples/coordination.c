@@ -38,7 +38,7 @@ int main(void) {
     d_engine_answer_free(checked(code, answer));
 
     // Keys attached to a lease are deleted when it ends. It expires unless d_engine_lease_renew renews it in time.
-    code = d_engine_lease_grant(client, 10000, 0, &answer);
+    code = d_engine_lease_grant(client, 60000, 0, &answer);
     uint64_t lease = d_engine_answer_lease(checked(code, answer));
     d_engine_answer_free(answer);
 
@@ -79,7 +79,7 @@ int main(void) {
 
     // One update can have several events. After D_ENGINE_DEADLINE_EXCEEDED, just ask again.
     for (int seen = 0; seen < 4;) {
-        code = d_engine_watch_next(watch, 10000, &answer);
+        code = d_engine_watch_next(watch, 60000, &answer);
         const d_engine_event *events = d_engine_answer_events(checked(code, answer), &count);
         for (size_t i = 0; i < count; i++, seen++) print(events[i].kind == D_ENGINE_PUT ? "put" : "deleted", events[i].kv);
         d_engine_answer_free(answer);
@@ -105,7 +105,7 @@ int main(void) {
     code = d_engine_put(client, d_engine_text("config/color"), d_engine_text("blue"), NULL, &answer);
     uint64_t written = d_engine_answer_revision(checked(code, answer));
     d_engine_answer_free(answer);
-    code = d_engine_cache_wait(cache, written, 10000, &answer);
+    code = d_engine_cache_wait(cache, written, 60000, &answer);
     d_engine_answer_free(checked(code, answer));
     code = d_engine_cache_get(cache, d_engine_text("config/color"), &answer);
     print("cached", *d_engine_answer_key_value(checked(code, answer)));

@@ -75,7 +75,8 @@ static void traceparent(void) {
 
 int main(void) {
     d_engine_client *client = NULL;
-    assert(d_engine_client_new(NULL, &client, NULL) == D_ENGINE_OK);
+    d_engine_client_options patient = {.size = sizeof patient, .call_timeout_ms = 60000};
+    assert(d_engine_client_new(&patient, &client, NULL) == D_ENGINE_OK);
     swap(client);
     lock(client);
     semaphore(client);

@@ -5,6 +5,7 @@ import dengine.testing.DEngineCluster
 import java.net.InetAddress
 import java.net.ServerSocket
 import java.time.Duration
+import java.util.concurrent.CompletableFuture
 import java.util.concurrent.ConcurrentHashMap
 import java.util.concurrent.atomic.AtomicInteger
 import java.util.concurrent.locks.LockSupport
@@ -86,7 +87,7 @@ class EndsTest {
                 outcomes[name] = checkNotNull(cancelled.outcome)
                 throw cancelled
             }
-            // Repeated with more time until the put was sent.
+            // Repeated with more time until both calls have begun, and the put was sent.
             var time = 100.milliseconds
             do {
                 // Each round needs a fresh response: the client drops a connection that has been silent for a second.
@@ -99,26 +100,33 @@ class EndsTest {
                     launch { noting("get") { client.get("key", Consistency.LINEARIZABLE) } }
                 }
                 time *= 2
-            } while (outcomes["put"] == Outcome.NOT_APPLIED && time < 1.minutes)
+            } while ((outcomes["put"] != Outcome.UNKNOWN || !outcomes.containsKey("get")) && time < 1.minutes)
             assertEquals(mapOf("put" to Outcome.UNKNOWN, "get" to Outcome.NOT_APPLIED), outcomes.toMap())
         }
     }
 
     @Test
-    fun `work that was done counts when no node answers, unless its lock was lost`() = DEngineCluster().use { cluster ->
-        val kept = cluster.blockingClient().lock("kept", Duration.ofHours(1))
+    fun `work that was done counts when no node answers, unless its lock was lost`(): Unit = DEngineCluster().use { cluster ->
+        val other = cluster.blockingClient()
+        val kept = other.lock("kept", Duration.ofHours(1))
+        // Both clients wait for a node until their releases time out, so they do that at the same time.
+        val killed = CompletableFuture<Unit>()
+        val closed = killed.thenRunAsync { other.use { kept.close() } }
         val client = cluster.client()
         val lost = assertThrows<DEngineException> {
             runBlocking {
                 client.withLock("lost", ttl = 1.seconds) { lock ->
-                    cluster.kill(0)
+                    killed.complete(cluster.kill(0))
                     // A coroutine that waits for the loss would need this thread to resume.
                     while (lock.isHeld) Thread.sleep(10)
                 }
             }
         }
         assertEquals(ErrorKind.LEASE_NOT_FOUND, lost.kind)
-        kept.close()
+        // On a busy machine, the lock may be lost before its block begins.
+        killed.complete(cluster.kill(0))
+        client.close()
+        closed.join()
     }
 
     @Test

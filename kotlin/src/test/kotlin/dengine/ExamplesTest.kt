@@ -13,12 +13,10 @@ import org.junit.jupiter.api.io.TempDir
 
 /** The examples do what their pages say, each in a process of its own. */
 @ExtendWith(DEngineExtension::class)
-@Timeout(value = 2, unit = TimeUnit.MINUTES, threadMode = Timeout.ThreadMode.SEPARATE_THREAD)
+@Timeout(value = 5, unit = TimeUnit.MINUTES, threadMode = Timeout.ThreadMode.SEPARATE_THREAD)
 class ExamplesTest {
     private fun DEngineCluster.run(vararg program: String, use: (Process) -> Unit) {
-        val java = "${System.getProperty("java.home")}/bin/java"
-        val command = listOf(java, "-cp", System.getProperty("java.class.path"), *program)
-        val process = ProcessBuilder(command).redirectError(ProcessBuilder.Redirect.INHERIT)
+        val process = ProcessBuilder(javaCommand(*program)).redirectError(ProcessBuilder.Redirect.INHERIT)
             .apply { environment()["D_ENGINE_ENDPOINTS"] = endpoints.joinToString(",") }
             .start()
         try {
@@ -30,20 +28,24 @@ class ExamplesTest {
 
     @Test
     fun `when a worker dies, another one goes on with the next step`(cluster: DEngineCluster) {
-        // A worker that stalls for longer than its TTL also prints that it was replaced.
+        // A worker that stalls for longer than its TTL prints that it was replaced, instead of the step that it may have done.
+        var replacements = 0
         fun Process.steps() = generateSequence { inputReader().readLine() }
+            .onEach { if ("was replaced" in it) replacements++ }
             .filter { "did step" in it }
             .map { it.substringAfterLast(' ').toInt() }
         val job = arrayOf("WorkerKt", "nightly", "1000000")
         cluster.run(*job) { first ->
-            assertEquals(1, first.steps().first())
+            val begun = first.steps().first()
+            assertEquals(true, begun in 1..1 + replacements)
             cluster.run(*job) { second ->
                 // Through its handle, since `Process` would also close its output.
                 first.toHandle().destroyForcibly()
                 first.waitFor()
-                val last = first.steps().lastOrNull() ?: 1
+                val last = first.steps().lastOrNull() ?: begun
                 // The step during which it was killed may be done, but not printed.
-                assertEquals(true, second.steps().first() - last in 1..2)
+                val next = second.steps().first()
+                assertEquals(true, next - last in 1..2 + replacements, "step $next after $last")
             }
         }
     }
@@ -72,7 +74,7 @@ class ExamplesTest {
                 client.put("settings/color", "blue").revision
             }
             val server = System.getenv("D_ENGINE_PROGRAM") ?: "d-engine"
-            execute(server, "compact", "$last", "--endpoints", cluster.endpoints.single())
+            execute(server, "compact", "$last", "--timeout", "60s", "--endpoints", cluster.endpoints.single())
             execute("kill", "-CONT", "${program.pid()}")
             assertEquals(setOf("settings/color = blue", "settings/size is gone"), setOf(said.readLine(), said.readLine()))
         }

@@ -11,8 +11,7 @@ import org.junit.jupiter.api.Test
 class ProcessTest {
     /** Runs this file's [main], and returns what it has printed. */
     private fun java(vararg options: String, endpoint: String = "127.0.0.1:1"): List<String> {
-        val java = ProcessHandle.current().info().command().get()
-        val command = listOf(java, *options, "-cp", System.getProperty("java.class.path"), "dengine.ProcessTestKt", endpoint)
+        val command = javaCommand(*options, "dengine.ProcessTestKt", endpoint)
         val process = ProcessBuilder(command).redirectErrorStream(true).start()
         return process.inputReader().readLines().also { process.waitFor() }
     }
