@@ -6,7 +6,8 @@ scenarios:
   - {when: before it is applied, at: before-propose/Put, ends: {}}
   - {when: after it was applied, at: after-commit/Put, ends: {a: one}}
   steps:
-  - get: {key: a}
+  # A write opens the session, so that the put needs none of its time for that.
+  - delete: {key: a}
   - fault: {at: $at, does: silence, times: 100}
   - put: {key: a, value: one}
     timeout_ms: 3000
@@ -25,7 +26,8 @@ scenarios:
 - name: a call without a time of its own has that of its client
   steps:
   - open: {call_timeout_ms: 3000}
-  - get: {key: a}
+  - delete: {key: a}
+    timeout_ms: 40000
   - fault: {at: before-propose/Put, does: silence, times: 100}
   - put: {key: a, value: one}
     gives: {error: {code: DeadlineExceeded, outcome: Unknown}}
@@ -50,8 +52,8 @@ scenarios:
   - open: {client: other}
   - watch: {no_deletes: true}
     as: watch
-  - lock: {name: l}
-  - lock: {name: l}
+  - lock: {name: l, ttl_ms: 600000}
+  - lock: {name: l, ttl_ms: 600000}
     client: other
     begin: waits
   # Both clients are in the queue, and the second one knows it: cancelled earlier, its outcome could be unknown.
@@ -64,7 +66,7 @@ scenarios:
   - await: waits
     # The request for the lock's lease may be in flight.
     gives: {error: {code: Cancelled}}
-  - lock: {name: l}
+  - lock: {name: l, ttl_ms: 600000}
     client: other
     timeout_ms: 300
     gives: {error: {code: DeadlineExceeded}}

@@ -56,12 +56,12 @@ scenarios:
   steps:
   - open: {}
   - open: {client: other}
-  - lock: {name: l}
+  - lock: {name: l, ttl_ms: 600000}
     as: first
   - lock: {name: l, now: true}
     client: other
     gives: {error: {code: Locked, outcome: NotApplied}}
-  - lock: {name: l}
+  - lock: {name: l, ttl_ms: 600000}
     client: other
     begin: waits
   - release: {handle: $first.handle}
@@ -73,7 +73,7 @@ scenarios:
 
 - name: a key that is attached to a lock goes with it
   steps:
-  - lock: {name: l}
+  - lock: {name: l, ttl_ms: 600000}
     as: lock
   - put: {key: a, value: one, lease: $lock.lease}
   - release: {handle: $lock.handle}
@@ -84,7 +84,7 @@ scenarios:
   steps:
   - leader: {name: e}
     gives: {present: false}
-  - campaign: {name: e, value: me}
+  - campaign: {name: e, value: me, ttl_ms: 600000}
     as: leadership
   - leader: {name: e}
     gives: {present: true, value: me, epoch: $leadership.epoch, revision: $leadership.revision}

@@ -25,7 +25,9 @@ struct Options {
     directory: PathBuf,
 }
 
-#[tokio::main(worker_threads = 2)]
+// About a thread for each language. The proxies of all clusters run here, and must go on while some threads wait for a
+// process to start or to end: a client drops a silent connection, and repeats its requests.
+#[tokio::main(worker_threads = 8)]
 async fn main() -> ExitCode {
     match run(&Options::parse()).await {
         Ok(()) => ExitCode::SUCCESS,

@@ -58,7 +58,7 @@ impl Stage {
         let proxied = matches!(kind, Kind::Three | Kind::Narrow);
         let shape = Shape { nodes, extra, proxied, faulty: true, ..Shape::default() };
         let mut cluster = Cluster::prepare(shape).await;
-        let certificates = if kind == Kind::Tls { Some(certify(&cluster)?) } else { None };
+        let certificates = if kind == Kind::Tls { Some(certify(&cluster).await?) } else { None };
         cluster.start_all().await;
         let client = connect(kind, &cluster, certificates.as_deref())?;
         if kind == Kind::Users {
@@ -253,12 +253,14 @@ impl Stage {
     /// Writes keys without the proxies, one after the other.
     ///
     /// # Errors
-    /// That of the leader.
+    /// That of the client.
     pub async fn write(&self, keys: Vec<(Vec<u8>, Vec<u8>)>) -> Result<(), String> {
-        let leader = self.cluster.node(self.reign().await.leader).direct(wait::PATIENCE);
+        // A client, because the leader may change between two keys.
+        let addresses: Vec<String> = self.cluster.nodes().iter().map(|node| node.address.to_string()).collect();
+        let client = Client::builder().endpoints(addresses).only_endpoints(true).call_timeout(wait::PATIENCE);
+        let client = client.build().map_err(|error| error.to_string())?;
         for (key, value) in keys {
-            let request = v1::PutRequest { key: key.into(), value: value.into(), ..v1::PutRequest::default() };
-            leader.kv().put(leader.timed(request)).await.map_err(|error| error.to_string())?;
+            client.put(key, value).await.map_err(|error| error.to_string())?;
         }
         Ok(())
     }
@@ -364,8 +366,17 @@ fn connect(kind: Kind, cluster: &Cluster, certificates: Option<&Path>) -> Result
     client.call_timeout(Duration::from_millis(LONG_MS)).build().map_err(|error| error.to_string())
 }
 
+/// Runs a command on a thread of its own, because the proxies of all stages run on this runtime.
+pub(crate) async fn execute(mut command: Command) -> Result<(), String> {
+    let shown = format!("{command:?}");
+    match tokio::task::spawn_blocking(move || command.output()).await {
+        Ok(Ok(output)) if output.status.success() => Ok(()),
+        failed => Err(format!("{shown}: {failed:?}")),
+    }
+}
+
 /// Creates certificates of an authority, in a directory of their own.
-fn make_certificates(cluster: &Cluster, authority: &str) -> Result<PathBuf, String> {
+async fn make_certificates(cluster: &Cluster, authority: &str) -> Result<PathBuf, String> {
     let directory = cluster.directory().join(authority);
     std::fs::create_dir(&directory).map_err(|error| error.to_string())?;
     for arguments in [&["all"][..], &["client", "guest"]] {
@@ -373,18 +384,15 @@ fn make_certificates(cluster: &Cluster, authority: &str) -> Result<PathBuf, Stri
         let mut command = Command::new(script);
         command.args(arguments).current_dir(&directory);
         command.env("HOSTS", format!("localhost {}", cluster.nodes()[0].address.ip()));
-        let output = command.output().map_err(|error| error.to_string())?;
-        if !output.status.success() {
-            return Err(format!("certificates: {}", String::from_utf8_lossy(&output.stderr)));
-        }
+        execute(command).await?;
     }
     Ok(directory.join("certificates"))
 }
 
 /// Gives every node a certificate, and creates some for clients: valid ones, and ones of an unknown authority.
-fn certify(cluster: &Cluster) -> Result<PathBuf, String> {
-    let certificates = make_certificates(cluster, "known")?;
-    make_certificates(cluster, "strange")?;
+async fn certify(cluster: &Cluster) -> Result<PathBuf, String> {
+    let certificates = make_certificates(cluster, "known").await?;
+    make_certificates(cluster, "strange").await?;
     let access_file = certificates.join("access.toml");
     let access = "[client]\nadmin = true\n[guest]\nwrite = [\"guest/\"]\n";
     std::fs::write(&access_file, access).map_err(|error| error.to_string())?;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use comfy_table::{Table, presets};
 use serde_json::Value;
-use tokio::sync::{RwLock, Semaphore};
+use tokio::sync::{OnceCell, RwLock, Semaphore};
 use tokio::task::JoinSet;
 
 use crate::differential::Program;
@@ -61,7 +61,14 @@ pub async fn judge(candidates: &[Candidate], scenarios: &[Scenario], programs: &
     let languages = candidates.iter().map(|one| one.language.title.clone()).collect();
     let mut report = Report { languages, ..Report::default() };
     let mut stages = JoinSet::new();
+    // All languages share this stage, because its certificates take long to make.
+    let tls = Arc::<LazyStage>::default();
+    // Unique among all languages, because they may share a stage.
+    let mut numbers = 0..;
+    // This many languages keep the cores busy. More would only stall each other until leases expire.
+    let places = Arc::new(Semaphore::new(2 * std::thread::available_parallelism().map_or(1, usize::from) + 1));
     for (index, candidate) in candidates.iter().enumerate() {
+        let place = Arc::new(Arc::clone(&places).acquire_owned().await);
         let drivers = Arc::new(Drivers::new(candidate.command.clone()));
         if let Err(wrong) = candidate.language.check(&drivers).await {
             report.failed(index, &scenarios[0].family, format!("hello: {wrong}"));
@@ -75,13 +82,19 @@ pub async fn judge(candidates: &[Candidate], scenarios: &[Scenario], programs: &
         let kinds: BTreeSet<Kind> = possible.iter().map(|scenario| scenario.cluster).collect();
         let turns = Arc::new(Semaphore::new(SIDE_BY_SIDE));
         for kind in kinds {
-            let scenarios: Vec<_> = possible.iter().filter(|scenario| scenario.cluster == kind).cloned().collect();
+            let scenarios = possible.iter().filter(|scenario| scenario.cluster == kind).cloned();
+            let scenarios: Vec<_> = numbers.by_ref().zip(scenarios).collect();
             let (embedded, turns) = (candidate.language.embedded, Arc::clone(&turns));
             // An embedded driver is a member of one cluster.
             let drivers =
                 if embedded { Arc::new(Drivers::new(candidate.command.clone())) } else { Arc::clone(&drivers) };
             let programs = if kind == Kind::Three { programs.to_vec() } else { Vec::new() };
-            stages.spawn(async move { (index, on_stage(kind, embedded, drivers, turns, scenarios, programs).await) });
+            let stage = if kind == Kind::Tls { Arc::clone(&tls) } else { Arc::default() };
+            let place = Arc::clone(&place);
+            stages.spawn(async move {
+                let _place = place;
+                (index, on_stage(&stage, kind, embedded, drivers, turns, scenarios, programs).await)
+            });
         }
     }
     let mut transcripts = BTreeMap::new();
@@ -131,29 +144,38 @@ fn differences(transcripts: &Transcripts, programs: &[Program]) -> Vec<(usize, O
     found
 }
 
+/// A stage that the first language to need it starts, or why it did not start.
+type LazyStage = OnceCell<Result<Arc<RwLock<Stage>>, String>>;
+
 type Ended = Vec<(Scenario, Duration, Result<(), String>)>;
 
 /// Runs the scenarios that need one kind of cluster: first those that can run together, in the order of `turns`, then
 /// the others one by one.
 async fn on_stage(
+    stage: &LazyStage,
     kind: Kind,
     embedded: bool,
     drivers: Arc<Drivers>,
     turns: Arc<Semaphore>,
-    scenarios: Vec<Scenario>,
+    scenarios: Vec<(usize, Scenario)>,
     programs: Vec<Program>,
 ) -> (Ended, Vec<Result<Vec<Value>, String>>) {
-    let stage = match tokio::spawn(Stage::start(kind, embedded)).await {
-        Ok(Ok(stage)) => Arc::new(RwLock::new(stage)),
-        failed => {
-            let wrong = format!("there is no cluster: {failed:?}");
+    let start = || async {
+        match tokio::spawn(Stage::start(kind, embedded)).await {
+            Ok(Ok(stage)) => Ok(Arc::new(RwLock::new(stage))),
+            failed => Err(format!("there is no cluster: {failed:?}")),
+        }
+    };
+    let stage = match stage.get_or_init(start).await {
+        Ok(stage) => Arc::clone(stage),
+        Err(wrong) => {
             return (
-                scenarios.into_iter().map(|scenario| (scenario, Duration::ZERO, Err(wrong.clone()))).collect(),
+                scenarios.into_iter().map(|(_, scenario)| (scenario, Duration::ZERO, Err(wrong.clone()))).collect(),
                 Vec::new(),
             );
         }
     };
-    let (alone, together): (Vec<_>, Vec<_>) = scenarios.into_iter().enumerate().partition(|(_, one)| disturbs(one));
+    let (alone, together): (Vec<_>, Vec<_>) = scenarios.into_iter().partition(|(_, one)| disturbs(one));
     let mut running = JoinSet::new();
     for (number, scenario) in together {
         let (turns, drivers, stage) = (Arc::clone(&turns), Arc::clone(&drivers), Arc::clone(&stage));

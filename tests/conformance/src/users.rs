@@ -8,6 +8,8 @@ use d_engine_proto::v1::{self, AccessMode, password::Form};
 use d_engine_tests::cluster::Cluster;
 use d_engine_tests::cluster::process::d_engine;
 
+use crate::stage::execute;
+
 /// The runner's user, and the role that may do everything.
 pub(crate) const ROOT: &str = "root";
 /// The drivers' user.
@@ -54,9 +56,5 @@ async fn change(client: &Client, change: Change) -> Result<(), String> {
 async fn run(arguments: &[&str]) -> Result<(), String> {
     let mut command = Command::new(d_engine());
     command.args(arguments).env("D_ENGINE_USER", ROOT).env("D_ENGINE_PASSWORD", ROOT);
-    // The proxies of other stages run on this runtime.
-    match tokio::task::spawn_blocking(move || command.output()).await {
-        Ok(Ok(output)) if output.status.success() => Ok(()),
-        failed => Err(format!("d-engine {arguments:?}: {failed:?}")),
-    }
+    execute(command).await
 }
