@@ -1,13 +1,11 @@
-# Short names for the tasks in xtask/, which `cargo xtask --help` lists. `make demo` first, `make test` before a commit.
+# Short names for the tasks in xtask/, which `cargo xtask --help` lists. `make demo` first, `make check` before a commit.
 
 XTASK := scripts/xtask
 # Where `make install` puts the binary: for all users if it may, else for this one.
 PREFIX ?= $(if $(filter 0,$(shell id -u)),/usr/local,$(HOME)/.local)
-# The last release, which the next one has to work with. `RELEASED=f600031 make upgrade` upgrades from the first one.
-RELEASED ?= 795dfbb8
 
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-install setup-demo setup-test setup-all setup-arm64 setup-bench demo test test-all build install example soak simulate guard-update figures bench bench-quick bench-languages
+.PHONY: help setup setup-install setup-demo setup-test setup-all setup-arm64 setup-bench demo check test test-all build install example soak simulate guard-update figures bench bench-quick bench-languages
 .PHONY: bench-engine
 .PHONY: bench-dns bench-etcd-api bench-production bench-programs etcd kubernetes upgrade generate fmt lint install-c install-lead go packages conformance arm64 docs
 
@@ -20,10 +18,13 @@ help:
 demo: setup-demo ## Starts three servers, kills one leader, partitions the next, and checks every guarantee
 	@$(XTASK) demo
 
+check: setup-test ## Runs the unit tests and in-process clusters of the server and the Rust client
+	@$(XTASK) test --check
+
 test: setup-test ## Tests the server and the clients for Rust, Python, Go, C, Node.js and Kotlin; changes nothing in the tree
 	@$(XTASK) test
 
-test-all: setup-all ## Also runs the simulation, the cross-compilation checks and the Swift tests
+test-all: setup-all ## Runs everything that CI runs: also the linters, the simulation and the long suites
 	@$(XTASK) test --all
 
 install: setup-demo ## Installs `d-engine` into /usr/local/bin, or ~/.local/bin unless you are root; PREFIX=... overrides
@@ -45,8 +46,8 @@ setup-install setup-demo setup-test setup-all setup-arm64 setup-bench: setup-%:
 fmt: setup-test ## Formats the sources in Rust, Go, Python, TypeScript and Kotlin
 	@$(XTASK) fmt
 
-lint: setup-test ## Runs clippy and shellcheck as the tests do
-	@$(XTASK) test lint
+lint: setup-test ## Runs the linters and type checkers of all languages
+	@$(XTASK) test build lint client_lint
 
 generate: setup-test ## Regenerates the checked-in code and reference pages
 	@$(XTASK) generate
@@ -84,7 +85,7 @@ simulate: setup-test ## Runs the deterministic fault simulation: SEED=7, SECONDS
 # On two cores, it compiles for a quarter of an hour, and runs for 40 minutes.
 arm64: setup-arm64 ## Runs the tests of server, client and clusters on ARM64, under QEMU
 	@$(XTASK) arm64 nextest run $(addprefix --package d-engine-,server client cli tests) --lib \
-		$(addprefix --test ,client unary commands calls cluster embedded faults) $(ARGS)
+		$(addprefix --test ,client commands calls cluster embedded faults) $(ARGS)
 
 upgrade: setup-test ## Upgrades three servers of the last release, or of RELEASED=f600031, to this one while clients work
 	@$(XTASK) upgrade $(RELEASED)

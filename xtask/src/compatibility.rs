@@ -6,13 +6,16 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use xshell::cmd;
 
 use crate::cargo::{self, Rocksdb};
 use crate::checkout::{Checkout, file_name};
 use crate::languages::rust;
 use crate::setup;
+
+/// The release that the next one has to work with.
+pub const LAST_RELEASE: &str = "795dfbb8";
 
 /// The path in a variable, or else one in the cache directory.
 fn cached(x: &Checkout, variable: &str, default: &str) -> PathBuf {
@@ -67,18 +70,23 @@ pub fn kubernetes_binaries(x: &Checkout) -> Result<PathBuf> {
     Ok(directory)
 }
 
-/// Upgrades a cluster from the release in a commit, whose first build takes about ten minutes.
+/// Upgrades a cluster from the release in a commit, which is built once.
 pub fn upgrade(x: &Checkout, commit: &str) -> Result<()> {
     let released = cached(x, "RELEASED_D_ENGINE", &format!("released/{commit}/d-engine"));
     if !released.exists() {
         let work = tempfile::tempdir()?;
         let source = work.path();
-        cmd!(x, "git archive --output {source}/source.tar {commit}").run()?;
+        cmd!(x, "git archive --output {source}/source.tar {commit}")
+            .run()
+            .context("the release must be in this clone's history: run `git fetch --unshallow`")?;
         // The release needs the version of RocksDB that this checkout has. It is built in its own directory, because
         // cargo would otherwise read the configuration of this checkout.
-        let x = cargo::prepare(x, Rocksdb::Compiled)?.at(source).with_target(&source.join("target"));
+        let x = cargo::prepare(x, Rocksdb::Prebuilt)?.at(source).with_target(&source.join("target"));
         cmd!(x, "tar --extract --file source.tar").run()?;
-        cmd!(x, "cargo build --locked --release --package d-engine-cli").run()?;
+        // The test gives the servers little work, except for hashing passwords.
+        let profile = ["opt-level=0", "codegen-units=16", "package.bcrypt.opt-level=3", "package.blowfish.opt-level=3"];
+        let profile = profile.map(|setting| format!("--config=profile.release.{setting}"));
+        cmd!(x, "cargo build --locked --release --package d-engine-cli {profile...}").run()?;
         x.install(x.release().join("d-engine"), &released, 0o755)?;
     }
     rust::build_binaries(x, "dev", &["d-engine"])?;

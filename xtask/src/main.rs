@@ -5,22 +5,24 @@
 //! | [`setup`] | Installs missing tools |
 //! | [`suite`] | `make test`: the table of stages, the scheduler and the report |
 //! | [`languages`] | One module per language: how its client is built, checked and packaged |
-//! | [`conformance`], [`faults`], [`simulation`], [`compatibility`] | The test suites that span languages or servers |
+//! | [`conformance`], [`faults`], [`simulation`], [`compatibility`], [`fuzz`] | The test suites that nextest does not run |
 //! | [`package`] | The server's packages, and a whole release |
 //! | [`bench`](mod@bench), [`sources`] | Benchmarks; formatting, code generation and the documentation site |
-//! | [`cargo`], [`librocksdb`] | Cargo with a shared build directory and a cached RocksDB |
+//! | [`cargo`], [`build_directory`], [`librocksdb`] | Cargo with a shared build directory and a cached RocksDB |
 //! | [`checkout`], [`process`], [`platform`], [`debian`] | What the other modules are made of |
 //!
 //! `scripts/xtask` builds and starts this program. The `make` targets and the symbolic links such as `scripts/test`
 //! and `go/build` call that script.
 
 mod bench;
+mod build_directory;
 mod cargo;
 mod checkout;
 mod compatibility;
 mod conformance;
 mod debian;
 mod faults;
+mod fuzz;
 mod languages;
 mod librocksdb;
 mod package;
@@ -107,7 +109,17 @@ enum Task {
     /// Runs clippy for other platforms, as `rustup target list` names them
     Targets { targets: Vec<String> },
     /// Upgrades three servers of a release to this checkout while clients work
-    Upgrade { commit: String },
+    Upgrade {
+        #[arg(default_value = compatibility::LAST_RELEASE)]
+        commit: String,
+    },
+    /// Runs the given fuzz targets, or all of them
+    Fuzz {
+        /// How long each target runs
+        #[arg(long, default_value_t = 600)]
+        seconds: u64,
+        targets: Vec<String>,
+    },
     /// Runs etcd's own tests on d-engine
     Etcd,
     /// Runs Kubernetes' storage tests and a kube-apiserver on d-engine
@@ -166,6 +178,10 @@ fn main() -> ExitCode {
 }
 
 fn run(x: &Checkout, task: Task) -> Result<()> {
+    // These may run what is built without calling cargo.
+    if matches!(task, Task::Test(_) | Task::Conformance(_) | Task::Faults(_) | Task::Soak(_)) {
+        build_directory::claim(x)?;
+    }
     match task {
         Task::Setup { purpose } => setup::run(x, purpose),
         Task::Test(options) => suite::run(x, &options),
@@ -192,6 +208,7 @@ fn run(x: &Checkout, task: Task) -> Result<()> {
         Task::Programs { languages } => languages.into_iter().try_for_each(|language| language.check_program(x)),
         Task::Targets { targets } => rust::check_targets(x, &targets),
         Task::Upgrade { commit } => compatibility::upgrade(x, &commit),
+        Task::Fuzz { seconds, targets } => fuzz::run(x, seconds, &targets),
         Task::Etcd => compatibility::etcd(x),
         Task::Kubernetes => compatibility::kubernetes(x),
         Task::Bench(task) => task.run(x),

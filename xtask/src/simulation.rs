@@ -4,7 +4,7 @@
 //! features of a workspace, so real servers would get the simulated network.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Subcommand;
@@ -58,6 +58,21 @@ pub fn build(x: &Checkout) -> Result<PathBuf> {
 pub fn test(x: &Checkout) -> Result<()> {
     cmd!(x, "git apply --check {GUARDS}").run().context("a guard has changed: see tests/simulation/README.md")?;
     Ok(x.cmd(build(x)?).args(["--from", &suite::seed(x), "--minutes", "1"]).run()?)
+}
+
+/// The stage `quick_simulation`: a few seeds, but only if that needs no build.
+pub fn test_if_built(x: &Checkout) -> Result<()> {
+    let built = x.debug().join("d-engine-simulation");
+    // Cargo lists the sources there, as a rule for make.
+    let rule = x.read_file(built.with_extension("d")).unwrap_or_default().replace("\\ ", "\0");
+    let sources = rule.split_whitespace().skip(1).map(|source| PathBuf::from(source.replace('\0', " ")));
+    let modified = |path: &Path| path.metadata().and_then(|it| it.modified()).ok();
+    let is_unchanged = |source: PathBuf| source.starts_with(&x.root) && modified(&source) <= modified(&built);
+    if rule.is_empty() || !sources.filter(|source| !source.starts_with(&x.target)).all(is_unchanged) {
+        println!("simulation: not run: it is not built from these sources; `make simulate` builds it");
+        return Ok(());
+    }
+    Ok(x.cmd(built).args(["--from", &suite::seed(x), "--minutes", "0.2"]).run()?)
 }
 
 /// The stage `simulation_lint`.

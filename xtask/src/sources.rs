@@ -61,21 +61,20 @@ pub fn lint_shell(x: &Checkout) -> Result<()> {
 }
 
 pub fn lint_xtask(x: &Checkout) -> Result<()> {
-    let x = for_xtask(x)?;
+    let x = for_xtask(x);
     Ok(cmd!(x, "cargo clippy {XTASK...} --locked --workspace --all-targets -- -D warnings").run()?)
 }
 
 /// The stage `xtask`: the tests of this program.
 pub fn test_xtask(x: &Checkout) -> Result<()> {
-    let x = for_xtask(x)?;
+    let x = for_xtask(x);
     // One at a time: a script that one thread has just written cannot be executed while another thread forks.
     Ok(cmd!(x, "cargo test {XTASK...} --locked --no-fail-fast -- --test-threads=1").run()?)
 }
 
 /// Inside the shared build directory, which follows changes of checkout, but with a build lock of its own.
-fn for_xtask(x: &Checkout) -> Result<Checkout> {
-    cargo::prepare(x, Rocksdb::Unused)?;
-    Ok(x.with_target(&x.target.join("xtask")))
+fn for_xtask(x: &Checkout) -> Checkout {
+    x.with_target(&x.target.join("xtask"))
 }
 
 pub fn generate(x: &Checkout) -> Result<()> {

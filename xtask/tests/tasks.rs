@@ -141,11 +141,13 @@ fn cargo_gets_the_rocksdb_that_fits_the_build() {
 #[test]
 fn client_library_is_built_from_its_own_checkout_and_without_rocksdb() {
     let machine = Machine::new();
-    machine.write("cache/target/checkout", "/another/checkout\n");
-    machine.write("cache/target/release/libd_engine_python.so", "");
+    machine.write("chosen/checkout", "/another/checkout\n");
+    machine.write("chosen/release/libd_engine_python.so", "");
     machine.write("checkout/lib.rs", "");
     age(&machine.at("checkout/lib.rs"));
-    assert_eq!(printed(machine.xtask("python build").env("PROFILE", "release").output().unwrap()), Path::new("none"));
+    let output =
+        machine.xtask("python build").envs([("PROFILE", "release"), ("CARGO_TARGET_DIR", "../chosen")]).output();
+    assert_eq!(printed(output.unwrap()), Path::new("none"));
     assert!(machine.at("checkout/lib.rs").metadata().unwrap().modified().unwrap() > SystemTime::UNIX_EPOCH);
 }
 
@@ -197,4 +199,71 @@ fn stages_end_with_the_runner() {
         stage.read_to_end(&mut Vec::new()).unwrap();
         assert!(!runner.wait().unwrap().success());
     }
+}
+
+#[test]
+fn another_checkout_builds_only_after_the_running_tests_have_ended() {
+    for task in ["test build", "cargo nextest run"] {
+        let machine = Machine::new();
+        let pipe = machine.at("pipe");
+        assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+        machine.program("cargo", &format!("[ $1 = --version ] || exec cat {pipe:?}"));
+        let tests = machine.xtask(task).spawn().unwrap();
+        let keeps_them_running = fs::File::create(&pipe).unwrap();
+        assert!(machine.run("cargo --version").status.success(), "the same checkout does not wait");
+
+        machine.write("other/Cargo.lock", &fs::read_to_string(machine.at("checkout/Cargo.lock")).unwrap());
+        let mut other = machine.xtask("cargo --version").env("XTASK_CHECKOUT", machine.at("other")).spawn().unwrap();
+        let mut message = String::new();
+        BufReader::new(other.stderr.as_mut().unwrap()).read_line(&mut message).unwrap();
+        assert!(message.contains("waiting for the tasks of"), "{task}: {message}");
+        let owner = || PathBuf::from(fs::read_to_string(machine.at("cache/target/checkout")).unwrap().trim());
+        assert_eq!(owner(), machine.at("checkout"));
+
+        drop(keeps_them_running);
+        assert!(tests.wait_with_output().unwrap().status.success() && other.wait().unwrap().success());
+        assert_eq!(owner(), machine.at("other"));
+    }
+}
+
+#[test]
+fn lead_is_installed_without_compiling_rocksdb() {
+    let machine = Machine::new();
+    machine.write("cache/target/release/d-engine-lead", "");
+    assert!(machine.run("install-lead prefix").status.success());
+    assert!(machine.at("checkout/prefix/bin/d-engine-lead").exists() && !machine.at("calls").exists());
+}
+
+#[test]
+fn long_stages_run_by_their_inputs_and_the_remaining_time_and_the_report_names_the_others() {
+    let machine = Machine::new();
+    for program in ["go", "mvn", "npm", "rustup", "unshare", "swift"] {
+        machine.program(program, "exit 1");
+    }
+    machine.program("cargo-fuzz", "echo log");
+    machine.write("cache/swift/installed", "");
+    machine.write("checkout/tests/fuzz/.gitignore", "Cargo.lock");
+    let commit = "git init -q && git add . && git -c user.name=test -c user.email=test@test commit -qm first";
+    assert!(Command::new("sh").args(["-c", commit]).current_dir(machine.at("checkout")).status().unwrap().success());
+    let after = |minutes: u64, seed: &str| {
+        let outcomes = format!(r#"[["tests", {}, [], [], []]]"#, minutes * 60);
+        machine.write("checkout/target/test-logs/outcomes.json", &outcomes);
+        let output = machine.xtask("test --remaining").envs([("SEED", seed), ("BASE", "HEAD")]).output().unwrap();
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let starts_first = |text: &str, first: &str, second: &str| {
+        text.find(&format!("\n{first}  ")).unwrap() < text.find(&format!("\n{second}  ")).unwrap()
+    };
+
+    let late = after(64, "0");
+    assert!(late.contains("fuzz: not run: it does not fit") && late.contains(", 7 left out"), "{late}");
+    let early = after(0, "0");
+    assert!(starts_first(&early, "upgrade", "etcd") && starts_first(&early, "etcd", "fuzz"), "{early}");
+    let again = after(0, "1");
+    assert!(again.contains("fuzz: not run: its inputs have not changed"), "{again}");
+    assert!(starts_first(&again, "etcd", "upgrade"), "failed stages run again, in the seed's order: {again}");
+    assert!(again.contains("\ntargets  "), "a stage that skipped its work runs again: {again}");
+    machine.write("checkout/tests/fuzz/.gitignore", "Cargo.lock\nchanged");
+    let changed = after(0, "0");
+    assert!(starts_first(&changed, "fuzz", "upgrade"), "{changed}");
 }

@@ -76,10 +76,7 @@ impl Task {
                     x.at("bench/etcd").with_path(kubernetes)?.with_path(etcd.with_file_name(""))?.with_path(release)?;
                 cmd!(x, "go run -mod=readonly ./api {args...}").exec()
             }
-            Self::GuardUpdate => {
-                rust::build_release(x, &["--package", "d-engine-bench", "--bin", "d-engine-guard"])?;
-                cmd!(x, "{release}/d-engine-guard --update").exec()
-            }
+            Self::GuardUpdate => rust::guard(x, &["--update"]),
         }
     }
 }

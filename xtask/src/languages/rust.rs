@@ -15,6 +15,13 @@ use crate::{librocksdb, platform};
 /// With the tests on x86-64 Linux with glibc, these cover every system, architecture and C library.
 const OTHER_PLATFORMS: [&str; 3] = ["aarch64-apple-darwin", "aarch64-unknown-linux-musl", "x86_64-pc-windows-gnu"];
 
+/// The tests of the stage `integrations`, as a filter for nextest. They run a browser, Prometheus or PostgreSQL.
+const INTEGRATIONS: &str = "binary_id(d-engine-tests::console) | package(d-engine-example-control-plane)
+    | package(d-engine-tests) & test(/(^|::)(alerts|prometheus)[:_]|patroni/)";
+
+/// The tests of the stage `rustdoc`. They need cargo's lock on the build directory, and the whole machine.
+const RUSTDOC: &str = "package(d-engine-tests) & test(/^(api|doc_examples)::/)";
+
 /// The stage `build`: everything that the other stages of `make test` run or link.
 pub fn build(x: &Checkout) -> Result<()> {
     let x = cargo::prepare(x, Rocksdb::Prebuilt)?;
@@ -40,14 +47,34 @@ pub fn lint(x: &Checkout) -> Result<()> {
     Ok(cmd!(x, "cargo clippy --workspace --all-targets -- -D warnings").run()?)
 }
 
-/// The stage `tests`. One of the tests, `doc_examples`, runs the doc tests, which need a server.
+/// The stage `quick_tests`: the unit tests, among them the server's in-process clusters, and the client's tests.
+pub fn test_quickly(x: &Checkout) -> Result<()> {
+    nextest(x, &["--lib", "--test=client"])
+}
+
+/// The stage `tests`.
 pub fn test(x: &Checkout) -> Result<()> {
+    nextest(x, &["--filterset", &format!("not ({INTEGRATIONS} | {RUSTDOC})")])
+}
+
+/// The stage `rustdoc`: runs the examples in the documentation, and compares the public API with the releases.
+pub fn test_with_rustdoc(x: &Checkout) -> Result<()> {
+    nextest(x, &["--filterset", RUSTDOC])
+}
+
+/// The stage `integrations`.
+pub fn test_integrations(x: &Checkout) -> Result<()> {
+    nextest(x, &["--filterset", INTEGRATIONS])
+}
+
+/// All runs write the same report, so no two stages may call this at the same time.
+fn nextest(x: &Checkout, selection: &[&str]) -> Result<()> {
     let x = cargo::prepare(x, Rocksdb::Prebuilt)?;
     // Most of the time, a test waits for a timeout or for another process.
     let threads = (process::cores() * if suite::is_ci(&x) { 4 } else { 6 }).to_string();
     let report = "target/nextest/default/junit.xml";
     x.remove_path(report)?;
-    let result = cmd!(x, "cargo nextest run --workspace --all-targets --test-threads {threads}").run();
+    let result = cmd!(x, "cargo nextest run --workspace --test-threads {threads} {selection...}").run();
     if let Ok(xml) = x.read_binary_file(report) {
         match junit::describe(&String::from_utf8_lossy(&xml)) {
             Ok(description) => println!("{description}"),
@@ -57,15 +84,21 @@ pub fn test(x: &Checkout) -> Result<()> {
     Ok(result?)
 }
 
-/// The stage `release`: builds what is shipped and measured, and counts the instructions of the hot paths.
+/// The stage `release`: builds the server as it is shipped.
 pub fn test_release(x: &Checkout) -> Result<()> {
-    let selection = ["--package=d-engine-cli", "--package=d-engine-bench", "--bin=d-engine", "--bin=d-engine-guard"];
-    build_release(x, &selection)?;
+    build_release(x, &["--package=d-engine-cli"])?;
     let release = x.release();
     let version = cmd!(x, "{release}/d-engine --version").read()?;
     ensure!(!version.contains("fault points"), "a shipped server must not contain fault points: {version}");
+    Ok(())
+}
+
+/// The stage `guard`: counts the instructions of the hot paths.
+pub fn guard(x: &Checkout, args: &[&str]) -> Result<()> {
+    let (x, release) = (cargo::prepare(x, Rocksdb::Prebuilt)?, x.release());
+    cmd!(x, "cargo build --release --package=d-engine-bench --bin=d-engine-guard").run()?;
     // It takes half a minute.
-    Ok(cmd!(x, "timeout --foreground --kill-after=10 900 {release}/d-engine-guard").run()?)
+    Ok(cmd!(x, "timeout --foreground --kill-after=10 900 {release}/d-engine-guard {args...}").run()?)
 }
 
 /// The stage `targets`: checks that what is shipped compiles in the configurations that no test runs. Nothing is
@@ -147,6 +180,7 @@ pub fn install(x: &Checkout, prefix: &Path) -> Result<()> {
 }
 
 pub fn install_lead(x: &Checkout, prefix: &Path) -> Result<()> {
-    build_release(x, &["--package", "d-engine-lead"])?;
+    let cargo = cargo::prepare(x, Rocksdb::Unused)?;
+    cmd!(cargo, "cargo build --release --package d-engine-lead").run()?;
     x.install(x.release().join("d-engine-lead"), x.destination(prefix).join("bin/d-engine-lead"), 0o755)
 }

@@ -17,21 +17,6 @@ use crate::package::Release;
 use crate::process::{self, CmdExt as _, Reported};
 use crate::{Forwarded, conformance, debian, suite};
 
-/// What the client is made of or tested by.
-const INPUTS: [&str; 11] = [
-    "Package.swift",
-    "swift",
-    "bindings",
-    "client-rust",
-    "common",
-    "proto",
-    "tests/conformance",
-    "examples/keys-swift",
-    "docs/guides/clients.md",
-    "xtask/src/conformance.rs",
-    "xtask/src/languages",
-];
-
 /// Enters the Debian. Arguments: its root, the directories to share, `--`, and a command.
 const ENTER: &str = r#"
     root=$1
@@ -56,7 +41,7 @@ pub enum Task {
 impl Task {
     pub fn run(self, x: &Checkout) -> Result<()> {
         match self {
-            Self::Build(Forwarded { args }) => build(x, &args),
+            Self::Build(Forwarded { args }) => super::build_test_libraries(x).and_then(|()| build(x, &args)),
             Self::Run(Forwarded { args }) if args != ["--is-there"] => command(&x.at(&x.caller))?.args(args).exec(),
             Self::Run(_) if is_installed(x) => Ok(()),
             Self::Run(_) => Err(Reported.into()),
@@ -110,35 +95,26 @@ fn library(x: &Checkout) -> PathBuf {
     x.debug().join("swift-library")
 }
 
+/// Builds the package and its tests with the library of the stage `build`.
 pub fn build(x: &Checkout, args: &[String]) -> Result<()> {
-    c::install(&x.with("PROFILE", "dev"), &library(x))?;
+    c::install_from(x, &c::test_library(x)?, &library(x))?;
     let (x, target) = (&x.with("PKG_CONFIG_PATH", library(x).join("lib/pkgconfig")), &x.target);
     Ok(inside(x, cmd!(x, "swift build --build-tests --scratch-path {target}/swift {args...}"))?.run()?)
 }
 
-/// The stage `swift`. Unless it was asked for by name, it runs only if an input has changed since it last passed here.
-/// A new machine knows of no earlier pass and installs the compiler: otherwise, CI would never test this client.
+/// The stage `swift`. A machine that cannot get the compiler fails it only if it was asked for by name.
 pub fn test(x: &Checkout) -> Result<()> {
-    let files = cmd!(x, "git ls-files -z --cached --others --exclude-standard -- {INPUTS...}").read()?;
-    let files = files.split('\0').filter(|file| x.path(file).is_file());
-    let checksum = cmd!(x, "sha256sum").stdin(cmd!(x, "sha256sum -- {files...}").read()?).read()?;
-    let passed = x.cache.join("swift-passed");
-    if x.setting(suite::BY_NAME).is_none() {
-        if x.read_file(&passed).is_ok_and(|earlier| earlier == checksum) {
-            println!("Swift: not run: nothing has changed since it passed");
-            return Ok(());
-        }
-        if let Err(error) = command(x).and_then(|enter| Ok(enter.arg("true").run()?)) {
-            println!("Swift: not run: there is no compiler: {}", error.to_string().lines().next().unwrap_or_default());
-            return Ok(());
-        }
+    if x.setting(suite::BY_NAME).is_none()
+        && let Err(error) = command(x).and_then(|enter| Ok(enter.arg("true").run()?))
+    {
+        println!("Swift: not run: there is no compiler: {}", error.to_string().lines().next().unwrap_or_default());
+        return Ok(());
     }
     let tested = &super::for_tests(x);
     build(tested, &[])?;
     check(tested)?;
     Language::Swift.check_program(tested)?;
-    conformance::command(x, &["--built", "--language", "swift"].map(str::to_owned))?.run()?;
-    Ok(x.write_file(passed, checksum)?)
+    Ok(conformance::command(x, &["--built", "--language", "swift"].map(str::to_owned))?.run()?)
 }
 
 /// Runs the linter, the tests and the example.

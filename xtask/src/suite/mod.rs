@@ -5,9 +5,11 @@
 
 pub mod junit;
 mod report;
+mod rotation;
 mod running;
 mod stages;
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
@@ -31,6 +33,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(180);
 
 #[derive(Args)]
 pub struct Options {
+    /// Runs the stages of `make check`
+    #[arg(long, conflicts_with_all = ["stages", "all", "remaining"])]
+    check: bool,
     /// Runs the stages of `make test-all`
     #[arg(long, conflicts_with = "stages")]
     all: bool,
@@ -48,9 +53,20 @@ impl Options {
     fn selects(&self, stage: &Stage) -> bool {
         match stage.set {
             _ if !self.stages.is_empty() => self.stages.iter().any(|name| name == stage.name),
-            Set::Test => !self.remaining,
-            Set::TestAll => self.all || self.remaining,
+            Set::Check => self.check,
+            Set::Test => !self.remaining && !self.check,
+            Set::TestAll | Set::Rotating { .. } => self.all || self.remaining,
             Set::ByName => false,
+        }
+    }
+
+    /// The command that runs the same stages.
+    fn command(&self) -> String {
+        match self {
+            Self { check: true, .. } => "make check".to_owned(),
+            Self { all: true, .. } | Self { remaining: true, .. } => "make test-all".to_owned(),
+            Self { stages, .. } if stages.is_empty() => "make test".to_owned(),
+            Self { stages, .. } => format!("scripts/test {}", stages.join(" ")),
         }
     }
 }
@@ -59,8 +75,7 @@ pub fn run(x: &Checkout, options: &Options) -> Result<()> {
     let seed = seed(x);
     let x = &x.with("SEED", &seed).with("PROPTEST_RNG_SEED", &seed);
     x.set_var(BY_NAME, if options.stages.is_empty() { "" } else { "1" });
-    let target = if options.all || options.remaining { "test-all" } else { "test" };
-    let seed_line = format!("seed {seed}: `SEED={seed} make {target}` repeats this run");
+    let seed_line = format!("seed {seed}: `SEED={seed} {}` repeats this run", options.command());
     println!("{seed_line}\nthe output of each stage goes to {LOGS}");
 
     let logs = x.create_dir(LOGS)?;
@@ -68,23 +83,50 @@ pub fn run(x: &Checkout, options: &Options) -> Result<()> {
     let mut outcomes = if options.remaining { report::load(&saved) } else { Vec::new() };
     outcomes.retain(|outcome| !STAGES.iter().any(|stage| stage.name == outcome.stage && options.selects(stage)));
     x.remove_path(&saved)?;
-    let mut waiting: Vec<&Stage> = STAGES.iter().filter(|stage| options.selects(stage)).collect();
+    let (earlier, started) = (outcomes.iter().map(Outcome::duration).sum::<Duration>(), Instant::now());
+    let selected = STAGES.iter().filter(|stage| options.selects(stage));
+    let (rotating, fixed): (Vec<_>, _) = selected.partition(|stage| matches!(stage.set, Set::Rotating { .. }));
+    let candidates = rotation::candidates(x, &rotating, seed.parse().unwrap_or_default())?;
+    if !has_no_build(&outcomes) {
+        outcomes.extend(schedule(x, fixed, &logs, options.verbose)?);
+    }
+    for candidate in if has_no_build(&outcomes) { Vec::new() } else { candidates } {
+        if options.stages.is_empty()
+            && let Some(reason) = candidate.reason_to_leave_out(earlier + started.elapsed())
+        {
+            outcomes.push(Outcome::left_out(candidate.stage.name, reason));
+            continue;
+        }
+        outcomes.extend(schedule(x, vec![candidate.stage], &logs, options.verbose)?);
+        if outcomes.last().is_some_and(Outcome::passed_in_full) {
+            candidate.record_pass(x)?;
+        }
+    }
+    report::save(&saved, &outcomes)?;
+    let seconds = started.elapsed().as_secs();
+    println!("\nin all {} min {} s", seconds / 60, seconds % 60);
+    print!("{}", report::summary(&outcomes, &seed_line));
+    if outcomes.iter().any(Outcome::failed) { Err(Reported.into()) } else { Ok(()) }
+}
+
+/// Runs each of the stages as soon as it may start.
+fn schedule(x: &Checkout, mut waiting: Vec<&'static Stage>, logs: &Path, verbose: bool) -> Result<Vec<Outcome>> {
     let mut running: Vec<Running> = Vec::new();
     // Where no person waits, it matters more that no compiler or other stage starves a test's server.
     let one_at_a_time = is_ci(x);
-    let (started, mut printed) = (Instant::now(), Instant::now());
+    let (mut outcomes, started, mut printed) = (Vec::new(), Instant::now(), Instant::now());
     while !(waiting.is_empty() && running.is_empty()) {
-        if outcomes.iter().any(|outcome| outcome.stage == BUILD && outcome.failed()) {
+        if has_no_build(&outcomes) {
             println!("the other stages need a build: stopping here");
             break;
         }
         while let Some(index) = next(&waiting, &running.iter().map(|it| it.stage).collect::<Vec<_>>(), one_at_a_time) {
-            running.push(Running::start(x, waiting.remove(index), &logs)?);
+            running.push(Running::start(x, waiting.remove(index), logs)?);
         }
         process::pause();
         if let Some(index) = running.iter().position(Running::is_over) {
             let (outcome, output) = running.remove(index).finish()?;
-            if outcome.failed() || options.verbose {
+            if outcome.failed() || verbose {
                 println!("\n== {}\n{}\n", outcome.stage, output.trim_end());
             }
             println!("{}", outcome.line());
@@ -101,11 +143,11 @@ pub fn run(x: &Checkout, options: &Options) -> Result<()> {
             printed = Instant::now();
         }
     }
-    report::save(&saved, &outcomes)?;
-    let seconds = started.elapsed().as_secs();
-    println!("\nin all {} min {} s", seconds / 60, seconds % 60);
-    print!("{}", report::summary(&outcomes, &seed_line));
-    if outcomes.iter().any(Outcome::failed) { Err(Reported.into()) } else { Ok(()) }
+    Ok(outcomes)
+}
+
+fn has_no_build(outcomes: &[Outcome]) -> bool {
+    outcomes.iter().any(|outcome| outcome.stage == BUILD && outcome.failed())
 }
 
 /// Runs a stage in the child process.
@@ -163,8 +205,8 @@ mod tests {
 
     #[test]
     fn stages_run_together_once_their_inputs_are_built() {
-        let names = "build lint tests go_client c_client python node conformance swift";
-        let expected = ["build", "lint", "tests go_client python", "c_client node", "conformance", "swift"];
+        let names = "build rustdoc tests go_client c_client python node conformance lint";
+        let expected = ["build", "rustdoc", "tests go_client python", "c_client node", "conformance", "lint"];
         assert_eq!(rounds(names, false), expected);
         assert_eq!(rounds("c_client node", false), ["c_client node"]);
     }

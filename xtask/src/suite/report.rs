@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::Result;
 
@@ -24,7 +25,8 @@ const FAILED_TEST: [(&str, usize); 6] = [
 /// How a stage ended.
 pub struct Outcome {
     pub stage: String,
-    seconds: u64,
+    /// None if the stage was left out.
+    seconds: Option<u64>,
     /// What the stage could not check on this machine.
     notices: Vec<String>,
     /// One line for each failed test.
@@ -38,7 +40,8 @@ impl Outcome {
         let lines: Vec<&str> = output.lines().filter(|line| !line.trim().is_empty()).collect();
         let notices = lines.iter().filter(|line| line.contains("not run:") || line.contains("not checked"));
         let notices = notices.map(|line| line.trim().to_owned()).collect();
-        let mut outcome = Self { stage: stage.to_owned(), seconds, notices, tests: Vec::new(), ending: Vec::new() };
+        let mut outcome =
+            Self { stage: stage.to_owned(), seconds: Some(seconds), notices, tests: Vec::new(), ending: Vec::new() };
         if !passed {
             outcome.tests = failed_tests(&lines);
             outcome.ending =
@@ -50,13 +53,28 @@ impl Outcome {
         outcome
     }
 
+    pub fn left_out(stage: &str, reason: &str) -> Self {
+        let notice = format!("{stage}: not run: {reason}; `scripts/test {stage}` runs it");
+        Self { seconds: None, ..Self::new(stage, 0, true, &notice) }
+    }
+
+    pub fn duration(&self) -> Duration {
+        Duration::from_secs(self.seconds.unwrap_or_default())
+    }
+
+    /// Whether the stage passed and skipped nothing.
+    pub fn passed_in_full(&self) -> bool {
+        !self.failed() && self.notices.is_empty()
+    }
+
     pub fn failed(&self) -> bool {
         !self.ending.is_empty()
     }
 
     /// The progress line.
     pub fn line(&self) -> String {
-        format!("{:<16} {} {:>5} s", self.stage, if self.failed() { "FAILED" } else { "passed" }, self.seconds)
+        let result = if self.failed() { "FAILED" } else { "passed" };
+        format!("{:<16} {result} {:>5} s", self.stage, self.duration().as_secs())
     }
 
     /// At most `count` lines on the failure: the failed tests, or else the end of the output.
@@ -108,7 +126,9 @@ pub fn summary(outcomes: &[Outcome], seed_line: &str) -> String {
     }
     let names: Vec<&str> = failed.iter().map(|outcome| outcome.stage.as_str()).collect();
     let names = if names.is_empty() { String::new() } else { format!(" ({})", names.join(" ")) };
-    lines.push(format!("stages: {} passed, {} failed{names}", outcomes.len() - failed.len(), failed.len()));
+    let ran = outcomes.iter().filter(|outcome| outcome.seconds.is_some()).count();
+    let left_out = if ran == outcomes.len() { String::new() } else { format!(", {} left out", outcomes.len() - ran) };
+    lines.push(format!("stages: {} passed, {} failed{names}{left_out}", ran - failed.len(), failed.len()));
     lines.iter().flat_map(|line| line.chars().take(LINE_CHARACTERS).chain(['\n'])).collect()
 }
 

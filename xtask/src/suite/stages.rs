@@ -5,18 +5,27 @@ use std::time::Duration;
 use anyhow::Result;
 
 use crate::checkout::Checkout;
-use crate::languages::{c, go, kotlin, node, python, rust, swift};
-use crate::{conformance, faults, package, simulation, sources};
+use crate::languages::{self, c, go, kotlin, node, python, rust, swift};
+use crate::{compatibility, conformance, faults, fuzz, package, simulation, sources};
 
 /// Which command runs a stage.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Set {
+    /// `make check`. The other commands cover these stages with longer ones.
+    Check,
     /// `make test` and `make test-all`.
     Test,
     /// `make test-all`.
     TestAll,
-    /// Neither, because the stage compiles everything again with optimisation. Run it before a release, and after work
-    /// on a package or a hot path.
+    /// `make test-all`, if the [rotation](super::rotation) chooses it.
+    Rotating {
+        /// How long it takes on a new machine with two cores.
+        minutes: u64,
+        /// The paths that it tests or is made of.
+        inputs: &'static [&'static [&'static str]],
+    },
+    /// None, because the stage compiles RocksDB and everything else as it is shipped. Run it before a release, and after
+    /// work on a package.
     ByName,
 }
 
@@ -43,7 +52,7 @@ impl Stage {
     }
 }
 
-use Set::{ByName, Test, TestAll};
+use Set::{ByName, Check, Rotating, Test, TestAll};
 use Start::{After, Alone};
 
 /// If this stage fails, those below it are skipped.
@@ -52,14 +61,20 @@ pub const BUILD: &str = "build";
 /// The stages that build the clients, and `tests`.
 const TESTS_AND_CLIENTS: Start = After(&["tests", "go_client", "c_client", "python", "node", "kotlin"]);
 
+const COMMON: &[&str] = &["Cargo.lock", "Cargo.toml", "common", "proto", "xtask/src"];
+const SERVER: &[&str] = &["server", "cli/src", "cli/common"];
+const CLIENT: &[&str] = &["client-rust", "bindings"];
+const SWIFT: &[&str] = &["Package.swift", "*swift*", "tests/conformance", "docs/guides/clients.md"];
+const RELEASES: &[&str] = &["tests/src", "tests/tests/released"];
+
 /// The stages, in the order in which they start. Only two clients are tested at a time, because each compiler uses the
 /// whole machine.
 pub const STAGES: &[Stage] = &[
+    Stage { name: "quick_tests", set: Check, start: Alone, run: rust::test_quickly },
+    Stage { name: "quick_simulation", set: Check, start: Alone, run: simulation::test_if_built },
     Stage { name: "format", set: Test, start: Alone, run: sources::check_format },
-    Stage { name: "dependencies", set: Test, start: Alone, run: sources::check_dependencies },
     Stage { name: BUILD, set: Test, start: Alone, run: rust::build },
-    Stage { name: "lint", set: Test, start: Alone, run: lint },
-    Stage { name: "xtask", set: Test, start: Alone, run: sources::test_xtask },
+    Stage { name: "rustdoc", set: Test, start: Alone, run: rust::test_with_rustdoc },
     Stage { name: "tests", set: Test, start: After(&[]), run: rust::test },
     Stage { name: "go_checker", set: Test, start: After(&[]), run: go::test_checker },
     Stage { name: "go_client", set: Test, start: After(&[]), run: go::test },
@@ -71,16 +86,37 @@ pub const STAGES: &[Stage] = &[
     Stage { name: "conformance", set: Test, start: TESTS_AND_CLIENTS, run: conformance::test },
     // Takes the place of two clients.
     Stage { name: "faults", set: Test, start: After(&["c_client"]), run: faults::test },
-    Stage { name: "go_benchmarks", set: TestAll, start: After(&["c_client"]), run: go::test_benchmarks },
-    Stage { name: "uniffi", set: TestAll, start: After(&["kotlin"]), run: kotlin::check_generated },
-    // Its slow build would hold up every other stage that calls cargo.
-    Stage { name: "simulation", set: TestAll, start: TESTS_AND_CLIENTS, run: simulation::test },
+    Stage { name: "integrations", set: TestAll, start: Alone, run: rust::test_integrations },
+    Stage { name: "dependencies", set: TestAll, start: Alone, run: sources::check_dependencies },
+    Stage { name: "lint", set: TestAll, start: Alone, run: lint },
+    Stage { name: "client_lint", set: TestAll, start: Alone, run: languages::lint },
+    Stage { name: "xtask", set: TestAll, start: Alone, run: sources::test_xtask },
+    Stage { name: "go_benchmarks", set: TestAll, start: Alone, run: go::test_benchmarks },
+    Stage { name: "simulation", set: TestAll, start: Alone, run: simulation::test },
     Stage { name: "simulation_lint", set: TestAll, start: Alone, run: simulation::lint },
-    Stage { name: "targets", set: TestAll, start: Alone, run: |x| rust::check_targets(x, &[]) },
-    Stage { name: "swift", set: TestAll, start: Alone, run: swift::test },
+    rotating("upgrade", 7, &[COMMON, SERVER, CLIENT, RELEASES], upgrade),
+    rotating("etcd", 12, &[COMMON, SERVER, &["tests/etcd"]], compatibility::etcd),
+    rotating("guard", 12, &[COMMON, SERVER, CLIENT, &["bench/src", "bench/instructions.txt"]], |x| rust::guard(x, &[])),
+    rotating("fuzz", 9, &[COMMON, SERVER, &["tests/fuzz"]], |x| fuzz::run(x, 10, &[])),
+    rotating("uniffi", 3, &[COMMON, &["bindings/uniffi", "kotlin/src", "swift"]], kotlin::check_generated),
+    rotating("targets", 8, &[COMMON, SERVER, CLIENT, &["cli", "lead", "src"]], |x| rust::check_targets(x, &[])),
+    rotating("swift", 6, &[COMMON, CLIENT, SWIFT], swift::test),
     Stage { name: "packages", set: ByName, start: Alone, run: |x| package::release(x, None) },
     Stage { name: "release", set: ByName, start: Alone, run: rust::test_release },
 ];
+
+const fn rotating(
+    name: &'static str,
+    minutes: u64,
+    inputs: &'static [&'static [&'static str]],
+    run: fn(&Checkout) -> Result<()>,
+) -> Stage {
+    Stage { name, set: Rotating { minutes, inputs }, start: Alone, run }
+}
+
+fn upgrade(x: &Checkout) -> Result<()> {
+    compatibility::upgrade(x, compatibility::LAST_RELEASE)
+}
 
 fn lint(x: &Checkout) -> Result<()> {
     sources::lint_shell(x)?;

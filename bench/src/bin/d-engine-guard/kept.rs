@@ -9,7 +9,7 @@ use comfy_table::{Cell, CellAlignment, Table, presets};
 const ALLOWED_WITH_OTHER_TOOLS: u32 = 25;
 
 const HEAD: &str = "\
-# Instructions per operation of the hot paths: `scripts/test release` compares them, `make guard-update` counts them anew.
+# Instructions per operation of the hot paths: `scripts/test guard` compares them, `make guard-update` counts them anew.
 # See CONTRIBUTING.md, \"The instruction guard\".
 ";
 const TOOLS: &str = "counted with: ";
