@@ -318,7 +318,8 @@ impl Compaction {
             return;
         }
         let snapshots = self.snapshots.clone();
-        if let Ok(Err(error)) = crate::work::spawn_blocking(move || snapshots.sweep()).await {
+        let sweep = self.snapshots.access.guard(move || snapshots.sweep());
+        if let Ok(Ok(Err(error))) = crate::work::spawn_blocking(sweep).await {
             tracing::warn!(%error, "cannot remove an obsolete snapshot; the next start tries again");
         }
     }

@@ -70,6 +70,7 @@ impl PeerService {
             if snapshots.current().is_none_or(|current| !Arc::ptr_eq(&current, &snapshot)) {
                 snapshots.give_up(snapshot);
             }
+            let _access = snapshots.access.enter()?;
             Ok(snapshots.sweep()?)
         })
         .await?;

@@ -284,9 +284,8 @@ impl Snapshots {
         self.replaced.lock().iter().any(|snapshot| Arc::strong_count(snapshot) == 1)
     }
 
-    /// Removes what was replaced and is not being sent any more.
+    /// Removes what was replaced and is not being sent any more. The caller has entered `access`.
     pub(crate) fn sweep(&self) -> Result<(), StorageError> {
-        let _access = self.access.enter()?;
         let unused = {
             let mut replaced = self.replaced.lock();
             let (unused, used) = replaced.drain(..).partition(|snapshot| Arc::strong_count(snapshot) == 1);
