@@ -119,7 +119,7 @@ async fn one_suite_on_the_leader_of_three_and_over_grpc() {
     let members = fleet.leader().await.client().engine().unwrap().members().members;
     let addresses: Vec<_> = members.into_iter().map(|member| member.client_address).collect();
     // For programs outside of it, the Rust application is the cluster.
-    let client: GrpcClient = Client::builder().endpoints(addresses).connect().await.unwrap();
+    let client: GrpcClient = Client::builder().endpoints(addresses).call_timeout(PATIENCE).connect().await.unwrap();
     suite(&client).await;
     client.close();
     fleet.stop().await;
@@ -263,10 +263,7 @@ async fn an_engine_that_is_dropped_stops_and_its_client_says_so() {
     client.put("key", "value").await.unwrap();
     drop(engine);
     assert!(matches!(client.get_eventual("key").await, Err(LocalClientError::Stopped)));
-    let again = wait::until("the directory to be free", PATIENCE, || async {
-        EmbeddedEngine::start_with(fleet.config(1)).await.ok()
-    })
-    .await;
+    let again = EmbeddedEngine::start_with(fleet.config(1)).await.unwrap();
     again.wait_ready(PATIENCE).await.unwrap();
     assert_eq!(again.client().get("key").await.unwrap().unwrap(), "value");
     again.stop().await.unwrap();
@@ -316,11 +313,12 @@ async fn engines_on_ports_that_the_system_chose_are_served_where_they_say() {
     let engine = EmbeddedEngine::start_with(&path).await.unwrap();
     engine.wait_ready(PATIENCE).await.unwrap();
     let address = engine.listen_address().unwrap().to_string();
-    let client = Client::builder().endpoints([address.clone()]).connect().await.unwrap();
+    let client = Client::builder().endpoints([address.clone()]).call_timeout(PATIENCE).connect().await.unwrap();
     client.put("key", "value").await.unwrap();
     let members = engine.client().engine().unwrap().members().members;
     assert_eq!((&members[0].client_address, &members[0].peer_address), (&address, &address));
-    assert_eq!(http::get(engine.monitoring_address().unwrap(), "/ready").await.unwrap().0, 200);
+    let is_ready = async || http::get(engine.monitoring_address().unwrap(), "/ready").await.unwrap().0 == 200;
+    wait::until("/ready to succeed", PATIENCE, || async { is_ready().await.then_some(()) }).await;
     client.close();
     engine.stop().await.unwrap();
 

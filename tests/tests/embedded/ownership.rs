@@ -5,7 +5,6 @@ use std::sync::Arc;
 use d_engine::prelude::*;
 use d_engine::server::consensus::MemberChange;
 use d_engine::server::storage::SegmentStorageEngine;
-use d_engine_tests::cluster::LONG_LEASE;
 use d_engine_tests::cluster::embedded::Fleet;
 use d_engine_tests::wait::PATIENCE;
 
@@ -76,7 +75,7 @@ async fn nodes_with_different_state_machines_form_no_cluster() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_adds_no_node_with_another_state_machine() {
-    let fleet = configured(1, &format!("listen_address = \"127.0.0.1:0\"\n{LONG_LEASE}"));
+    let fleet = configured(1, "listen_address = \"127.0.0.1:0\"\n");
     let leader = Arc::<Parts>::default().ready(&fleet).await;
     // It waits for a founder that never starts.
     let mut others = Fleet::prepared(2);

@@ -72,7 +72,7 @@ async fn failed_final_sync_or_flush_is_the_error_of_stop() {
 async fn clients_fail_from_the_call_of_stop() {
     let fleet = Fleet::alone().await;
     let engine = fleet.leader().await;
-    let connected = engine.connect().await.unwrap();
+    let connected = engine.connect_with(Client::builder().call_timeout(PATIENCE)).await.unwrap();
     connected.put("key", "value").await.unwrap();
     assert!(engine.stop().now_or_never().is_none());
     assert!(matches!(engine.client().get_eventual("key").await, Err(LocalClientError::Stopped)));
