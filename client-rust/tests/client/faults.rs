@@ -611,7 +611,6 @@ async fn asks_again(client: &Client, times: u64) -> bool {
 /// The node answers requests for the members too late for a round to wait for it.
 #[tokio::test]
 async fn a_node_that_failed_is_read_from_again_however_far_away_it_is() {
-    virtual_time::start();
     let nodes = cluster(2);
     nodes[1].script.lock().members_after = Duration::from_millis(200);
     let client = client(&[&nodes[0], &nodes[1]], PATIENCE);

@@ -1,7 +1,8 @@
 //! Virtual time for tests of timeouts. The client and the fake nodes share one thread, and its clock advances only while
 //! both are idle, so a stalled machine makes nothing time out.
 //!
-//! Leases and sessions expire by the system's clock, and nodes cannot be killed: those tests need real time.
+//! Leases and sessions expire by the system's clock, and nodes cannot be killed: those tests need real time. So does a
+//! test that sends requests without a pause until some time has passed, because it is never idle.
 
 use std::time::Duration;
 
