@@ -3,7 +3,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use d_engine::prelude::*;
 use d_engine::proto::{NodeId, v1};
@@ -163,7 +163,8 @@ async fn three_nodes_have_one_queue_and_go_on_without_one_which_can_be_removed()
     // have elected it, so for a moment it may still believe that it leads.
     let last = engines[0].client();
     wait::until("the last one to refuse", PATIENCE, || async {
-        let refused = tell(&last, &add("work")).await.unwrap_err();
+        // A write that it accepts meanwhile would wait for a quorum until the call timeout.
+        let refused = tokio::time::timeout(Duration::from_secs(1), tell(&last, &add("work"))).await.ok()?.unwrap_err();
         (refused.outcome() == v1::Outcome::NotApplied).then_some(())
     })
     .await;

@@ -8,7 +8,6 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use d_engine_client::Client;
-use d_engine_tests::cluster::LONG_LEASE;
 use d_engine_tests::cluster::programs::Programs;
 use d_engine_tests::source::transcript;
 use d_engine_tests::wait::{self, PATIENCE};
@@ -23,7 +22,9 @@ struct Servers {
 
 impl Servers {
     async fn start() -> Self {
-        let programs = Programs::prepared(env!("CARGO_MANIFEST_DIR"), env!("CARGO_BIN_EXE_dns-embedded"), LONG_LEASE);
+        // For a loaded machine. The configurations end with the table that this key belongs to.
+        let lease = "lease_duration_ms = 1000\n";
+        let programs = Programs::prepared(env!("CARGO_MANIFEST_DIR"), env!("CARGO_BIN_EXE_dns-embedded"), lease);
         let client = Client::builder().endpoints((1..=NODES).map(|node| programs.address(9580 + node).to_string()));
         let client = client.call_timeout(PATIENCE).build().unwrap();
         let mut servers = Self { programs, client };
