@@ -12,9 +12,9 @@ use comfy_table::Table;
 use d_engine_bench::callers::{self, Caller, Load, key};
 use d_engine_bench::tables;
 use d_engine_client::{Bytes, Client};
-use d_engine_tests::cluster::{Cluster, Shape};
 use d_engine_tests::cluster::process::{Process, bound_to_this_thread};
 use d_engine_tests::cluster::processes;
+use d_engine_tests::cluster::{Cluster, Shape};
 
 pub(crate) use node::{Node, run};
 

@@ -10,9 +10,9 @@ use clap::Args;
 use comfy_table::{Cell, Table};
 use d_engine_bench::{callers, tables};
 use d_engine_client::Consistency;
-use d_engine_tests::cluster::{Cluster, Shape};
 use d_engine_tests::cluster::processes;
 use d_engine_tests::cluster::transports::Transport;
+use d_engine_tests::cluster::{Cluster, Shape};
 use hdrhistogram::Histogram;
 
 use crate::load::{self, Clients, Operation};
