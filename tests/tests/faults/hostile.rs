@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use d_engine_proto::v1::{self, HelloRequest, Route};
+use d_engine_server::limits::MEMBER_CONNECTIONS_RESERVED;
 use d_engine_tests::cluster::http;
 use d_engine_tests::cluster::{Cluster, Node, Shape};
 use d_engine_tests::load::steady::{self, Steady};
@@ -193,7 +194,7 @@ async fn call(address: SocketAddr, method: &str, body: Bytes, cut: bool) {
 async fn thousands_of_idle_connections_are_served_or_refused_and_leave_the_rest_alone() {
     const WANTED: usize = 5_000;
     /// Fits into the listen queue. If that overflows, the kernel can drop a connection that the client takes for open.
-    const BATCH: usize = 120;
+    const BATCH: usize = 128 - MEMBER_CONNECTIONS_RESERVED;
     let count = WANTED.min(raise_open_files_limit() - FILES_OF_THIS_TEST);
     let room = count * 4 / 5;
     let extra = format!("{PATIENT}[network]\nconnections_max = {room}\n");
@@ -209,13 +210,14 @@ async fn thousands_of_idle_connections_are_served_or_refused_and_leave_the_rest_
     let total_before = before.connections + before.refused;
     let counted = |opened: usize| {
         wait::until("every connection to be served or refused", wait::PATIENCE, move || async move {
-            Figures::of(leader).await.filter(|now| now.connections + now.refused == total_before + opened)
+            Figures::of(leader).await.filter(|now| now.connections + now.refused >= total_before + opened)
         })
     };
     let mut idle = Vec::with_capacity(count);
     for number in 0..count {
         if number % BATCH == 0 {
-            counted(number).await;
+            // A connection in the members' reserve is counted only when it times out.
+            counted(number.saturating_sub(MEMBER_CONNECTIONS_RESERVED)).await;
         }
         let mut stream = TcpStream::connect(leader.address).await.unwrap();
         if number % 2 == 0 {
@@ -225,7 +227,7 @@ async fn thousands_of_idle_connections_are_served_or_refused_and_leave_the_rest_
         idle.push(stream);
     }
     let during = counted(count).await;
-    assert_eq!(during.connections, room);
+    assert_eq!((during.connections, during.refused), (room, total_before + count - room));
     wait::until("what was refused to be closed, and nothing else", wait::PATIENCE, || async {
         (idle.iter().filter(|stream| is_closed(stream)).count() == during.refused).then_some(())
     })
