@@ -24,7 +24,7 @@ check: setup-test ## Runs the unit tests and in-process clusters of the server a
 test: setup-test ## Tests the server and the clients for Rust, Python, Go, C, Node.js and Kotlin; changes nothing in the tree
 	@$(XTASK) test
 
-test-all: setup-all ## Runs everything that CI runs: also the linters, the simulation and the long suites
+test-all: setup-all ## Runs everything that CI runs: also the linters, the simulation and the Swift tests
 	@$(XTASK) test --all
 
 install: setup-demo ## Installs `d-engine` into /usr/local/bin, or ~/.local/bin unless you are root; PREFIX=... overrides

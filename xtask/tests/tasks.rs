@@ -240,9 +240,8 @@ fn long_stages_run_by_their_inputs_and_the_remaining_time_and_the_report_names_t
     for program in ["go", "mvn", "npm", "rustup", "unshare", "swift"] {
         machine.program(program, "exit 1");
     }
-    machine.program("cargo-fuzz", "echo log");
     machine.write("cache/swift/installed", "");
-    machine.write("checkout/tests/fuzz/.gitignore", "Cargo.lock");
+    machine.write("checkout/kotlin/src/Client.kt", "");
     let commit = "git init -q && git add . && git -c user.name=test -c user.email=test@test commit -qm first";
     assert!(Command::new("sh").args(["-c", commit]).current_dir(machine.at("checkout")).status().unwrap().success());
     let after = |minutes: u64, seed: &str| {
@@ -256,14 +255,13 @@ fn long_stages_run_by_their_inputs_and_the_remaining_time_and_the_report_names_t
     };
 
     let late = after(64, "0");
-    assert!(late.contains("fuzz: not run: it does not fit") && late.contains(", 7 left out"), "{late}");
+    assert!(late.contains("uniffi: not run: it does not fit") && late.contains(", 3 left out"), "{late}");
     let early = after(0, "0");
-    assert!(starts_first(&early, "upgrade", "etcd") && starts_first(&early, "etcd", "fuzz"), "{early}");
-    let again = after(0, "1");
-    assert!(again.contains("fuzz: not run: its inputs have not changed"), "{again}");
-    assert!(starts_first(&again, "etcd", "upgrade"), "failed stages run again, in the seed's order: {again}");
-    assert!(again.contains("\ntargets  "), "a stage that skipped its work runs again: {again}");
-    machine.write("checkout/tests/fuzz/.gitignore", "Cargo.lock\nchanged");
-    let changed = after(0, "0");
-    assert!(starts_first(&changed, "fuzz", "upgrade"), "{changed}");
+    assert!(starts_first(&early, "uniffi", "targets") && starts_first(&early, "targets", "swift"), "{early}");
+    let again = after(0, "2");
+    assert!(again.contains("uniffi: not run: its inputs have not changed"), "{again}");
+    assert!(starts_first(&again, "swift", "targets"), "stages that skipped their work run again: {again}");
+    machine.write("checkout/kotlin/src/Client.kt", "changed");
+    let changed = after(0, "2");
+    assert!(starts_first(&changed, "uniffi", "swift"), "{changed}");
 }

@@ -24,8 +24,7 @@ pub enum Set {
         /// The paths that it tests or is made of.
         inputs: &'static [&'static [&'static str]],
     },
-    /// None, because the stage compiles RocksDB and everything else as it is shipped. Run it before a release, and after
-    /// work on a package.
+    /// None. Run it before a release, and after work on what it tests.
     ByName,
 }
 
@@ -61,11 +60,9 @@ pub const BUILD: &str = "build";
 /// The stages that build the clients, and `tests`.
 const TESTS_AND_CLIENTS: Start = After(&["tests", "go_client", "c_client", "python", "node", "kotlin"]);
 
-const COMMON: &[&str] = &["Cargo.lock", "Cargo.toml", "common", "proto", "xtask/src"];
-const SERVER: &[&str] = &["server", "cli/src", "cli/common"];
+const COMMON: &[&str] = &[".cargo", "Cargo.lock", "Cargo.toml", "common", "proto", "xtask/src"];
 const CLIENT: &[&str] = &["client-rust", "bindings"];
 const SWIFT: &[&str] = &["Package.swift", "*swift*", "tests/conformance", "docs/guides/clients.md"];
-const RELEASES: &[&str] = &["tests/src", "tests/tests/released"];
 
 /// The stages, in the order in which they start. Only two clients are tested at a time, because each compiler uses the
 /// whole machine.
@@ -94,13 +91,13 @@ pub const STAGES: &[Stage] = &[
     Stage { name: "go_benchmarks", set: TestAll, start: Alone, run: go::test_benchmarks },
     Stage { name: "simulation", set: TestAll, start: Alone, run: simulation::test },
     Stage { name: "simulation_lint", set: TestAll, start: Alone, run: simulation::lint },
-    rotating("upgrade", 7, &[COMMON, SERVER, CLIENT, RELEASES], upgrade),
-    rotating("etcd", 12, &[COMMON, SERVER, &["tests/etcd"]], compatibility::etcd),
-    rotating("guard", 12, &[COMMON, SERVER, CLIENT, &["bench/src", "bench/instructions.txt"]], |x| rust::guard(x, &[])),
-    rotating("fuzz", 9, &[COMMON, SERVER, &["tests/fuzz"]], |x| fuzz::run(x, 10, &[])),
     rotating("uniffi", 3, &[COMMON, &["bindings/uniffi", "kotlin/src", "swift"]], kotlin::check_generated),
-    rotating("targets", 8, &[COMMON, SERVER, CLIENT, &["cli", "lead", "src"]], |x| rust::check_targets(x, &[])),
+    rotating("targets", 8, &[COMMON, CLIENT, &["server", "cli", "lead", "src"]], |x| rust::check_targets(x, &[])),
     rotating("swift", 6, &[COMMON, CLIENT, SWIFT], swift::test),
+    Stage { name: "upgrade", set: ByName, start: Alone, run: upgrade },
+    Stage { name: "etcd", set: ByName, start: Alone, run: compatibility::etcd },
+    Stage { name: "guard", set: ByName, start: Alone, run: |x| rust::guard(x, &[]) },
+    Stage { name: "fuzz", set: ByName, start: Alone, run: |x| fuzz::run(x, 10, &[]) },
     Stage { name: "packages", set: ByName, start: Alone, run: |x| package::release(x, None) },
     Stage { name: "release", set: ByName, start: Alone, run: rust::test_release },
 ];
