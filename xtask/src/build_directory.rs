@@ -24,7 +24,7 @@ static LOCK: OnceLock<File> = OnceLock::new();
 /// keeps it until the process ends.
 pub fn claim(x: &Checkout) -> Result<()> {
     if x.target != x.cache.join("target") {
-        return if x.target.starts_with(&x.root) { Ok(()) } else { take_over(&x.root, &x.target) };
+        return if x.target == x.root.join("target") { Ok(()) } else { take_over(&x.root, &x.target) };
     }
     let path = x.create_dir(&x.target)?.join(OWNER).with_extension("lock");
     let lock = File::create(&path).with_context(|| format!("cannot create {}", path.display()))?;
