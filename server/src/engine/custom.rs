@@ -9,8 +9,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use d_engine_proto::v1;
 
-use super::reads::read_barrier;
-use super::{Deadline, EngineError, ReadPolicy, availability, check_size, writes};
+use super::read::read_barrier;
+use super::{Deadline, EngineError, ReadPolicy, availability, check_size, write};
 use crate::consensus::Consensus;
 use crate::state_machine::StateMachine;
 
@@ -44,7 +44,7 @@ impl CustomEngine {
         check_size(command.len())?;
         match tokio::time::timeout_at(deadline, self.consensus.propose(command)).await {
             Ok(answer) => answer.map_err(|error| availability::explain_propose(&self.consensus, error)),
-            Err(_) => Err(writes::uncommitted()),
+            Err(_) => Err(write::uncommitted()),
         }
     }
 

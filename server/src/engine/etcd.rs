@@ -9,8 +9,8 @@ use d_engine_proto::v1::{self, command::Command, command_reply::Reply, plan_step
 use d_engine_proto::{ErrorCode, LeaseId, Revision};
 
 use super::auth::audit::is_denial;
-use super::forwarding::appliers_of;
-use super::reads::{Reading, read_barrier};
+use super::read::{Reading, read_barrier};
+use super::write::forwarding::appliers_of;
 use super::{Deadline, Engine, EngineError};
 use crate::config::Profile;
 use crate::consensus::{Appliers, Member};

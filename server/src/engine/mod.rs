@@ -11,35 +11,20 @@
 //!
 //! Writes, and reads of the first two kinds, then wait until everything due has expired: see `lease::expiry`.
 
+mod admin;
 mod auth;
 mod availability;
-mod backup;
-mod check;
-mod counters;
 mod custom;
 mod disk;
 mod error;
 mod etcd;
-mod forwarding;
-mod joining;
 mod lease;
-mod local;
-mod maintenance;
-mod members;
 mod operation;
-mod pacing;
 mod pipeline;
-mod read_rule;
-mod reads;
-mod responses;
-mod revision_times;
-mod sessions;
-mod size;
-mod status;
+mod read;
 #[cfg(test)]
 mod tests;
-mod watches;
-mod writes;
+mod write;
 
 use std::fmt;
 use std::path::PathBuf;
@@ -52,33 +37,35 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
+pub(crate) use admin::check::refuse_if_marked;
+pub use admin::status::VERSION;
 pub(crate) use auth::caller::Caller;
 pub(crate) use auth::jwt::Issuer;
-pub(crate) use check::refuse_if_marked;
 pub use custom::CustomEngine;
 pub use error::EngineError;
 pub(crate) use lease::denials::KeepAliveDenials;
 pub(crate) use operation::{OPERATIONS, decode, encode};
 pub(crate) use pipeline::{Answered, ENVELOPE_BYTES, Message, Pipeline};
-pub(crate) use responses::{Cost, Permit, Responses, SMALL_RESPONSE_BYTES_MAX};
-pub use status::VERSION;
+pub(crate) use read::responses::{Cost, Permit, Responses, SMALL_RESPONSE_BYTES_MAX};
 
 use crate::consensus::{Consensus, LeaderInfo, Poison, StartError};
 use crate::limits::RANGES_AT_ONCE_MAX;
 use crate::metrics::Metrics;
 use crate::state_machine::kv::{KvStateMachine, Store};
 use crate::watch::{Hub, HubSettings};
+use admin::backup::Backups;
+use admin::check;
+use admin::check::Checks;
+use admin::revision_times::{Compactor, RevisionTimes};
 use auth::audit::Audit;
 use auth::login::Logins;
-use backup::Backups;
-use check::Checks;
 use disk::Disks;
-use joining::Joined;
 use lease::expiry::Expirer;
 use lease::keeper::LeaseKeeper;
 use lease::renewals::Renewals;
-use pacing::Pacing;
-use revision_times::{Compactor, RevisionTimes};
+use read::joining::Joined;
+use read::watches;
+use write::pacing::Pacing;
 
 /// When a call must have its answer.
 pub type Deadline = tokio::time::Instant;

@@ -22,7 +22,7 @@ use d_engine_proto::v1::operation::Request;
 use d_engine_proto::v1::{self, Outcome};
 use prost::{DecodeError, Message};
 
-use super::writes::revision_of;
+use super::write::revision_of;
 use super::{Deadline, Engine, EngineError, check_size};
 use crate::state_machine::kv::{self, KvError, PastStore, ReadError, ReadPoint, Store, Touches};
 

@@ -1,5 +1,5 @@
 //! Members exchange hashes of their states after a given log entry, and tell a member that its hash is wrong. What is
-//! hashed, and who is right, is decided in `engine::check`.
+//! hashed, and who is right, is decided in `engine::admin::check`.
 
 use std::time::Duration;
 

@@ -9,7 +9,7 @@
 use d_engine_proto::v1::Consistency;
 
 use super::audit::is_denial;
-use crate::engine::reads::read_barrier;
+use crate::engine::read::read_barrier;
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::state_machine::kv::{Author, Denied, KvError};
 

@@ -8,7 +8,7 @@ use d_engine_proto::LeaseId;
 use d_engine_proto::v1::{self, Consistency, answer::Reply, operation::Request};
 
 use crate::engine::operation::{Query, Work, header_of, is_read, with_header};
-use crate::engine::writes::revision_of;
+use crate::engine::write::revision_of;
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::state_machine::kv::KvError;
 

@@ -1,4 +1,4 @@
-//! Sends a large response under its permit (see `engine::responses`).
+//! Sends a large response under its permit (see `engine::read::responses`).
 //!
 //! The connection stops polling a body whose client reads nothing. So the body is kept behind a shared lock, where the
 //! pool can drop it. The connection only ever gets small pieces that own their memory, and the request fails when the

@@ -23,7 +23,7 @@ use d_engine_proto::v1::{AccessMode, Consistency};
 use tokio::sync::Notify;
 
 use crate::consensus::Consensus;
-use crate::engine::reads::read_barrier;
+use crate::engine::read::read_barrier;
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::limits::{CALL_TIMEOUT_DEFAULT, FORWARD_RETRY_PAUSE};
 use crate::state_machine::kv::{Access, Author, KvStateMachine};

@@ -1,14 +1,20 @@
 //! Writes: checks, encodes and proposes commands, and reads their answers.
 
+pub(super) mod counters;
+pub(super) mod forwarding;
+pub(super) mod pacing;
+pub(super) mod quota;
+pub(super) mod sessions;
+
 use bytes::{Bytes, BytesMut};
 use d_engine_proto::v1::{self, answer, command::Command, command_reply::Reply};
 use d_engine_proto::{ErrorCode, Revision};
 use prost::Message;
 use tracing::Instrument;
 
-use super::operation::{answer_to, take_session};
-use super::{Deadline, Engine, EngineError, TURN, availability, deadline_exceeded, sessions, undecided};
 use crate::consensus::{Appliers, EntryNeeds, Flow, ProposeError, Role};
+use crate::engine::operation::{answer_to, take_session};
+use crate::engine::{Deadline, Engine, EngineError, TURN, availability, deadline_exceeded, undecided};
 use crate::state_machine::kv::{self, Denied, Touch, touches_any};
 use crate::trace;
 
@@ -37,7 +43,7 @@ impl Engine {
         deadline: Deadline,
     ) -> Result<(Option<v1::ResponseHeader>, Reply), EngineError> {
         #[cfg(feature = "fault-points")]
-        let method = super::operation::method_of_command(&command);
+        let method = crate::engine::operation::method_of_command(&command);
         self.know_lease(&command, deadline).await?;
         let span = trace::propose();
         let encoded = self.prepare(command, trace::context(&span), &mut BytesMut::new())?;

@@ -1,14 +1,20 @@
 //! Reads: the barrier that comes first, and whether memory or the history answers.
 
+pub(super) mod joining;
+pub(super) mod local;
+pub(super) mod responses;
+pub(super) mod rule;
+pub(super) mod watches;
+
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use d_engine_proto::{Revision, v1};
 
-use super::read_rule::{Lack, Next, ReadTime, next};
-use super::{CONFIRMATION, Deadline, Engine, EngineError, TURN, availability, deadline_exceeded};
 use crate::consensus::{Consensus, Role};
+use crate::engine::read::rule::{Lack, Next, ReadTime, next};
+use crate::engine::{CONFIRMATION, Deadline, Engine, EngineError, TURN, availability, deadline_exceeded};
 use crate::state_machine::kv::{KvError, PastStore, ReadError, ReadPoint, Store, Touches};
 
 const HISTORY: &str = "the history to be read";

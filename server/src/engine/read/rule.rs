@@ -1,21 +1,21 @@
 //! The rule of reads, the same for every way in: a read shows nothing that has expired, nothing older than it asks for,
 //! and nothing of a node without data.
 //!
-//! It applies once a read has passed its barrier, see [`reads`](super::reads). Each way in waits in a manner of its own.
+//! It applies once a read has passed its barrier, see [`reads`](crate::engine::read). Each way in waits in a manner of its own.
 
 use d_engine_proto::{Revision, v1};
 
-use super::lease::expiry::is_due;
+use crate::engine::lease::expiry::is_due;
 use crate::state_machine::StoreTime;
 use crate::state_machine::kv::Store;
 
 /// The store time of a read: it must not show anything that had expired by then. `None` for an eventual read, which
 /// does not promise that.
-pub(super) type ReadTime = Option<StoreTime>;
+pub(in crate::engine) type ReadTime = Option<StoreTime>;
 
 /// What to do with a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Next {
+pub(in crate::engine) enum Next {
     /// Answer it from the store that was looked at.
     Answer,
     /// Look at the store again once it has this.
@@ -28,7 +28,7 @@ pub(super) enum Next {
 
 /// What a store lacks for a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Lack {
+pub(in crate::engine) enum Lack {
     /// The oldest revision that may be shown.
     Revision(Revision),
     /// The expiry of what is due at this time.
@@ -38,7 +38,7 @@ pub(super) enum Lack {
 /// What to do with a read that has passed its barrier. `store` must be the one that is read: a later one may hold
 /// something else that is due.
 #[inline(always)] // Every read passes here, and some options are known when this is compiled.
-pub(super) fn next(store: &Store, options: v1::ReadOptions, read_time: ReadTime) -> Next {
+pub(in crate::engine) fn next(store: &Store, options: v1::ReadOptions, read_time: ReadTime) -> Next {
     let minimum = Revision(options.min_revision);
     if store.revision() < minimum {
         return Next::Wait(Lack::Revision(minimum));
@@ -54,7 +54,7 @@ pub(super) fn next(store: &Store, options: v1::ReadOptions, read_time: ReadTime)
 }
 
 /// Whether no entry of the log was ever applied to a store.
-pub(super) fn is_untouched(store: &Store) -> bool {
+pub(in crate::engine) fn is_untouched(store: &Store) -> bool {
     store.state().position.is_none()
 }
 

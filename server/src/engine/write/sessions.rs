@@ -12,7 +12,7 @@ use siphasher::sip::SipHasher24;
 const SESSION_BYTES_MAX: usize = 64;
 
 /// Has the command that opens a session say for how long: the default may be another one where it is applied.
-pub(super) fn complete(command: &mut Command) {
+pub(in crate::engine) fn complete(command: &mut Command) {
     if let Command::SessionRegister(request @ v1::SessionRegisterRequest { ttl_ms: 0 }) = command {
         request.ttl_ms = defaults::SESSION_TTL_MS;
     }
@@ -20,7 +20,7 @@ pub(super) fn complete(command: &mut Command) {
 
 /// Encodes a command for the log, with a hash of what it does if it has a session. Takes the memory from an empty
 /// buffer that many commands share.
-pub(super) fn encode(mut command: v1::Command, buffer: &mut BytesMut) -> Bytes {
+pub(in crate::engine) fn encode(mut command: v1::Command, buffer: &mut BytesMut) -> Bytes {
     let session = command.session.take();
     buffer.reserve(command.encoded_len() + if session.is_some() { SESSION_BYTES_MAX } else { 0 });
     // Not hashed: a repetition is the same command in another span, and perhaps after another login.
@@ -46,8 +46,8 @@ fn payload_hash(bytes: &[u8]) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::super::operation::take_session;
     use super::*;
+    use crate::engine::operation::take_session;
 
     fn put(value: &'static str) -> Command {
         let session = Some(v1::SessionCall { session: 7, sequence: u64::MAX, acknowledged_through: u64::MAX });

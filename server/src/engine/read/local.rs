@@ -6,9 +6,9 @@
 use bytes::Bytes;
 use d_engine_proto::{Revision, v1};
 
-use super::read_rule::{Next, ReadTime, next};
-use super::reads::read_barrier;
-use super::{Deadline, Engine, EngineError};
+use crate::engine::read::read_barrier;
+use crate::engine::read::rule::{Next, ReadTime, next};
+use crate::engine::{Deadline, Engine, EngineError};
 use crate::state_machine::kv::{self, Store};
 
 impl Engine {

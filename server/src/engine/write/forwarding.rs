@@ -21,12 +21,13 @@ use d_engine_proto::v1::{
 use futures_util::FutureExt;
 use prost::Message;
 
-use super::auth::caller::Caller;
-use super::operation::{answer_to, method_of};
-use super::pacing::Permit;
-use super::writes::revision_of;
-use super::{Deadline, Engine, EngineError, Inner, TURN, counters, deadline_exceeded};
+use super::counters;
 use crate::consensus::{Appliers, Flow, ForwardError, ForwardHandler, Load, Role};
+use crate::engine::auth::caller::Caller;
+use crate::engine::operation::{answer_to, method_of};
+use crate::engine::write::pacing::Permit;
+use crate::engine::write::revision_of;
+use crate::engine::{Deadline, Engine, EngineError, Inner, TURN, deadline_exceeded};
 use crate::limits::{FORWARD_RETRY_PAUSE, PLAN_ANSWER_BYTES_MAX};
 use crate::state_machine::StateMachine as _;
 use crate::state_machine::kv::{Author, Denied, Need, Store, has_increment};
@@ -38,7 +39,7 @@ const DRAWN_LEASE_END: u64 = 1 << 52;
 
 impl Engine {
     /// Serves the calls that other members forward to this node. Must be called once.
-    pub(super) fn serve_forwarded(&self) {
+    pub(in crate::engine) fn serve_forwarded(&self) {
         let engine: Weak<Inner> = Arc::downgrade(&self.inner);
         let handler: ForwardHandler = Arc::new(move |call, patience| {
             let engine = engine.upgrade().map(|inner| Self { inner, caller: None });
@@ -116,7 +117,7 @@ impl Engine {
     }
 
     /// Proposes a command on the member that leads. On return its effects can be read here, unless that takes too long.
-    pub(super) async fn propose_on_leader(
+    pub(in crate::engine) async fn propose_on_leader(
         &self,
         command: Command,
         deadline: Deadline,
@@ -132,7 +133,7 @@ impl Engine {
     }
 
     /// The same without a retry.
-    pub(super) async fn write_on_leader(
+    pub(in crate::engine) async fn write_on_leader(
         &self,
         command: Command,
         deadline: Deadline,
@@ -143,7 +144,7 @@ impl Engine {
         answer_to(header, reply)
     }
 
-    /// `paced` is the flow in which the command is [paced](super::pacing), if it is.
+    /// `paced` is the flow in which the command is [paced](crate::engine::write::pacing), if it is.
     async fn propose_by<F: Future<Output = Result<Answer, EngineError>>>(
         &self,
         command: Command,
@@ -265,7 +266,7 @@ impl Engine {
     }
 
     /// Renews a lease, without a retry, and returns its time to live in milliseconds; 0: there is no such lease.
-    pub(super) async fn renew_on_leader(&self, lease: u64, deadline: Deadline) -> Result<u64, EngineError> {
+    pub(in crate::engine) async fn renew_on_leader(&self, lease: u64, deadline: Deadline) -> Result<u64, EngineError> {
         let renewals = v1::LeaseRenewals { leases: vec![lease], kept: true };
         match self.ask_leader_once(Call::Renewals(renewals), deadline).await? {
             Answer::Renewed(renewed) => renewed.ttl_ms.first().copied().ok_or(EngineError::Stopped),
@@ -330,7 +331,7 @@ impl Engine {
     }
 
     /// Has the leader do an operation that is no command, without a retry.
-    pub(super) async fn operate_on_leader(
+    pub(in crate::engine) async fn operate_on_leader(
         &self,
         request: operation::Request,
         deadline: Deadline,
@@ -378,7 +379,7 @@ impl Engine {
             (Some(ErrorCode::NotLeader), v1::Outcome::NotApplied) => self.not_leader(),
             (Some(ErrorCode::Unavailable), v1::Outcome::NotApplied) if !is_application => self.not_leader(),
             (Some(ErrorCode::Unavailable), v1::Outcome::Unknown) if is_application && Deadline::now() >= deadline => {
-                super::undecided("the leader to respond")
+                crate::engine::undecided("the leader to respond")
             }
             _ => error,
         }
@@ -415,7 +416,7 @@ impl Engine {
     }
 
     /// Retries what was certainly not done, for as long as that may help.
-    pub(super) async fn retry<T, F: Future<Output = Result<T, EngineError>>>(
+    pub(in crate::engine) async fn retry<T, F: Future<Output = Result<T, EngineError>>>(
         &self,
         deadline: Deadline,
         attempt: impl Fn() -> F,
@@ -530,14 +531,14 @@ fn method_with_fault_points(flow: Flow, call: &Call) -> &'static str {
             if flow == Flow::Local && crate::faults::is_prepared() =>
         {
             let command = v1::Command::decode(encoded.clone()).ok().and_then(|command| command.command);
-            command.as_ref().map_or("", super::operation::method_of_command)
+            command.as_ref().map_or("", crate::engine::operation::method_of_command)
         }
         _ => "",
     }
 }
 
 /// Which members can apply the commands that a state has seen.
-pub(super) fn appliers_of(state: &StoreState) -> Appliers {
+pub(in crate::engine) fn appliers_of(state: &StoreState) -> Appliers {
     match state {
         StoreState { knows_counters: true, .. } => Appliers::KnowCounters,
         StoreState { knows_users: true, .. } => Appliers::KnowUsers,

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use d_engine_proto::LeaseId;
 use d_engine_proto::v1::command::Command;
 
-use super::{Engine, EngineError};
+use crate::engine::{Engine, EngineError};
 use crate::state_machine::kv::{Store, Touch, touches_any};
 use crate::storage::versions::KeyVersion;
 
@@ -23,7 +23,7 @@ impl Engine {
     }
 
     /// The limit; 0: there is none.
-    pub(super) fn store_bytes_max(&self) -> u64 {
+    pub(in crate::engine) fn store_bytes_max(&self) -> u64 {
         self.inner.store_bytes_max.load(Ordering::Relaxed)
     }
 
@@ -48,14 +48,14 @@ impl Engine {
     }
 
     /// Refuses a command that would make a full store larger, or for which a disk has no space.
-    pub(super) fn refuse_growth(&self, command: Option<&Command>) -> Result<(), EngineError> {
+    pub(in crate::engine) fn refuse_growth(&self, command: Option<&Command>) -> Result<(), EngineError> {
         let Some(command) = command else { return Ok(()) };
         self.check_quota(command)?;
         self.inner.disks.admit(command)
     }
 
     /// Rejects a command that would make a full store larger.
-    pub(super) fn check_quota(&self, command: &Command) -> Result<(), EngineError> {
+    pub(in crate::engine) fn check_quota(&self, command: &Command) -> Result<(), EngineError> {
         if self.is_over_quota() && self.inner.kv.with_store(|store| grows(store, command)) {
             self.inner.alarm_disarmed.store(false, Ordering::Relaxed);
             return Err(EngineError::StoreFull { bytes: self.inner.kv.bytes(), max: self.store_bytes_max() });
@@ -69,7 +69,7 @@ impl Engine {
 ///
 /// So the winner of an election can still renew its claim under its key, and a repeated put still gets its first
 /// answer. Sessions have a limit of their own: without one, a client could not delete anything.
-pub(super) fn grows(store: &Store, command: &Command) -> bool {
+pub(in crate::engine) fn grows(store: &Store, command: &Command) -> bool {
     let grows = |touch: Touch<'_>| match touch {
         Touch::Put { key, value, lease, ttl_ms } => {
             adds(store, key, value, lease) || (ttl_ms != 0 && !store.has_time_to_live(key))

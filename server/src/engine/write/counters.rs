@@ -4,18 +4,18 @@
 use d_engine_proto::ErrorCode;
 use d_engine_proto::v1::{self, Outcome, operation::Request};
 
-use super::{Deadline, Engine, EngineError};
 use crate::consensus::{Appliers, Role};
+use crate::engine::{Deadline, Engine, EngineError};
 use crate::state_machine::kv::{Touch, Touches};
 
 impl Engine {
     /// Whether increments can be proposed without [`check_counter_support`](Self::check_counter_support).
-    pub(super) fn has_counters(&self) -> bool {
+    pub(in crate::engine) fn has_counters(&self) -> bool {
         self.inner.kv.with_store(|store| store.state().knows_counters)
     }
 
     /// Makes sure that every member can apply increments.
-    pub(super) async fn check_counter_support(&self, deadline: Deadline) -> Result<(), EngineError> {
+    pub(in crate::engine) async fn check_counter_support(&self, deadline: Deadline) -> Result<(), EngineError> {
         if self.has_counters() {
             return Ok(());
         }
@@ -41,13 +41,13 @@ impl Engine {
 }
 
 /// The error for an increment that `member` could not apply.
-pub(super) fn too_old(member: &str) -> EngineError {
+pub(in crate::engine) fn too_old(member: &str) -> EngineError {
     let message = format!("counters need version 0.4.0 or later on every member, but {member} runs an older version");
     EngineError::rejected(v1::ErrorDetail::of(ErrorCode::Unsupported, Outcome::NotApplied), message)
 }
 
 /// Whether a request is an increment, or a transaction with one.
-pub(super) fn increments(request: &Request) -> bool {
+pub(in crate::engine) fn increments(request: &Request) -> bool {
     let Request::Txn(txn) = request else { return matches!(request, Request::Increment(_)) };
     let mut found = false;
     txn.touches(&mut |touch| found |= matches!(touch, Touch::Increment { .. }));

@@ -9,9 +9,9 @@ use futures_util::future::OptionFuture;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::read_rule::is_untouched;
-use super::{Engine, EngineError};
 use crate::consensus::Consensus;
+use crate::engine::read::rule::is_untouched;
+use crate::engine::{Engine, EngineError};
 use crate::limits::WATCH_WITHOUT_LEADER_MAX;
 use crate::state_machine::kv::KvStateMachine;
 use crate::watch::{Lane, Watch, WatchError};
@@ -83,7 +83,7 @@ impl Engine {
 }
 
 /// The last entry applied here, and the last one committed.
-pub(super) fn progress(kv: Arc<KvStateMachine>, consensus: Consensus) -> impl Fn() -> (LogIndex, LogIndex) {
+pub(in crate::engine) fn progress(kv: Arc<KvStateMachine>, consensus: Consensus) -> impl Fn() -> (LogIndex, LogIndex) {
     move || {
         // Not the position that openraft knows: it hears of many entries at once, perhaps seconds after the first.
         let applied = kv.with_store(|store| store.state().position);
@@ -101,7 +101,10 @@ pub(super) fn progress(kv: Arc<KvStateMachine>, consensus: Consensus) -> impl Fn
 /// holder      releases the lock: committed by the others
 /// claimant    waits, and nobody has the lock
 /// ```
-pub(super) async fn notice_stalls(progress: impl Fn() -> (LogIndex, LogIndex), stalled: watch::Sender<bool>) {
+pub(in crate::engine) async fn notice_stalls(
+    progress: impl Fn() -> (LogIndex, LogIndex),
+    stalled: watch::Sender<bool>,
+) {
     let mut stuck = None;
     loop {
         let (applied, committed) = progress();

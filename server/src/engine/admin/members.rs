@@ -2,8 +2,8 @@
 
 use d_engine_proto::{NodeId, v1, v1::change_member_request::Change};
 
-use super::{Deadline, Engine, EngineError, availability, deadline_exceeded, undecided};
 use crate::consensus::{ChangeError, MemberChange, ReportedMembers, TransferError};
+use crate::engine::{Deadline, Engine, EngineError, availability, deadline_exceeded, undecided};
 
 impl Engine {
     /// The members, with every change that was complete when this was called. Needs a quorum.
@@ -42,7 +42,7 @@ impl Engine {
     }
 
     /// Adds a member that has not started, or records a member's new peer address, on the leader.
-    pub(super) async fn place_member(
+    pub(in crate::engine) async fn place_member(
         &self,
         placement: v1::MemberPlacement,
         deadline: Deadline,

@@ -13,15 +13,15 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
-use super::{Engine, EngineError};
 use crate::backup::{Backup, Origin, remove_left};
 use crate::clock::{milliseconds, unix_time};
+use crate::engine::{Engine, EngineError};
 use crate::limits::{BACKUP_PIECE_BYTES, BACKUP_PIECES_WAITING_MAX};
 use crate::metrics::Metrics;
 use crate::storage::layout::BACKUP_DIRECTORY;
 
 /// What backups share.
-pub(super) struct Backups {
+pub(in crate::engine) struct Backups {
     /// One at a time: each keeps files on the disk that the store no longer needs.
     turn: Arc<Semaphore>,
     /// `None`: this engine has no directory of its own.
@@ -31,13 +31,13 @@ pub(super) struct Backups {
 }
 
 impl Backups {
-    pub(super) fn new(metrics: Arc<Metrics>, data_directory: Option<&PathBuf>) -> Self {
+    pub(in crate::engine) fn new(metrics: Arc<Metrics>, data_directory: Option<&PathBuf>) -> Self {
         let directory = data_directory.map(|data| data.join(BACKUP_DIRECTORY));
         Self { turn: Arc::new(Semaphore::new(1)), directory, metrics, stopped: CancellationToken::new() }
     }
 
     /// Aborts the backup in progress, which could wait for its receiver forever.
-    pub(super) fn abort(&self) {
+    pub(in crate::engine) fn abort(&self) {
         self.stopped.cancel();
     }
 }

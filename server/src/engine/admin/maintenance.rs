@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use d_engine_proto::v1::{self, command::Command, command_reply::Reply, compact_request::Target, operation::Request};
 
-use super::writes::revision_of;
-use super::{Deadline, Engine, EngineError};
 use crate::consensus::Appliers;
+use crate::engine::write::revision_of;
+use crate::engine::{Deadline, Engine, EngineError};
 
 impl Engine {
     /// Forgets the history before a revision, or before the one that was current some time ago; if that one is not

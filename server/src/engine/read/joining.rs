@@ -15,8 +15,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use d_engine_proto::{LogIndex, v1};
 use prost::Message;
 
-use super::read_rule::is_untouched;
-use super::{Engine, EngineError};
+use crate::engine::read::rule::is_untouched;
+use crate::engine::{Engine, EngineError};
 use crate::limits::FORWARD_RETRY_PAUSE;
 use crate::state_machine::kv::Store;
 
@@ -24,7 +24,7 @@ use crate::state_machine::kv::Store;
 const BEGINNING: LogIndex = LogIndex(1);
 
 /// The index of an entry that lists this member, so that no request has to decode the membership again.
-pub(super) struct Joined(AtomicU64);
+pub(in crate::engine) struct Joined(AtomicU64);
 
 impl Default for Joined {
     fn default() -> Self {
@@ -35,7 +35,7 @@ impl Default for Joined {
 impl Engine {
     /// Whether a store has everything that was committed when this member joined.
     #[inline(always)] // Every read passes here.
-    pub(super) fn has_joined(&self, store: &Store) -> bool {
+    pub(in crate::engine) fn has_joined(&self, store: &Store) -> bool {
         let joined = self.inner.joined.0.load(Ordering::Relaxed);
         store.state().position.is_some_and(|applied| applied.index.get() >= joined) || self.is_listed_in(store)
     }
@@ -57,17 +57,17 @@ impl Engine {
     /// An application that embeds the node may read before the cluster is formed, and right after: the store is empty
     /// then because there is nothing else to show.
     #[inline(always)]
-    pub(super) fn check_data(&self, store: &Store) -> Result<(), EngineError> {
+    pub(in crate::engine) fn check_data(&self, store: &Store) -> Result<(), EngineError> {
         let is_new = || is_untouched(store) && self.consensus().progress().committed <= BEGINNING;
         if self.has_joined(store) || self.caller.is_none() && is_new() { Ok(()) } else { Err(self.without_data()) }
     }
 
-    pub(super) fn without_data(&self) -> EngineError {
+    pub(in crate::engine) fn without_data(&self) -> EngineError {
         self.unavailable("it has no data yet, or is still receiving it: send the request to another member")
     }
 
     /// Whether this member has yet to apply what was committed when it joined.
-    pub(super) fn is_joining(&self) -> bool {
+    pub(in crate::engine) fn is_joining(&self) -> bool {
         !self.inner.kv.with_store(|store| self.has_joined(store))
     }
 

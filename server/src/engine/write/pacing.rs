@@ -30,7 +30,7 @@ const WAITING_BYTES_MAX: usize = PENDING_BYTES_DEFAULT;
 
 /// Admits the writes that this member forwards.
 #[derive(Default)]
-pub(super) struct Pacing(Mutex<State>);
+pub(in crate::engine) struct Pacing(Mutex<State>);
 
 #[derive(Default)]
 struct State {
@@ -65,7 +65,7 @@ struct Gate {
 }
 
 /// A write that waits or is in flight. Dropping it makes room for the next.
-pub(super) struct Permit<'a> {
+pub(in crate::engine) struct Permit<'a> {
     pacing: &'a Pacing,
     flow: Flow,
     load: Load,
@@ -75,7 +75,7 @@ pub(super) struct Permit<'a> {
 
 impl Pacing {
     /// Waits until `flow` may forward a write. Cancel-safe.
-    pub(super) async fn acquire(&self, flow: Flow, load: Load) -> Permit<'_> {
+    pub(in crate::engine) async fn acquire(&self, flow: Flow, load: Load) -> Permit<'_> {
         let permit = Permit { pacing: self, flow, load, round: None };
         let gate = {
             let mut state = self.0.lock();
@@ -101,7 +101,7 @@ impl Pacing {
     }
 
     #[cfg(test)]
-    pub(super) fn waiting_bytes(&self) -> usize {
+    pub(in crate::engine) fn waiting_bytes(&self) -> usize {
         self.0.lock().waiting_bytes
     }
 }
@@ -146,7 +146,7 @@ impl Permit<'_> {
     }
 
     /// Ends a write that this member applied `lag` after the leader's response.
-    pub(super) fn end(self, lag: Duration) {
+    pub(in crate::engine) fn end(self, lag: Duration) {
         let mut state = self.pacing.0.lock();
         let State { flows, usual_lag, .. } = &mut *state;
         let Some(pace) = flows.get_mut(&self.flow) else { return };

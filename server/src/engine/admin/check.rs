@@ -25,15 +25,15 @@ use d_engine_proto::v1::{self, CheckFinding, command::Command};
 use d_engine_proto::{LogIndex, NodeId, Term};
 use parking_lot::Mutex;
 
-use super::{Deadline, Engine, EngineError, Inner, deadline_exceeded};
 use crate::consensus::{Consensus, StartError, StateHash};
+use crate::engine::{Deadline, Engine, EngineError, Inner, deadline_exceeded};
 use crate::limits::{CHECK_PATIENCE, CHECK_TIMEOUT};
 use crate::metrics::{CheckOutcome, Metrics};
 use crate::state_machine::kv::{KvStateMachine, STATE_HASH_KIND, Store};
 use crate::storage::layout::{DIVERGED_FILE, divergence};
 
 /// What checks share.
-pub(super) struct Checks {
+pub(in crate::engine) struct Checks {
     /// One at a time: members keep one hash.
     turn: tokio::sync::Mutex<()>,
     /// What the last check by this node as the leader found.
@@ -50,13 +50,13 @@ struct Alarm {
 }
 
 impl Checks {
-    pub(super) fn new(consensus: Consensus, metrics: Arc<Metrics>) -> Self {
+    pub(in crate::engine) fn new(consensus: Consensus, metrics: Arc<Metrics>) -> Self {
         metrics.compares_states();
         Self { turn: tokio::sync::Mutex::default(), alarm: Mutex::default(), consensus, metrics }
     }
 
     /// What this node's last check found; empty if nothing, or if a later leader has checked since.
-    pub(super) fn alarm(&self) -> String {
+    pub(in crate::engine) fn alarm(&self) -> String {
         let (term, hashed) = (self.consensus.term(), self.consensus.state_hash().map(|state| state.index));
         let alarm = self.alarm.lock();
         let latest = alarm.as_ref().filter(|alarm| alarm.term == term || hashed <= Some(alarm.index));
@@ -193,7 +193,7 @@ impl Judgement {
 }
 
 /// Checks at every interval while this node leads. Ends with the engine.
-pub(super) async fn check_periodically(engine: Weak<Inner>, interval: Duration) {
+pub(in crate::engine) async fn check_periodically(engine: Weak<Inner>, interval: Duration) {
     loop {
         tokio::time::sleep(interval).await;
         let Some(inner) = engine.upgrade() else { return };
@@ -207,7 +207,7 @@ pub(super) async fn check_periodically(engine: Weak<Inner>, interval: Duration) 
 }
 
 /// Hashes the states that are to be compared; if several wait, only the latest.
-pub(super) async fn hash_states(kv: Arc<KvStateMachine>, consensus: Consensus) {
+pub(in crate::engine) async fn hash_states(kv: Arc<KvStateMachine>, consensus: Consensus) {
     loop {
         let (index, store) = kv.next_check().await;
         let hash = crate::work::spawn_blocking(move || store.hash()).await;
@@ -221,7 +221,7 @@ pub(super) async fn hash_states(kv: Arc<KvStateMachine>, consensus: Consensus) {
 }
 
 /// Stops this node once its state is found to be wrong.
-pub(super) async fn stop_if_wrong(consensus: Consensus, directory: Option<PathBuf>) {
+pub(in crate::engine) async fn stop_if_wrong(consensus: Consensus, directory: Option<PathBuf>) {
     let mut accused = consensus.accused();
     let Ok(right) = accused.wait_for(Option::is_some).await.map(|right| *right) else { return };
     let (Some(right), Some(own)) = (right, consensus.state_hash()) else { return };

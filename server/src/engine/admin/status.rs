@@ -4,10 +4,10 @@ use std::future::{Ready, ready};
 
 use d_engine_proto::{Revision, v1};
 
-use super::operation::methods_of_keys;
-use super::{Deadline, Engine, EngineError, availability, deadline_exceeded};
 use crate::clock::milliseconds;
 use crate::consensus::{ReportedMember, Role};
+use crate::engine::operation::methods_of_keys;
+use crate::engine::{Deadline, Engine, EngineError, availability, deadline_exceeded};
 use crate::metrics::Figures;
 use crate::state_machine::StoreTime;
 use crate::state_machine::kv::Store;
@@ -102,7 +102,7 @@ impl Engine {
         status
     }
 
-    pub(super) fn report_members(
+    pub(in crate::engine) fn report_members(
         &self,
         _: v1::MembersRequest,
         _: Deadline,
@@ -111,7 +111,7 @@ impl Engine {
     }
 
     /// As [`status_with`](Self::status_with), on a blocking thread.
-    pub(super) async fn report_status(
+    pub(in crate::engine) async fn report_status(
         &self,
         request: v1::StatusRequest,
         deadline: Deadline,

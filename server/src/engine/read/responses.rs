@@ -18,7 +18,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use super::{Deadline, Engine, EngineError, deadline_exceeded};
+use crate::engine::{Deadline, Engine, EngineError, deadline_exceeded};
 use crate::metrics::Metrics;
 
 /// Bytes of a response that needs no permit.
@@ -103,7 +103,7 @@ pub(crate) struct Permit {
 }
 
 impl Responses {
-    pub(super) fn new(replaced: impl Fn() -> u64 + Send + Sync + 'static, metrics: &Arc<Metrics>) -> Self {
+    pub(in crate::engine) fn new(replaced: impl Fn() -> u64 + Send + Sync + 'static, metrics: &Arc<Metrics>) -> Self {
         let replaced: Replaced = Arc::new(replaced);
         let pool = || {
             let (replaced, metrics) = (Arc::clone(&replaced), Arc::clone(metrics));
@@ -113,7 +113,7 @@ impl Responses {
     }
 
     /// Serves the readers that wait. Never ends.
-    pub(super) async fn run(self) {
+    pub(in crate::engine) async fn run(self) {
         tokio::join!(self.pages.run(), self.ranges.run());
     }
 
@@ -166,7 +166,7 @@ impl Responses {
     }
 
     /// A permit, unless the pool is exhausted or others wait for it.
-    pub(super) fn try_acquire(&self, cost: Cost) -> Option<Permit> {
+    pub(in crate::engine) fn try_acquire(&self, cost: Cost) -> Option<Permit> {
         let pool = self.pool(cost);
         let replaced = (pool.replaced)();
         let mut state = pool.state.lock();
@@ -176,7 +176,7 @@ impl Responses {
 
     /// Waits for a permit on behalf of a pipeline. A pipeline whose client reads nothing is not polled, so the permit
     /// counts as stalled unless it is used soon.
-    pub(super) fn acquire_for_pipeline(&self, cost: Cost) -> oneshot::Receiver<Permit> {
+    pub(in crate::engine) fn acquire_for_pipeline(&self, cost: Cost) -> oneshot::Receiver<Permit> {
         self.enqueue(cost, Some(REVIEW_PAUSE))
     }
 

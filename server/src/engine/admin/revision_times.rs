@@ -26,7 +26,7 @@ use crate::state_machine::kv::{Author, KvStateMachine, Store};
 const GAPS_PER_AGE: u32 = 64;
 
 /// Which revision was current when.
-pub(super) struct RevisionTimes {
+pub(in crate::engine) struct RevisionTimes {
     samples: Mutex<Samples>,
 }
 
@@ -42,7 +42,7 @@ struct Sample {
 }
 
 impl RevisionTimes {
-    pub(super) fn start(kv: Arc<KvStateMachine>, poison: &Poison, tasks: &mut JoinSet<()>) -> Arc<Self> {
+    pub(in crate::engine) fn start(kv: Arc<KvStateMachine>, poison: &Poison, tasks: &mut JoinSet<()>) -> Arc<Self> {
         let revision_times = Arc::new(Self { samples: Mutex::default() });
         // Subscribed first, so that no revision is missed after the first sample.
         let mut revisions = kv.revisions();
@@ -68,7 +68,7 @@ impl RevisionTimes {
     }
 
     /// All that is known, for the status.
-    pub(super) fn known(&self) -> Vec<v1::RevisionTime> {
+    pub(in crate::engine) fn known(&self) -> Vec<v1::RevisionTime> {
         let samples = self.samples.lock();
         let known = samples.0.iter().map(|sample| v1::RevisionTime {
             store_time_ms: milliseconds(sample.time.0),
@@ -78,7 +78,7 @@ impl RevisionTimes {
     }
 
     /// The revision that was current `age` before `now`, or an older one; `None` if no sample is that old.
-    pub(super) fn revision_before(&self, now: StoreTime, age: Duration) -> Option<Revision> {
+    pub(in crate::engine) fn revision_before(&self, now: StoreTime, age: Duration) -> Option<Revision> {
         self.samples.lock().current_at(StoreTime(now.0.checked_sub(age)?))
     }
 }
@@ -131,18 +131,18 @@ impl Samples {
 }
 
 /// Compacts by age, while this node leads.
-pub(super) struct Compactor {
-    pub(super) consensus: Consensus,
-    pub(super) kv: Arc<KvStateMachine>,
-    pub(super) revision_times: Arc<RevisionTimes>,
-    pub(super) retention: Duration,
+pub(in crate::engine) struct Compactor {
+    pub(in crate::engine) consensus: Consensus,
+    pub(in crate::engine) kv: Arc<KvStateMachine>,
+    pub(in crate::engine) revision_times: Arc<RevisionTimes>,
+    pub(in crate::engine) retention: Duration,
     /// This many of the latest revisions are kept, whatever their age.
-    pub(super) retained_revisions: u64,
+    pub(in crate::engine) retained_revisions: u64,
 }
 
 impl Compactor {
     /// Ends with the node.
-    pub(super) async fn run(self) {
+    pub(in crate::engine) async fn run(self) {
         let mut failure = self.consensus.failure();
         tokio::select! {
             _ = failure.wait_for(Option::is_some) => {}

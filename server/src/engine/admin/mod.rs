@@ -1,0 +1,8 @@
+//! The administration of a cluster: its members, its status, backups, compaction and consistency checks.
+
+pub(super) mod backup;
+pub(super) mod check;
+pub(super) mod maintenance;
+pub(super) mod members;
+pub(super) mod revision_times;
+pub(super) mod status;
