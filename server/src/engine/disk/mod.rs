@@ -27,8 +27,8 @@ use d_engine_proto::{NodeId, Revision};
 use prost::Message;
 use tokio::sync::{oneshot, watch};
 
-use super::revision_times::RevisionTimes;
-use super::size::grows;
+use super::admin::revision_times::RevisionTimes;
+use super::write::quota::grows;
 use super::{Engine, EngineError};
 use crate::clock::Moment;
 use crate::consensus::{Consensus, Role};

@@ -36,8 +36,8 @@ use futures_util::{FutureExt, StreamExt};
 use tracing::Instrument;
 
 use super::operation::{Query, Work, header_of, method_of};
-use super::writes::{revision_of, uncommitted};
-use super::{CONFIRMATION, Deadline, Engine, EngineError, TURN, counters, deadline_exceeded};
+use super::write::{counters, revision_of, uncommitted};
+use super::{CONFIRMATION, Deadline, Engine, EngineError, TURN, deadline_exceeded};
 use crate::consensus::{Answer as Applied, Appliers, EntryNeeds, Gathering, Role, Ticket};
 use crate::limits::PIPELINE_CALLS_MAX;
 pub(crate) use answers::{Answered, ENVELOPE_BYTES, Message};
