@@ -137,7 +137,8 @@ fn stubs(package: &str, compile: impl FnOnce(tonic_prost_build::Builder)) -> Vec
 /// Gives a body to each method that a released server trait did not have, so that its implementations still compile.
 /// tonic's own default stubs would remove the traits' associated types.
 fn with_default_methods(code: String) -> String {
-    const METHODS: [&str; 5] = ["Increment", "MemberAdd", "MemberPromote", "MemberUpdate", "MoveLeader"];
+    const METHODS: [&str; 7] =
+        ["Downgrade", "Hash", "Increment", "MemberAdd", "MemberPromote", "MemberUpdate", "MoveLeader"];
     const BODY: &str = "{ drop(request); Err(tonic::Status::unimplemented(\"this server lacks the method\")) }";
     METHODS.into_iter().fold(code, |code, method| {
         let signature = format!("tonic::Response<super::{method}Response>, tonic::Status>");
