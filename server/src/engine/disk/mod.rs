@@ -216,6 +216,7 @@ impl Disks {
             headroom_bytes: space.headroom_bytes,
             spare_bytes: space.spare_bytes,
             compact_beyond: reclaimed.map(Revision::get),
+            ..DiskReport::default()
         }
     }
 
