@@ -20,7 +20,7 @@
 //! scope:
 //!
 //! ```text
-//!   recipes      locks, semaphores and elections
+//!   recipes      locks, semaphores, elections and scheduled jobs
 //!   watch lease  streams of changes, caches; leases and their keeper
 //!   requests     put, get, range, txn, ...: builders that are awaited
 //!   client       the handle, and how it is built
@@ -78,8 +78,8 @@ pub use observe::{Attempt, Call, End, Notice, Observer, Stats, TraceContext};
 #[doc(hidden)]
 pub use protocol::explain_no_grpc;
 pub use recipes::{
-    Election, ElectionLeader, ElectionObserver, FencingToken, InvalidFencingToken, Leadership, Lock, LockClaimant,
-    LockGuard, LockStatus,
+    Election, ElectionLeader, ElectionObserver, FencingToken, InvalidFencingToken, JobRun, Leadership, Lock,
+    LockClaimant, LockGuard, LockStatus, Once, OnceResult, RunRecord, RunStatus, SkipReason,
 };
 pub use requests::{
     ChangeMember, ChangeMemberResponse, CheckFinding, CheckResponse, Compact, CompactResponse, Compare, CompareAndSwap,

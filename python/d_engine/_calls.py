@@ -2,14 +2,16 @@
 
 import time
 from collections import deque
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Generic, NamedTuple, TypeAlias, TypeVar
 
 from d_engine import _native
-from d_engine.answers import FencingToken, KeyValue
+from d_engine.answers import FencingToken, KeyValue, RunRecord
 from d_engine.types import Duration
 
 T = TypeVar("T")
+
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 Calls: TypeAlias = _native.Client
 """The blocking calls of a client."""
@@ -43,6 +45,20 @@ def time_left(timeout: Duration | None, begun: float) -> float | None:
     return max(begun + seconds - time.monotonic(), 0.0)
 
 
+def unix_ms(scheduled: datetime | float) -> int:
+    """A scheduled time in whole milliseconds. The library rejects the 0 that stands for times before 1970."""
+    if not isinstance(scheduled, datetime):
+        scheduled = datetime.fromtimestamp(scheduled, UTC)
+    if scheduled.utcoffset() is None:
+        raise ValueError("the scheduled time has no time zone, so replicas could disagree on it: set its tzinfo")
+    return max((scheduled - _EPOCH) // timedelta(milliseconds=1), 0)
+
+
+def from_unix_ms(milliseconds: int) -> datetime:
+    """The reverse of `unix_ms`, in UTC."""
+    return _EPOCH + timedelta(milliseconds=milliseconds)
+
+
 class Opened(NamedTuple):
     """A resource that the library has opened."""
 
@@ -54,3 +70,5 @@ class Opened(NamedTuple):
     kvs: list[KeyValue]
     key: bytes
     """Of the holder of a lock or a leadership."""
+    record: RunRecord | None
+    """Of a run of a job."""

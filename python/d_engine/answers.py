@@ -6,6 +6,7 @@ whether the key was changed.
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from datetime import datetime
 from typing import Literal, NamedTuple, TypeAlias, TypeVar, dataclass_transform
 
 T = TypeVar("T")
@@ -371,3 +372,38 @@ class ElectionLeader:
     value: bytes
     """The value that the leader published."""
     token: FencingToken
+
+
+@answer
+class RunRecord:
+    """The last run of a job. Its times are in UTC, and its start and end are measured by the cluster's clock."""
+
+    scheduled: datetime
+    """The time for which it was scheduled."""
+    holder: str
+    """The user, host, process and label of its winner."""
+    token: FencingToken
+    """The winner's fencing token."""
+    attempt: int
+    """1, plus the number of takeovers."""
+    started: datetime
+    """When this attempt started."""
+    ended: datetime | None
+    """When it finished, or `None` if it is running or was abandoned."""
+    status: Literal["running", "succeeded", "failed", "abandoned"]
+    """A run is abandoned if its winner died, lost its lease or released it without a result."""
+    error: str
+    """Why it failed, cut after 400 characters. Empty unless it failed."""
+
+
+@answer
+class Skipped:
+    """The result of `once` for a caller that must not run the job. It is false in a condition."""
+
+    reason: Literal["taken", "superseded", "running"]
+    """This time was already won, a later time was, or a run for an earlier time is in progress."""
+    record: RunRecord
+    """The job's last run, which names the winner."""
+
+    def __bool__(self) -> Literal[False]:
+        return False

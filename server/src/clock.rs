@@ -4,8 +4,8 @@ use std::time::Duration;
 
 pub use d_engine_common::clock::Moment;
 
-/// The wall clock, as the time since 1970: for dates that people see, such as that of a backup, and to order
-/// restores, which know nothing of each other. Nothing else may depend on it.
+/// The wall clock, as the time since 1970: for dates that people see, such as that of a backup, to order
+/// restores, which know nothing of each other, and for clients to check their own. Nothing else may depend on it.
 #[must_use]
 #[expect(clippy::disallowed_methods, reason = "this module is where clocks are read")]
 pub fn unix_time() -> Duration {

@@ -27,6 +27,7 @@ mod error;
 mod fork_guard;
 pub mod messages;
 mod notices;
+mod once;
 mod options;
 mod poll;
 mod queue;

@@ -1,5 +1,5 @@
 //! The resources that a host has opened and uses by handles: watches, leases that are kept alive, locks, leaderships,
-//! observers of elections and caches.
+//! runs of jobs, observers of elections and caches.
 
 use std::collections::HashMap;
 use std::panic::resume_unwind;
@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use d_engine_client::{
     Bytes, Cache, CacheChange, CacheChanges, CancellationToken, Client, ElectionLeader, ElectionObserver, Error,
-    ErrorKind, FencingToken, Header, HoldState, KeyRange, Leadership, LeaseId, LeaseKeeper, LockGuard, NodeRole,
-    NodeStatus, Revision, SnapshotWatch, WatchEvent, WatchStream, WatchUpdate,
+    ErrorKind, FencingToken, Header, HoldState, JobRun, KeyRange, Leadership, LeaseId, LeaseKeeper, LockGuard,
+    NodeRole, NodeStatus, Once, OnceResult, Revision, SnapshotWatch, WatchEvent, WatchStream, WatchUpdate,
 };
 use d_engine_proto::v1::{self, answer, operation, watch_event::Kind};
 use futures_util::{FutureExt, Stream, StreamExt, TryStream, TryStreamExt};
@@ -22,10 +22,11 @@ use tokio::task::JoinSet;
 
 use crate::codes;
 use crate::messages::{
-    Claim, ClientReply, ClientRequest, Done, Found, Handle, Leader, OpenWatch, Opened, Proclaim, Reach, Reply, Update,
-    Values, key_value,
+    Claim, ClientReply, ClientRequest, Done, FinishRun, Found, Handle, Leader, OpenWatch, Opened, Proclaim, Reach,
+    Reply, Update, Values, key_value,
 };
 use crate::notices::Notices;
+use crate::once;
 
 /// The open resources of a client, by handle.
 #[derive(Debug)]
@@ -60,6 +61,7 @@ enum Resource {
     Observer(Arc<SharedStream<ElectionObserver>>),
     Lease(Arc<LeaseKeeper>),
     Lock(Arc<LockGuard>),
+    Run(Arc<JobRun>),
     Leadership(Arc<Leadership>),
     Cache(Cache),
     CacheChanges(Arc<AsyncMutex<CacheChanges>>),
@@ -69,6 +71,7 @@ impl Resource {
     fn hold_state(&self) -> HoldState {
         match self {
             Self::Lock(lock) => lock.hold_state(),
+            Self::Run(run) => run.hold_state(),
             Self::Leadership(leadership) => leadership.hold_state(),
             Self::Lease(lease) => lease.hold_state(),
             Self::Watch(..) | Self::Observer(_) | Self::Cache(_) | Self::CacheChanges(_) => HoldState::Released,
@@ -77,7 +80,7 @@ impl Resource {
 
     /// Whether other claimants may wait for it.
     fn is_claimed(&self) -> bool {
-        matches!(self, Self::Lock(_) | Self::Leadership(_))
+        matches!(self, Self::Lock(_) | Self::Run(_) | Self::Leadership(_))
     }
 }
 
@@ -145,6 +148,8 @@ enum ResourceError {
     Cancelled,
     /// The wait for a release was cancelled. The release goes on.
     ReleaseUnfinished,
+    /// The claim of a scheduled time was dropped. Unlike that of a lock, it may have a lasting effect.
+    ClaimInterrupted(ErrorKind),
     /// Nothing happened in time.
     TimedOut,
     /// The client was closed.
@@ -166,6 +171,10 @@ impl From<Result<ClientReply, ResourceError>> for Reply {
             Err(ResourceError::ReleaseUnfinished) => {
                 let message = "the wait was cancelled: the release continues, at most until the lease expires";
                 codes::reply(ErrorKind::Cancelled, v1::Outcome::Unknown, message).into()
+            }
+            Err(ResourceError::ClaimInterrupted(kind)) => {
+                let message = "the claim was interrupted: if it had won the scheduled time, that run is abandoned";
+                codes::reply(kind, v1::Outcome::Unknown, message).into()
             }
             Err(ResourceError::TimedOut) => not_applied(ErrorKind::DeadlineExceeded, "the wait timed out"),
             Err(ResourceError::Closed) => not_applied(ErrorKind::Closed, "the client was closed"),
@@ -233,7 +242,15 @@ impl Handles {
                 Err(error) => Err(error.into()),
             },
             ClientRequest::Release(Handle { handle }) => {
-                self.release(handle, timeout.unwrap_or(RELEASE), &cancel).await
+                self.release(handle, None, timeout.unwrap_or(RELEASE), &cancel).await
+            }
+            ClientRequest::Once(claim) => match once::request(client, &claim, timeout) {
+                Some(request) => self.once(request, cancel).await,
+                None => return not_applied(ErrorKind::InvalidArgument, "the name of the job is not valid UTF-8"),
+            },
+            ClientRequest::Finish(FinishRun { handle, failed, error }) => {
+                let result = if failed { Err(String::from_utf8_lossy(&error).into_owned()) } else { Ok(()) };
+                self.release(handle, Some(result), timeout.unwrap_or(RELEASE), &cancel).await
             }
             ClientRequest::Proclaim(proclaim) => self.proclaim(&timed_client(), proclaim).await,
             ClientRequest::Forget(Handle { handle }) => {
@@ -286,6 +303,7 @@ impl Handles {
         resource.hold_state().loss()?;
         match resource {
             Resource::Lock(lock) => lock.check().err(),
+            Resource::Run(run) => run.check().err(),
             Resource::Leadership(leadership) => leadership.check().err(),
             Resource::Lease(lease) => lease.check().err(),
             Resource::Watch(..) | Resource::Observer(_) | Resource::Cache(_) | Resource::CacheChanges(_) => None,
@@ -410,7 +428,8 @@ impl Handles {
                 (false, true) => lock.try_acquire().await?,
                 (false, false) => Some(lock.acquire().await?),
             };
-            Ok(guard.map(|guard| (held(guard.token(), guard.lease(), guard.key()), Resource::Lock(Arc::new(guard)))))
+            let Some(guard) = guard else { return Ok((Opened::default(), None)) };
+            Ok((held(guard.token(), guard.lease(), guard.key()), Some(Resource::Lock(Arc::new(guard)))))
         })
         .await
     }
@@ -432,9 +451,29 @@ impl Handles {
         self.claim(cancel, async move {
             let leadership = election.campaign(value).await?;
             let opened = held(leadership.token(), leadership.lease(), leadership.key());
-            Ok(Some((opened, Resource::Leadership(Arc::new(leadership)))))
+            Ok((opened, Some(Resource::Leadership(Arc::new(leadership)))))
         })
         .await
+    }
+
+    async fn once(self: &Arc<Self>, request: Once, cancel: CancellationToken) -> Result<ClientReply, ResourceError> {
+        let claimed = self.claim(cancel, async move {
+            Ok(match request.claim().await? {
+                OnceResult::Won(run) => {
+                    let last_run = Some(once::last_run(run.record().clone(), None));
+                    (Opened { last_run, ..held(run.token(), run.lease(), run.key()) }, Some(Resource::Run(run.into())))
+                }
+                OnceResult::Skipped { reason, record } => {
+                    (Opened { last_run: Some(once::last_run(record, Some(reason))), ..Opened::default() }, None)
+                }
+            })
+        });
+        let was_closing = *self.closing.borrow();
+        claimed.await.map_err(|error| match error {
+            ResourceError::Closed if !was_closing => ResourceError::ClaimInterrupted(ErrorKind::Closed),
+            ResourceError::Cancelled => ResourceError::ClaimInterrupted(ErrorKind::Cancelled),
+            error => error,
+        })
     }
 
     /// Waits for a lock or a leadership until the client begins to close. The claim runs in a task of its own, because
@@ -442,7 +481,7 @@ impl Handles {
     async fn claim(
         self: &Arc<Self>,
         cancel: CancellationToken,
-        claim: impl Future<Output = Result<Option<(Opened, Resource)>, Error>> + Send + 'static,
+        claim: impl Future<Output = Result<(Opened, Option<Resource>), Error>> + Send + 'static,
     ) -> Result<ClientReply, ResourceError> {
         // Closing the client waits until all receivers are dropped.
         if *self.closing.borrow() {
@@ -456,8 +495,8 @@ impl Handles {
                 biased;
                 _ = closing.wait_for(|closing| *closing) => Err(ResourceError::Closed),
                 claimed = claim => match claimed {
-                    Ok(Some((opened, resource))) => Ok(handles.opened(resource, opened)),
-                    Ok(None) => Ok(ClientReply::Opened(Opened::default())),
+                    Ok((opened, Some(resource))) => Ok(handles.opened(resource, opened)),
+                    Ok((opened, None)) => Ok(ClientReply::Opened(opened)),
                     Err(error) => Err(ResourceError::Call(error)),
                 },
                 // Somebody else holds the lock, and the claim behind it is still being withdrawn. That goes on in the
@@ -485,16 +524,23 @@ impl Handles {
     }
 
     /// Releases a lease, a lock or a leadership. If that fails, the handle stays valid, so that the host can try again.
+    /// A run first records its `result`, if there is one.
     async fn release(
         &self,
         handle: u64,
+        result: Option<Result<(), String>>,
         budget: Duration,
         cancel: &CancellationToken,
     ) -> Result<ClientReply, ResourceError> {
         // An unknown handle was released before.
         let Ok(Entry { resource, .. }) = self.find(handle) else { return Ok(ClientReply::Done(Done {})) };
         let mut release = Box::pin(async move {
-            let released = release_resource(resource.clone(), budget).await;
+            let released = match (&resource, result) {
+                (Resource::Run(run), Some(result)) => {
+                    run.finish_within(result, budget).await.map_err(ResourceError::Call)
+                }
+                _ => release_resource(resource.clone(), budget).await,
+            };
             if released.is_err() && resource.is_claimed() {
                 // Otherwise other claimants would wait until the host tries again.
                 release_in_background(resource);
@@ -522,6 +568,7 @@ impl Handles {
             let lost = async {
                 match resource {
                     Resource::Lock(lock) => lock.lost().await,
+                    Resource::Run(run) => run.lost().await,
                     Resource::Leadership(leadership) => leadership.lost().await,
                     Resource::Lease(lease) => lease.lost().await,
                     Resource::Watch(..) | Resource::Observer(_) | Resource::Cache(_) | Resource::CacheChanges(_) => {}
@@ -612,6 +659,7 @@ async fn overdue(cancel: &CancellationToken) {
 async fn release_resource(resource: Resource, budget: Duration) -> Result<(), ResourceError> {
     match resource {
         Resource::Lock(lock) => lock.release_within(budget).await?,
+        Resource::Run(run) => run.release_within(budget).await?,
         Resource::Leadership(leadership) => leadership.resign_within(budget).await?,
         Resource::Lease(lease) => lease.revoke_within(budget).await.map(|_| ())?,
         Resource::Watch(..) | Resource::Observer(_) | Resource::Cache(_) | Resource::CacheChanges(_) => {

@@ -3,7 +3,7 @@
 use std::ffi::{CStr, CString, c_char};
 use std::ptr;
 
-use d_engine_bridge::messages::{ClientReply, Reply, Update, Values};
+use d_engine_bridge::messages::{ClientReply, LastRun, Reply, Update, Values};
 use d_engine_bridge::{BridgeError, OpenError, codes};
 use d_engine_client::Error;
 use d_engine_proto::v1::{self, answer};
@@ -43,6 +43,7 @@ pub struct d_engine_answer {
     lease: u64,
     deleted: u64,
     counter: i64,
+    pub(crate) last_run: Option<Box<LastRun>>,
     kvs: Vec<d_engine_key_value>,
     events: Vec<d_engine_event>,
     /// Owns the bytes that they point to.
@@ -118,6 +119,7 @@ impl Default for d_engine_answer {
             lease: 0,
             deleted: 0,
             counter: 0,
+            last_run: None,
             kvs: Vec::new(),
             events: Vec::new(),
             _held: Held::default(),
@@ -169,7 +171,8 @@ impl From<Reply> for Box<d_engine_answer> {
             Reply::Protocol(reply) => reply,
             Reply::Client(ClientReply::Update(update)) => return d_engine_answer::from_update(update),
             Reply::Client(ClientReply::Opened(opened)) => {
-                return d_engine_answer { lease: opened.lease, ..Default::default() }.at(opened.revision, Vec::new());
+                let answer = d_engine_answer { lease: opened.lease, last_run: opened.last_run, ..Default::default() };
+                return answer.at(opened.revision, Vec::new());
             }
             Reply::Client(ClientReply::Values(Values { header, entries })) => {
                 let kvs = entries.into_iter().map(|entry| entry.kv.unwrap_or_default()).collect();

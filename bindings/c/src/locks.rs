@@ -17,7 +17,7 @@ use crate::tokens::d_engine_token;
 
 /// A lock, or a permit of a semaphore, that is held. It is renewed in the background, however busy the process is.
 #[derive(Debug)]
-pub struct d_engine_lock(ForkGuard<Resource>);
+pub struct d_engine_lock(pub(crate) ForkGuard<Resource>);
 
 /// The lock is held.
 pub const D_ENGINE_HELD: i32 = 1;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use d_engine_bridge::messages::{self, ClientReply, Found, Leader, Opened, Reply, Update, Values};
+use d_engine_bridge::messages::{self, ClientReply, Found, LastRun, Leader, Opened, Reply, Update, Values};
 use d_engine_bridge::{BridgeError, ClientCore, codes};
 use d_engine_client::{Error, ErrorKind, KeyValue, Leader as KnownLeader, Stats};
 use d_engine_proto::v1::{self, answer, txn_result, watch_event::Kind};
@@ -52,6 +52,9 @@ from_python! {
     token_class = "d_engine.answers" "FencingToken",
     election_leader_class = "d_engine.answers" "ElectionLeader",
     opened_class = "d_engine._calls" "Opened",
+    run_record_class = "d_engine.answers" "RunRecord",
+    skipped_class = "d_engine.answers" "Skipped",
+    from_unix_ms = "d_engine._calls" "from_unix_ms",
     make_error = "d_engine.errors" "make_error",
     cancelled_too_late = "d_engine.errors" "cancelled_too_late",
 }
@@ -330,7 +333,25 @@ fn opened<'py>(py: Python<'py>, opened: &Opened, handle: Option<Bound<'py, Handl
     let token = token(py, opened.epoch, opened.revision)?;
     let kvs = key_values(py, &opened.kvs)?;
     let key = PyBytes::new(py, &opened.key);
-    opened_class(py)?.call1((handle, opened.revision, token, opened.lease, seconds(opened.ttl_ms), kvs, key))
+    let record = opened.last_run.as_deref().map(|last| run_record(py, last)).transpose()?;
+    if let (Some(last), 0) = (&opened.last_run, opened.handle) {
+        return skipped_class(py)?.call1((last.skip_reason.as_str(), record));
+    }
+    opened_class(py)?.call1((handle, opened.revision, token, opened.lease, seconds(opened.ttl_ms), kvs, key, record))
+}
+
+fn run_record<'py>(py: Python<'py>, last: &LastRun) -> PyResult<Object<'py>> {
+    let time = |unix_ms: u64| from_unix_ms(py)?.call1((unix_ms,));
+    run_record_class(py)?.call1((
+        time(last.scheduled_ms)?,
+        last.holder.as_str(),
+        token(py, last.epoch, last.revision)?,
+        last.attempt,
+        time(last.started_ms)?,
+        (last.ended_ms != 0).then(|| time(last.ended_ms)).transpose()?,
+        last.status.as_str(),
+        last.error.as_str(),
+    ))
 }
 
 fn update<'py>(py: Python<'py>, update: &Update) -> PyResult<Object<'py>> {

@@ -1,7 +1,9 @@
 //! Requests: one function for each operation. Transactions are made of them, too.
 
 use d_engine_bridge::Request as BridgeRequest;
-use d_engine_bridge::messages::{Claim, ClientRequest, Handle as HandleId, OpenWatch, Proclaim, Reach};
+use d_engine_bridge::messages::{
+    Claim, ClaimRun, ClientRequest, FinishRun, Handle as HandleId, OpenWatch, Proclaim, Reach,
+};
 use d_engine_client::KeyRange;
 use d_engine_proto::v1::{
     self,
@@ -72,7 +74,14 @@ impl Request {
                     | Of::LeaseRevoke(_)
             ),
             BridgeRequest::Client(request) => {
-                matches!(request, ClientRequest::KeepLease(_) | ClientRequest::Release(_) | ClientRequest::Proclaim(_))
+                matches!(
+                    request,
+                    ClientRequest::KeepLease(_)
+                        | ClientRequest::Release(_)
+                        | ClientRequest::Proclaim(_)
+                        | ClientRequest::Once(_)
+                        | ClientRequest::Finish(_)
+                )
             }
         }
     }
@@ -404,6 +413,18 @@ fn campaign(name: Data, value: Data, ttl: Option<Seconds>) -> Request {
 }
 
 #[pyfunction]
+fn once(name: Data, scheduled_ms: u64, ttl: Option<Seconds>, label: String, overlap: bool, takeover: bool) -> Request {
+    let ttl_ms = ttl.map_or(0, |ttl| ttl.as_millis());
+    ClientRequest::Once(ClaimRun { name: name.0, scheduled_ms, ttl_ms, label: label.into(), overlap, takeover }).into()
+}
+
+#[pyfunction]
+fn finish(run: &Handle, error: Option<Data>) -> PyResult<Request> {
+    let (failed, error) = (error.is_some(), error.map(|Data(error)| error).unwrap_or_default());
+    Ok(ClientRequest::Finish(FinishRun { handle: run.number()?, failed, error }).into())
+}
+
+#[pyfunction]
 fn ask_leader(name: Data) -> Request {
     ClientRequest::AskLeader(claim(name, None, None)).into()
 }
@@ -470,6 +491,8 @@ pub(crate) fn add(module: &Bound<'_, PyModule>) -> PyResult<()> {
         wrap_pyfunction!(keep_lease, module)?,
         wrap_pyfunction!(lock, module)?,
         wrap_pyfunction!(campaign, module)?,
+        wrap_pyfunction!(once, module)?,
+        wrap_pyfunction!(finish, module)?,
         wrap_pyfunction!(ask_leader, module)?,
         wrap_pyfunction!(observe, module)?,
         wrap_pyfunction!(next_update, module)?,

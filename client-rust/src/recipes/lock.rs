@@ -172,13 +172,7 @@ impl Lock {
         if !(1..=Self::PERMITS_MAX).contains(&permits) {
             return invalid(format!("the number of permits is {permits}: it must be from 1 to {}", Self::PERMITS_MAX));
         }
-        if self.label.len() > Self::LABEL_BYTES_MAX {
-            return invalid(format!(
-                "the label has {} bytes: the limit is {}",
-                self.label.len(),
-                Self::LABEL_BYTES_MAX
-            ));
-        }
+        check_label(OPERATION, &self.label)?;
         if let Some(value) = self.value.as_ref().filter(|value| permits > 1 && value.len() > SEMAPHORE_VALUE_BYTES_MAX)
         {
             let bytes = value.len();
@@ -190,6 +184,14 @@ impl Lock {
         let value = value_of(OPERATION, permits, description)?;
         Ok(Wish { operation: OPERATION, noun: "lock", queue: self.queue.clone(), permits, value, ttl: self.ttl })
     }
+}
+
+pub(super) fn check_label(operation: &'static str, label: &str) -> Result<(), Error> {
+    if label.len() > Lock::LABEL_BYTES_MAX {
+        let message = format!("the label has {} bytes: the limit is {}", label.len(), Lock::LABEL_BYTES_MAX);
+        return Err(Error::invalid(operation, message));
+    }
+    Ok(())
 }
 
 /// A lock or a permit of a semaphore that is held.
@@ -204,8 +206,8 @@ impl Lock {
 #[derive(Debug)]
 #[must_use = "dropping it releases the lock"]
 pub struct LockGuard {
-    claim: Claim,
-    token: FencingToken,
+    pub(super) claim: Claim,
+    pub(super) token: FencingToken,
 }
 
 impl LockGuard {

@@ -1,16 +1,21 @@
 //! Locks, semaphores and elections. A claimant has a `place` in a `queue`: a key under a lease that is kept alive. It
-//! watches the keys of the claimants just before it.
+//! watches the keys of the claimants just before it. The winner of a scheduled `job` holds such a key too; see `once`.
 //!
-//! They use requests, leases and watches only, as any program could, and know nothing of nodes or connections.
+//! They use requests, leases and watches only, as any program could. Only `cluster_clock` asks particular nodes.
 
 mod claimant;
+mod cluster_clock;
 mod election;
 mod fencing;
+mod job;
 mod lock;
+mod once;
 mod place;
 mod queue;
 
 pub use claimant::{LockClaimant, LockStatus};
 pub use election::{Election, ElectionLeader, ElectionObserver, Leadership};
 pub use fencing::{FencingToken, InvalidFencingToken};
+pub use job::{RunRecord, RunStatus};
 pub use lock::{Lock, LockGuard};
+pub use once::{JobRun, Once, OnceResult, SkipReason};

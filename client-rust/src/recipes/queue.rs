@@ -167,18 +167,23 @@ impl Claim {
         // The entrance only saves work, so a claimant that has waited too long goes on without it. If the client was
         // closed or the wait cancelled, the next call fails for that reason.
         let entry = client.shared().network.tasks.with_runtime(Box::pin(entering)).await.ok().and_then(Result::ok);
+        let claim = Self::begin(client, wish).await?;
+        *lease = Some(claim.lease());
+        let place = Place::take(client, wish, claim.lease(), entry).await?;
+        Ok((claim, place))
+    }
+
+    /// Grants the lease of a claimant, which then writes its key. Dropping the claim revokes the lease and thereby
+    /// deletes the key.
+    pub(super) async fn begin(client: &Client, wish: &Wish) -> Result<Self, Error> {
         let keeper = client.keep_lease(wish.ttl).await?;
-        *lease = Some(keeper.id());
-        // From here on, dropping the claim revokes the lease and thereby deletes the key.
-        let claim = Self {
+        Ok(Self {
             client: client.uncancelled(),
             queue: wish.queue.clone(),
             id: client.shared().claims.add(Arc::clone(keeper.hold())),
             keeper,
             cancel: client.scope().cancel.clone(),
-        };
-        let place = Place::take(client, wish, claim.lease(), entry).await?;
-        Ok((claim, place))
+        })
     }
 
     /// Waits for this claimant's turn.
@@ -235,7 +240,7 @@ impl Claim {
     }
 
     /// Makes the claimant a holder: from now on, its hold depends on its key as well as on its lease.
-    fn won(self, wish: &Wish, token: FencingToken) -> (Self, FencingToken) {
+    pub(super) fn won(self, wish: &Wish, token: FencingToken) -> (Self, FencingToken) {
         let (client, hold, key) = (self.client.clone(), Arc::clone(self.hold()), self.key());
         hold.key.get_or_init(|| HolderKey {
             key: client.scope().namespace.join(&key),
@@ -345,7 +350,7 @@ async fn watch_key(client: &Client, key: &Bytes, holder: &HolderKey) -> LossReas
 }
 
 /// Waits until the key is deleted at a revision after `seen`.
-async fn deletion(client: &Client, key: &Bytes, seen: Revision) -> Result<(), Error> {
+pub(super) async fn deletion(client: &Client, key: &Bytes, seen: Revision) -> Result<(), Error> {
     let mut watch = client.watch(key).from(seen.next()).deletes_only().keys_only().await?;
     while let Some(update) = watch.next().await {
         if update?.events.iter().any(|event| matches!(event, WatchEvent::Delete { .. })) {
@@ -357,7 +362,7 @@ async fn deletion(client: &Client, key: &Bytes, seen: Revision) -> Result<(), Er
 }
 
 /// Waits before the next attempt.
-async fn pause(client: &Client, retries: &mut u32) {
+pub(super) async fn pause(client: &Client, retries: &mut u32) {
     let deadline = client.deadline(client.shared().backoff(*retries));
     *retries = retries.saturating_add(1);
     let paused = Box::pin(deadline.wait(std::future::pending::<()>()));
@@ -366,7 +371,7 @@ async fn pause(client: &Client, retries: &mut u32) {
 }
 
 /// Whether a claimant can recover by joining again: it lost its place, or no node could serve it.
-fn is_recoverable(error: &Error) -> bool {
+pub(super) fn is_recoverable(error: &Error) -> bool {
     match error.kind() {
         ErrorKind::LeaseNotFound | ErrorKind::SessionExpired => true,
         // If the limit is temporary, the server suggests a backoff. Otherwise the request itself exceeds it.

@@ -131,6 +131,8 @@ pub(super) fn files(proto: &Path, root: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let pool = DescriptorPool::from_file_descriptor_set(descriptors.clone()).unwrap();
     let messages = messages(&pool);
     let rust = stubs(PACKAGE, |builder| {
+        // A large part of a rare answer: otherwise, every answer would take as much room.
+        let builder = builder.boxed(".d_engine.bridge.Opened.last_run");
         builder.extern_path(".d_engine.v1", "::d_engine_proto::v1").compile_fds(descriptors).unwrap();
     });
     [

@@ -32,7 +32,12 @@ impl Engine {
                 promotable: *awaits_vote,
             })
             .collect();
-        v1::MembersResponse { header: self.header(self.revision()), members, leader: self.leader_hint() }
+        v1::MembersResponse {
+            header: self.header(self.revision()),
+            members,
+            leader: self.leader_hint(),
+            unix_time_ms: 0,
+        }
     }
 
     /// The store's revision, as far as this node has applied the log.
@@ -107,7 +112,7 @@ impl Engine {
         _: v1::MembersRequest,
         _: Deadline,
     ) -> Ready<Result<v1::MembersResponse, EngineError>> {
-        ready(Ok(self.members()))
+        ready(Ok(v1::MembersResponse { unix_time_ms: milliseconds(crate::clock::unix_time()), ..self.members() }))
     }
 
     /// As [`status_with`](Self::status_with), on a blocking thread.

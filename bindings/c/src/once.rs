@@ -1,0 +1,121 @@
+//! Blocking calls that run a scheduled job once.
+
+use std::ffi::c_char;
+
+use d_engine_bridge::messages::{ClaimRun, ClientRequest, FinishRun, Handle};
+
+use crate::answer::d_engine_answer;
+use crate::bytes::d_engine_bytes;
+use crate::client::{d_engine_client, timeout};
+use crate::ffi::{deref, ffi_call, options, out_pointer, text};
+use crate::locks::d_engine_lock;
+use crate::resource::open;
+use crate::tokens::d_engine_token;
+
+/// Options of d_engine_once.
+#[repr(C)]
+#[derive(Clone, Copy, Debug, Default)]
+pub struct d_engine_once_options {
+    /// sizeof(d_engine_once_options); 0 is rejected
+    pub size: usize,
+    /// The timeout of the whole claim. 0 means that only its requests have timeouts.
+    pub timeout_ms: u64,
+    /// The TTL after which the run is abandoned if this process dies. 0 means 10 seconds.
+    pub ttl_ms: u64,
+    /// Start even while a run for an earlier time is in progress.
+    pub overlap: bool,
+    /// Wait while the winner of this time is running, and take over if it ends without a result.
+    pub takeover: bool,
+    /// Text of up to 256 bytes that other clients see beside the winner's host and process ID, or null for none.
+    pub label: *const c_char,
+}
+
+/// The last run of a job. Its times are Unix times in milliseconds, and its texts have no terminating zero.
+#[repr(C)]
+#[derive(Clone, Copy, Debug)]
+pub struct d_engine_run_record {
+    /// Why the caller has not won: "taken" (this time was won), "superseded" (a later time was won) or "running" (an
+    /// earlier run is in progress). Empty if this run is the caller's.
+    pub skip_reason: d_engine_bytes,
+    /// The time for which it was scheduled.
+    pub scheduled_ms: u64,
+    /// The user, host, process and label of its winner.
+    pub holder: d_engine_bytes,
+    /// The winner's fencing token.
+    pub token: d_engine_token,
+    /// 1, plus the number of takeovers.
+    pub attempt: u32,
+    /// When it started.
+    pub started_ms: u64,
+    /// When it finished, or 0 if it has not.
+    pub ended_ms: u64,
+    /// "running", "succeeded", "failed" or "abandoned".
+    pub status: d_engine_bytes,
+    /// Why it failed.
+    pub error: d_engine_bytes,
+}
+
+/// Claims a job for the time for which it was scheduled, as Unix time in milliseconds. One caller wins that time, and no
+/// caller wins an earlier one afterwards. The winner gets a run, which is a lock: do the work, call d_engine_once_finish,
+/// and then d_engine_lock_free. Every other caller also gets D_ENGINE_OK, but a null run. Returns
+/// D_ENGINE_FAILED_PRECONDITION if the time is more than a minute ahead of the cluster's clock. The name must be UTF-8.
+/// options and answer may be null; free the answer.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn d_engine_once(
+    client: *const d_engine_client,
+    name: d_engine_bytes,
+    scheduled_ms: u64,
+    options: *const d_engine_once_options,
+    run: *mut *mut d_engine_lock,
+    answer: *mut *mut d_engine_answer,
+) -> i32 {
+    // SAFETY: what is given lives until this returns, the options have the size that they say, and results have room.
+    unsafe {
+        ffi_call(answer, || {
+            let run = out_pointer(run)?;
+            let d_engine_once_options { timeout_ms, ttl_ms, overlap, takeover, label, .. } = self::options(options)?;
+            let (name, label) = (name.to_bytes()?, text(label).into());
+            let claim = ClaimRun { name, scheduled_ms, ttl_ms, label, overlap, takeover };
+            open(client, ClientRequest::Once(claim), timeout(timeout_ms), run, d_engine_lock)
+        })
+    }
+}
+
+/// Records the result of a run, and releases it as d_engine_lock_release does. error says why the run failed, and is null
+/// if it succeeded. A run that is released or freed without this call is abandoned. answer may be null; otherwise free it.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn d_engine_once_finish(
+    run: *const d_engine_lock,
+    error: *const c_char,
+    timeout_ms: u64,
+    answer: *mut *mut d_engine_answer,
+) -> i32 {
+    // SAFETY: the run was not freed, the error is null or a string, and the answer has room.
+    unsafe {
+        ffi_call(answer, || {
+            let (failed, error) = (!error.is_null(), text(error).into());
+            let finish = |Handle { handle }| ClientRequest::Finish(FinishRun { handle, failed, error });
+            deref(run)?.0.get()?.ask(finish, timeout(timeout_ms))
+        })
+    }
+}
+
+/// The job's last run after d_engine_once, whether or not the caller has won; all zero for any other answer. Its texts are
+/// valid until the answer is freed.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn d_engine_answer_run_record(answer: *const d_engine_answer) -> d_engine_run_record {
+    let none = Box::default();
+    // SAFETY: the answer was not freed.
+    let last = unsafe { deref(answer) }.ok().and_then(|answer| answer.last_run.as_ref()).unwrap_or(&none);
+    d_engine_run_record {
+        skip_reason: d_engine_bytes::of(last.skip_reason.as_bytes()),
+        scheduled_ms: last.scheduled_ms,
+        holder: d_engine_bytes::of(last.holder.as_bytes()),
+        token: d_engine_token { epoch: last.epoch, revision: last.revision },
+        attempt: last.attempt,
+        started_ms: last.started_ms,
+        ended_ms: last.ended_ms,
+        status: d_engine_bytes::of(last.status.as_bytes()),
+        error: d_engine_bytes::of(last.error.as_bytes()),
+    }
+}

@@ -1,0 +1,203 @@
+//! What the store holds of a scheduled job: the record of its last run, and a key for each run in progress.
+//!
+//! ```text
+//!   once/report@last                   scheduled_ms=1798761600000, holder=..., one field per line
+//!   once/report@run/00000000000000b4   attached to lease b4; created together with the record
+//! ```
+//!
+//! A winner that dies cannot say so. Its run counts as abandoned because its key is gone and the record has no end.
+//! Clients of all versions must agree on this format, and ignore fields that they do not know.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use d_engine_proto::{Epoch, Revision};
+
+use super::claimant::shown;
+use super::fencing::FencingToken;
+use super::queue::Queue;
+use crate::client::Client;
+use crate::requests::Range;
+use crate::types::{Error, KeyRange, KeyValue};
+
+const PREFIX: &str = "once/";
+const RECORD_SUFFIX: &str = "@last";
+/// The start of the year 9999. Every language can represent earlier times.
+pub(super) const UNIX_MS_MAX: u64 = 253_370_764_800_000;
+
+/// The last run of a job. Its start and end are measured by the cluster's clock.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RunRecord {
+    /// The time for which it was scheduled, in whole milliseconds.
+    pub scheduled: SystemTime,
+    /// Its winner, such as `alice@build-3, process 4711 (label)`. This is not authenticated.
+    pub holder: String,
+    /// The winner's fencing token.
+    pub token: FencingToken,
+    /// 1, plus the number of times that it was [taken over](crate::Once::takeover).
+    pub attempt: u32,
+    /// When this attempt started.
+    pub started: SystemTime,
+    /// When it finished. `None` if it is running or was abandoned.
+    pub ended: Option<SystemTime>,
+    /// Its status when the record was read.
+    pub status: RunStatus,
+    /// Why it failed, on one line and cut after 400 characters. Empty unless it failed.
+    pub error: String,
+}
+
+/// The status of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum RunStatus {
+    /// Its winner holds its lease, and has not finished.
+    Running,
+    /// It finished without an error.
+    Succeeded,
+    /// It finished with an error.
+    Failed,
+    /// Its winner died, lost its lease or released it without a result. Any part of the work may have been done.
+    Abandoned,
+}
+
+impl RunStatus {
+    /// The name that the status has in every language, such as `running`.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Running => "running",
+            Self::Succeeded => "succeeded",
+            Self::Failed => "failed",
+            Self::Abandoned => "abandoned",
+        }
+    }
+}
+
+impl RunRecord {
+    pub(super) fn encode(&self) -> String {
+        let Self { holder, token, attempt, error, .. } = self;
+        let (scheduled, started) = (unix_ms(self.scheduled), unix_ms(self.started));
+        let mut text = format!("scheduled_ms={scheduled}\nholder={holder}\nattempt={attempt}\nstarted_ms={started}\n");
+        text += &format!("epoch={}\n", token.epoch);
+        // Until the run finishes, the revision of its token is the one that wrote the record.
+        if let Some(ended) = self.ended {
+            text += &format!("revision={}\nended_ms={}\n", token.revision, unix_ms(ended));
+        }
+        if self.status == RunStatus::Failed {
+            text += &format!("error={error}\n");
+        }
+        text
+    }
+
+    /// `None` if the value is not a record. `holders` are the keys of the job's runs in progress.
+    pub(super) fn decode(kv: &KeyValue, holders: &[&KeyValue]) -> Option<Self> {
+        let text = str::from_utf8(&kv.value).ok()?;
+        let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
+        let number = |name: &str| field(name)?.parse::<u64>().ok();
+        let time = |name: &str| number(name).filter(|ms| *ms <= UNIX_MS_MAX).map(from_unix_ms);
+        let revision = number("revision").map_or(kv.mod_revision, Revision);
+        let (ended, error) = (time("ended_ms"), field("error"));
+        Some(Self {
+            scheduled: time("scheduled_ms")?,
+            holder: shown(field("holder")?.as_bytes()),
+            token: FencingToken { epoch: Epoch(number("epoch")?), revision },
+            attempt: field("attempt")?.parse().ok()?,
+            started: time("started_ms")?,
+            ended,
+            status: match (ended, error) {
+                (Some(_), Some(_)) => RunStatus::Failed,
+                (Some(_), None) => RunStatus::Succeeded,
+                _ if holders.iter().any(|holder| holder.create_revision == revision) => RunStatus::Running,
+                _ => RunStatus::Abandoned,
+            },
+            error: shown(error.unwrap_or_default().as_bytes()),
+        })
+    }
+}
+
+/// The keys of one job.
+#[derive(Clone, Debug)]
+pub(super) struct JobKeys {
+    pub(super) record: Bytes,
+    pub(super) holders: Queue,
+}
+
+impl JobKeys {
+    pub(super) fn of(name: &str) -> Self {
+        let holders = Queue::of(&format!("{PREFIX}{name}@run").into());
+        Self { record: format!("{PREFIX}{name}{RECORD_SUFFIX}").into(), holders }
+    }
+
+    /// A range that contains all of them.
+    pub(super) fn range(&self) -> KeyRange {
+        KeyRange::between(&self.record, self.holders.range().end())
+    }
+
+    /// The keys of the runs in progress, out of keys in ascending order.
+    pub(super) fn holders_in<'a>(&self, kvs: &'a [KeyValue]) -> Vec<&'a KeyValue> {
+        let KeyRange { start, end } = self.holders.range();
+        let below = kvs[kvs.partition_point(|kv| kv.key < start)..].iter().take_while(|kv| kv.key < end);
+        below.filter(|kv| self.holders.is_place(kv)).collect()
+    }
+}
+
+/// Reads all pages of a range, and returns its keys with the epoch and the revision that they reflect.
+pub(super) async fn read_all(range: Range) -> Result<(Vec<KeyValue>, Epoch, Revision), Error> {
+    let (mut pages, mut kvs, mut first) = (range.pages(), Vec::new(), None);
+    while let Some(page) = pages.next().await? {
+        first = first.or(Some(page.header));
+        kvs.extend(page.kvs);
+    }
+    let header = first.unwrap_or_default();
+    Ok((kvs, header.epoch, header.revision))
+}
+
+/// 0 for a time before 1970.
+pub(super) fn unix_ms(time: SystemTime) -> u64 {
+    u64::try_from(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
+}
+
+pub(super) fn from_unix_ms(ms: u64) -> SystemTime {
+    UNIX_EPOCH + Duration::from_millis(ms.min(UNIX_MS_MAX))
+}
+
+impl Client {
+    /// Returns the last run of each [job](Self::once) whose name begins with `prefix`, by name. It reads with the
+    /// client's default consistency, and ignores keys that hold no record of a run.
+    ///
+    /// # Errors
+    /// The same as for [`Range::all`].
+    pub async fn jobs(&self, prefix: &str) -> Result<BTreeMap<String, RunRecord>, Error> {
+        let kvs = self.range(KeyRange::prefix(format!("{PREFIX}{prefix}"))).all().await?;
+        let jobs = kvs.iter().filter_map(|kv| {
+            let name = str::from_utf8(&kv.key).ok()?.strip_prefix(PREFIX)?.strip_suffix(RECORD_SUFFIX)?;
+            let record = RunRecord::decode(kv, &JobKeys::of(name).holders_in(&kvs))?;
+            name.starts_with(prefix).then(|| (name.to_owned(), record))
+        });
+        Ok(jobs.collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn decode(value: String) -> Option<RunRecord> {
+        let [create_revision, mod_revision] = [Revision(9); 2];
+        let value = value.into();
+        let kv = KeyValue { key: Bytes::new(), value, create_revision, mod_revision, version: 1, lease: None };
+        RunRecord::decode(&kv, &[])
+    }
+
+    #[test]
+    fn the_stored_format_is_stable_and_can_grow() {
+        let stored = "scheduled_ms=1000\nholder=a=b\nattempt=2\nstarted_ms=1001\nepoch=1\nrevision=7\nended_ms=1500\n\
+                      error=disk full\n";
+        let record = decode(format!("errors=3\n{stored}")).unwrap();
+        assert_eq!((record.status, record.token.to_string()), (RunStatus::Failed, "1.7".to_owned()));
+        assert_eq!(record.encode(), stored);
+        assert_eq!(decode(stored.replace("=1000", "=18446744073709551615")), None);
+        assert_eq!(decode("hello".to_owned()), None);
+    }
+}
