@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use d_engine_proto::ErrorCode;
 use d_engine_proto::v1::Outcome;
+use futures_util::future::BoxFuture;
 
 use crate::engine::{Engine, EngineError};
 
@@ -145,13 +146,21 @@ pub fn arm(point: &str, times: u32, action: &str) -> Result<(), String> {
 /// # Errors
 /// What the call is to be refused with.
 pub(crate) async fn reached(point: &str, method: &str) -> Result<(), EngineError> {
-    let (Some(Prepared { engine, told }), Some(operation)) = (PREPARED.get(), method.strip_prefix("Kv/")) else {
-        return Ok(());
-    };
-    let point = format!("{point}/{operation}");
+    match armed(point, method) {
+        Some(fault) => fault.await,
+        None => Ok(()),
+    }
+}
+
+/// As [`reached`], for code that cannot wait: returns the fault, if the point is armed with one.
+pub(crate) fn armed(point: &str, method: &str) -> Option<BoxFuture<'static, Result<(), EngineError>>> {
+    let Prepared { engine, told } = PREPARED.get()?;
+    let point = format!("{point}/{}", method.strip_prefix("Kv/")?);
     told(&point);
-    let action = fail::eval(&point, |action| action.and_then(|action| action.parse::<Action>().ok()));
-    let Some(Action { step_down, then }) = action.flatten() else { return Ok(()) };
+    Some(Box::pin(act(engine, fail::eval(&point, |action| action?.parse().ok())??)))
+}
+
+async fn act(engine: &Engine, Action { step_down, then }: Action) -> Result<(), EngineError> {
     if step_down {
         step_down_from(engine).await;
     }
@@ -173,22 +182,6 @@ pub(crate) async fn reached(point: &str, method: &str) -> Result<(), EngineError
             Ok(())
         }
     }
-}
-
-/// Passes the points of a write that another member has forwarded.
-///
-/// # Errors
-/// That of the write, or what the call is to be refused with.
-pub(crate) async fn around_write<T>(
-    method: &str,
-    write: impl Future<Output = Result<T, EngineError>>,
-) -> Result<T, EngineError> {
-    reached(RECEIVED, method).await?;
-    reached(BEFORE_PROPOSE, method).await?;
-    let answer = write.await?;
-    reached(AFTER_COMMIT, method).await?;
-    reached(BEFORE_REPLY, method).await?;
-    Ok(answer)
 }
 
 /// Passes the point of a task.

@@ -49,9 +49,11 @@ mod start;
 mod tests;
 mod types;
 
+pub(crate) use crate::feature_level::FeatureLevel;
 pub(crate) use election::publish_new;
 pub use election::{LeaderInfo, Role, Stamp, TransferError};
 pub use failure::{MembershipRefused, Poison, StartError};
+pub(crate) use handle::Unsupported;
 pub use handle::{Consensus, RaftProgress};
 pub use log::{SnapshotError, SnapshotPolicy};
 pub use membership::{ChangeError, MemberChange};
@@ -65,7 +67,6 @@ pub(crate) use requests::{EntryNeeds, Flow, Load, Proposed};
 pub(crate) use roles::{ReportedMember, ReportedMembers};
 pub(crate) use snapshots::{newest_sound, was_restored};
 pub use start::ConsensusConfig;
-pub(crate) use types::Appliers;
 pub use types::{Member, Membership};
 
 pub use crate::config::consensus::{Persistence, Timings};

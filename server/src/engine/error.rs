@@ -11,6 +11,8 @@ use crate::state_machine::kv::KvError;
 use crate::storage::StorageError;
 use crate::watch::WatchError;
 
+const QUOTA_EXCEEDED: &str = "storage quota exceeded";
+
 /// Why a request failed. Each variant determines the error code and the outcome.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum EngineError {
@@ -71,7 +73,7 @@ pub enum EngineError {
     },
     /// The store has reached its quota, and the command would make it larger.
     #[error(
-        "storage quota exceeded: the store has {bytes} bytes, the quota is {max} (store.max_bytes); delete keys or raise the quota"
+        "{QUOTA_EXCEEDED}: the store has {bytes} bytes, the quota is {max} (store.max_bytes); delete keys or raise the quota"
     )]
     StoreFull {
         /// Its size.
@@ -153,6 +155,23 @@ impl From<WatchError> for EngineError {
 }
 
 impl EngineError {
+    /// A bug in d-engine. A write may have been applied.
+    pub(crate) fn internal(cause: &str) -> Self {
+        let message = format!("{cause}; this is a bug in d-engine, please report it");
+        Self::rejected(v1::ErrorDetail::of(ErrorCode::Internal, v1::Outcome::Unknown), message)
+    }
+
+    /// The state machine or the leader has responded with something that does not belong to the request.
+    pub(crate) fn unexpected_reply() -> Self {
+        Self::internal("the response does not match the request")
+    }
+
+    /// Whether this node, or the leader that it asked, rejected a command because of the storage quota.
+    pub(crate) fn is_quota_exceeded(&self) -> bool {
+        matches!(self, Self::StoreFull { .. })
+            || matches!(self, Self::Rejected { code: ErrorCode::ResourceExhausted, message, .. } if message.starts_with(QUOTA_EXCEEDED))
+    }
+
     /// An error that another member sent.
     pub(super) fn rejected(detail: v1::ErrorDetail, message: String) -> Self {
         let status = DetailedStatus { message, detail };
@@ -202,6 +221,7 @@ impl EngineError {
         };
         v1::ErrorDetail {
             backoff_ms: match self {
+                _ if self.is_quota_exceeded() => 0,
                 Self::Overloaded { .. } | Self::Rejected { code: ErrorCode::ResourceExhausted, .. } => 50,
                 Self::Unavailable { .. } => 100,
                 _ => 0,

@@ -10,10 +10,10 @@ use d_engine_proto::{ErrorCode, LeaseId, Revision};
 
 use super::auth::audit::is_denial;
 use super::read::{Reading, read_barrier};
-use super::write::forwarding::appliers_of;
+use super::write::OnFollower;
 use super::{Deadline, Engine, EngineError};
 use crate::config::Profile;
-use crate::consensus::{Appliers, Member};
+use crate::consensus::Member;
 use crate::limits::{ACCEPT_PLANS_PAUSE, CALL_TIMEOUT_DEFAULT, REQUEST_BYTES_MAX};
 use crate::state_machine::kv::{self, KvError, Need, PastStore, ReadPoint, Store};
 use crate::storage::versions::KeyVersion;
@@ -119,11 +119,10 @@ impl Engine {
         plan: v1::Plan,
         deadline: Deadline,
     ) -> Result<(Option<v1::ResponseHeader>, v1::PlanReply), EngineError> {
-        self.check_members(Appliers::KnowPlans).await?;
         let reads_the_past = reads_the_past(&plan);
         let kept = reads_the_past.then(|| plan.clone());
-        let (header, reply) = self.propose_on_leader(Command::Plan(plan), deadline).await?;
-        let Reply::Plan(mut reply) = reply else { return Err(EngineError::Stopped) };
+        let (header, reply) = self.propose(Command::Plan(plan), OnFollower::ForwardAndRetry, deadline).await?;
+        let Reply::Plan(mut reply) = reply else { return Err(EngineError::unexpected_reply()) };
         if let Some(plan) = kept {
             self.read_the_past(&plan, &mut reply, deadline).await.map_err(|error| {
                 // What it wrote stays, and only its answer is missing.
@@ -188,9 +187,8 @@ impl Engine {
         before: Revision,
         deadline: Deadline,
     ) -> Result<Option<v1::ResponseHeader>, EngineError> {
-        self.check_members(Appliers::KnowPlans).await?;
         let forget = v1::Forget { before: before.get(), raise: false };
-        self.propose_on_leader(Command::Forget(forget), deadline).await.map(|(header, _)| header)
+        self.propose(Command::Forget(forget), OnFollower::ForwardAndRetry, deadline).await.map(|(header, _)| header)
     }
 
     /// Every lease that was granted, in the order of their ids.
@@ -221,12 +219,9 @@ impl Engine {
             return;
         }
         while self.consensus().has_formed_cluster() {
-            let accepted = async {
-                self.check_members(Appliers::KnowPlans).await?;
-                let nothing = v1::Forget { before: 0, raise: true };
-                self.propose_on_leader(Command::Forget(nothing), Deadline::now() + CALL_TIMEOUT_DEFAULT).await
-            };
-            if accepted.await.is_ok() {
+            let nothing = Command::Forget(v1::Forget { before: 0, raise: true });
+            if self.propose(nothing, OnFollower::ForwardAndRetry, Deadline::now() + CALL_TIMEOUT_DEFAULT).await.is_ok()
+            {
                 if self.consensus().membership().members.len() > 1 {
                     tracing::info!("requests from etcd clients now need only a quorum of the members");
                 }
@@ -247,15 +242,6 @@ impl Engine {
             max = max.min(REQUEST_BYTES_MAX);
         }
         if bytes > max { Err(EngineError::TooLarge { bytes, max: max as u64 }) } else { Ok(()) }
-    }
-
-    /// Makes sure that every member can apply certain commands. Once one of them has been applied, all members can.
-    pub(super) async fn check_members(&self, needed: Appliers) -> Result<(), EngineError> {
-        if self.inner.kv.with_store(|store| appliers_of(store.state())) >= needed {
-            return Ok(());
-        }
-        let checked = self.inner.consensus.check_that_all_are(needed).await;
-        checked.map_err(|reason| self.unavailable(reason))
     }
 
     /// Answers the selections of past revisions, which the plan left out.

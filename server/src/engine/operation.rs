@@ -22,7 +22,7 @@ use d_engine_proto::v1::operation::Request;
 use d_engine_proto::v1::{self, Outcome};
 use prost::{DecodeError, Message};
 
-use super::write::revision_of;
+use super::write::{OnFollower, revision_of};
 use super::{Deadline, Engine, EngineError, check_size};
 use crate::state_machine::kv::{self, KvError, PastStore, ReadError, ReadPoint, Store, Touches};
 
@@ -72,7 +72,7 @@ macro_rules! operations {
                 ) -> Result<v1::$command_response, EngineError> {
                     match self.run(Request::$command(request), deadline).await? {
                         Reply::$command(response) => Ok(response),
-                        _ => Err(EngineError::Stopped),
+                        _ => Err(EngineError::unexpected_reply()),
                     }
                 }
             )+
@@ -89,7 +89,7 @@ macro_rules! operations {
                 ) -> Result<v1::$query_response, EngineError> {
                     match self.run(Request::$query(request), deadline).await? {
                         Reply::$query(response) => Ok(response),
-                        _ => Err(EngineError::Stopped),
+                        _ => Err(EngineError::unexpected_reply()),
                     }
                 }
             )+
@@ -168,7 +168,7 @@ macro_rules! operations {
                 | Applied::Plan(_)
                 | Applied::Access(_)
                 | Applied::Ticked(_) => {
-                    return Err(EngineError::Stopped);
+                    return Err(EngineError::unexpected_reply());
                 }
             };
             Ok(with_header(reply, header))
@@ -320,7 +320,7 @@ impl Engine {
         #[cfg(feature = "fault-points")]
         crate::faults::reached(crate::faults::RECEIVED, method).await?;
         let reply = match Work::of(request) {
-            Work::Command(command) => self.write(command, deadline).await,
+            Work::Command(command) => self.write(command, OnFollower::Redirect, deadline).await,
             Work::Query(query) => self.read(query, deadline).await,
             // Boxed, so that frequent calls take no memory for what only these need.
             Work::Other(request) => Box::pin(self.permit_and_run(request, deadline)).await,

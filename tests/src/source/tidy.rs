@@ -91,6 +91,7 @@ const HOUSES: [House; 3] = [
             "limits",
             "refusal",
             "work",
+            "feature_level",
             "storage",
             "trace",
             "state_machine",

@@ -35,6 +35,7 @@ use crate::consensus::log::{Log, Raft};
 use crate::consensus::peers::wire::log_id_to_wire;
 use crate::consensus::peers::{LocalIdentity, Peers};
 use crate::consensus::types::Member;
+use crate::feature_level::FeatureLevel;
 use crate::state_machine::are_compatible;
 use crate::storage::{FileAccess, Identity};
 
@@ -98,6 +99,7 @@ impl Bootstrap {
                 .is_some_and(|member| member.incarnation == self.local.incarnation),
             leader_id: leader.map_or(0, |(id, _)| id),
             leader_address: leader.map_or_else(String::new, |(_, member)| member.peer_address.clone()),
+            feature_level: FeatureLevel::LATEST.number(),
             applies_plans: true,
             knows_users: true,
             knows_bcrypt: true,

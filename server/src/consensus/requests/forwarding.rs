@@ -19,7 +19,7 @@ use super::flow::Flow;
 use super::queue::LIGHT_COST_MAX;
 use crate::consensus::election::LeaderInfo;
 use crate::consensus::peers::{ForwardError, Forwarder};
-use crate::consensus::types::Appliers;
+use crate::feature_level::FeatureLevel;
 use crate::limits::PROPOSAL_OVERHEAD_BYTES;
 
 /// Serves a forwarded request within a timeout, and returns the response.
@@ -37,7 +37,7 @@ enum Lane {
 #[derive(Default)]
 pub(crate) struct Forwarding {
     handler: OnceLock<ForwardHandler>,
-    appliers: OnceLock<Box<dyn Fn() -> Appliers + Send + Sync>>,
+    level: OnceLock<Box<dyn Fn() -> FeatureLevel + Send + Sync>>,
     /// The streams to the last leader that was needed, by [`Lane`].
     forwarders: [Mutex<Option<(LeaderInfo, Forwarder)>>; 3],
     /// The cost of each flow's requests that wait for their responses.
@@ -60,9 +60,9 @@ impl fmt::Debug for Forwarding {
 
 impl Forwarding {
     /// See [`Consensus::serve_forwarded`](crate::consensus::Consensus::serve_forwarded).
-    pub(crate) fn serve(&self, handler: ForwardHandler, appliers: impl Fn() -> Appliers + Send + Sync + 'static) {
+    pub(crate) fn serve(&self, handler: ForwardHandler, level: impl Fn() -> FeatureLevel + Send + Sync + 'static) {
         let _ = self.handler.set(handler);
-        let _ = self.appliers.set(Box::new(appliers));
+        let _ = self.level.set(Box::new(level));
     }
 
     pub(crate) fn handler(&self) -> Option<&ForwardHandler> {
@@ -80,9 +80,9 @@ impl Forwarding {
         Outstanding { forwarding: self, flow, cost, lane }
     }
 
-    /// Which nodes can be members, by the commands that were applied.
-    pub(crate) fn appliers(&self) -> Appliers {
-        self.appliers.get().map_or(Appliers::All, |appliers| appliers())
+    /// The cluster's feature level, which a new member must support.
+    pub(crate) fn level(&self) -> FeatureLevel {
+        self.level.get().map_or(FeatureLevel::Base, |level| level())
     }
 }
 
@@ -116,15 +116,16 @@ impl Drop for Outstanding<'_> {
     }
 }
 
-/// What a node can apply.
-pub(crate) fn applied_by(node: &v1::HelloResponse) -> Appliers {
-    match node {
-        v1::HelloResponse { knows_counters: true, .. } => Appliers::KnowCounters,
-        v1::HelloResponse { knows_bcrypt: true, .. } => Appliers::KnowBcrypt,
-        v1::HelloResponse { knows_users: true, .. } => Appliers::KnowUsers,
-        v1::HelloResponse { applies_plans: true, .. } => Appliers::KnowPlans,
-        _ => Appliers::All,
-    }
+/// Whether a node supports a feature level. Versions up to 0.4.0 advertise a flag for each level instead of a number.
+pub(crate) fn supports(node: &v1::HelloResponse, level: FeatureLevel) -> bool {
+    let flagged = match node {
+        v1::HelloResponse { knows_counters: true, .. } => FeatureLevel::Counters,
+        v1::HelloResponse { knows_bcrypt: true, .. } => FeatureLevel::Bcrypt,
+        v1::HelloResponse { knows_users: true, .. } => FeatureLevel::Users,
+        v1::HelloResponse { applies_plans: true, .. } => FeatureLevel::Etcd,
+        _ => FeatureLevel::Base,
+    };
+    level.number() <= node.feature_level.max(flagged.number())
 }
 
 #[cfg(test)]

@@ -9,19 +9,20 @@ use tokio::sync::oneshot;
 
 use super::answer::{Answer, ProposeError};
 use super::gathering::{Shared, Ticket};
-use crate::consensus::types::{Appliers, COMMAND_OVERHEAD_BYTES};
+use crate::consensus::types::COMMAND_OVERHEAD_BYTES;
+use crate::feature_level::FeatureLevel;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, PROPOSAL_OVERHEAD_BYTES};
 
 /// What a command needs of the log entry that carries it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct EntryNeeds {
-    pub(crate) appliers: Appliers,
+    pub(crate) level: FeatureLevel,
     /// That the command is the first one of its entry, so that the whole answer budget is free.
     pub(crate) first_place: bool,
 }
 
 impl EntryNeeds {
-    pub(crate) const NOTHING: Self = Self { appliers: Appliers::All, first_place: false };
+    pub(crate) const NOTHING: Self = Self { level: FeatureLevel::Base, first_place: false };
 }
 
 /// What pending commands take of the node.

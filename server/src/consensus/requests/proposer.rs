@@ -20,7 +20,8 @@ use super::queue::{Queue, Receipt};
 use crate::consensus::election::{LeaderInfo, Leadership, Role};
 use crate::consensus::failure::Poison;
 use crate::consensus::log::Raft;
-use crate::consensus::types::{Appliers, Batch, Callback, WriteResult};
+use crate::consensus::types::{Batch, Callback, WriteResult};
+use crate::feature_level::FeatureLevel;
 use crate::limits::COMMAND_BYTES_MAX;
 use crate::metrics::Metrics;
 use crate::state_machine::{StateMachine, StoreTime};
@@ -237,8 +238,8 @@ impl Batcher {
             commands.extend(proposal.commands.iter().map(|command| &command.encoded));
         }
         self.metrics.batch(commands.len());
-        let appliers = proposals.iter().map(|proposal| proposal.needs.appliers).max().unwrap_or(Appliers::All);
-        let encoded = Batch::encode_for(appliers, store_time, commands.into_iter());
+        let level = proposals.iter().map(|proposal| proposal.needs.level).max().unwrap_or(FeatureLevel::Base);
+        let encoded = Batch::encode_for(level, store_time, commands.into_iter());
         self.shared.state.lock().unapplied.insert(in_flight.number, encoded.clone());
         let committed = proposals.iter_mut().filter_map(|proposal| proposal.committed.take()).collect();
         let answer_all = move |result: WriteResult| {

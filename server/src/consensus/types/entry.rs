@@ -6,9 +6,7 @@
 //! kind 0     blank       body is empty
 //! kind 1     commands    body = store_time_nanoseconds:u64 count:u32 (length:u32 command)*
 //! kind 2     membership  body = a protobuf StoredMembership
-//! kind 3     commands    as kind 1, with some that the first release would skip, and must not
-//! kind 4     commands    as kind 1, with some that only members which know users apply
-//! kind 5     commands    as kind 1, with some that only members which know counters apply
+//! kind 3...  commands    as kind 1, with some of a higher feature level: see `feature_level`
 //! ```
 //! Numbers are little-endian. The encoding is stored on disk: a change takes a new kind.
 
@@ -21,15 +19,12 @@ use prost::Message;
 
 use super::member::Member;
 use super::raft::{Entry, Payload, RaftMembership, from_position, to_position};
+use crate::feature_level::FeatureLevel;
 use crate::state_machine::{EntryContent, StoreTime};
 use crate::storage::LogRecord;
 
 const KIND_BLANK: u8 = 0;
-const KIND_COMMANDS: u8 = 1;
 const KIND_MEMBERSHIP: u8 = 2;
-const KIND_NEWER_COMMANDS: u8 = 3;
-const KIND_COMMANDS_WITH_USERS: u8 = 4;
-const KIND_COMMANDS_WITH_COUNTERS: u8 = 5;
 const COMMANDS_HEADER_BYTES: usize = 1 + 8 + 4;
 /// What a command adds to a batch besides its own bytes.
 pub(crate) const COMMAND_OVERHEAD_BYTES: usize = 4;
@@ -45,21 +40,6 @@ pub(crate) enum DecodeError {
     Membership(String),
 }
 
-/// Which members can apply the commands of an entry. The others must refuse it, and stop: if they skipped a command,
-/// their state would differ.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Appliers {
-    All,
-    /// Those that are newer than the first release.
-    KnowPlans,
-    /// Those that know users.
-    KnowUsers,
-    /// Those that can also verify standard bcrypt hashes. No entry needs that, but logins do.
-    KnowBcrypt,
-    /// Those that can also apply increments.
-    KnowCounters,
-}
-
 /// A batch of commands, encoded once.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Batch(Bytes);
@@ -70,32 +50,18 @@ impl Batch {
         store_time: StoreTime,
         commands: impl ExactSizeIterator<Item = &'a Bytes> + Clone,
     ) -> Self {
-        Self::encode_as(KIND_COMMANDS, store_time, commands)
+        Self::encode_for(FeatureLevel::Base, store_time, commands)
     }
 
-    /// As [`encode`](Self::encode), with commands that some older versions would skip: they refuse the entry.
+    /// As [`encode`](Self::encode), as an entry that members below `level` reject.
     pub(crate) fn encode_for<'a>(
-        appliers: Appliers,
-        store_time: StoreTime,
-        commands: impl ExactSizeIterator<Item = &'a Bytes> + Clone,
-    ) -> Self {
-        let kind = match appliers {
-            Appliers::All => KIND_COMMANDS,
-            Appliers::KnowPlans => KIND_NEWER_COMMANDS,
-            Appliers::KnowUsers | Appliers::KnowBcrypt => KIND_COMMANDS_WITH_USERS,
-            Appliers::KnowCounters => KIND_COMMANDS_WITH_COUNTERS,
-        };
-        Self::encode_as(kind, store_time, commands)
-    }
-
-    fn encode_as<'a>(
-        kind: u8,
+        level: FeatureLevel,
         store_time: StoreTime,
         commands: impl ExactSizeIterator<Item = &'a Bytes> + Clone,
     ) -> Self {
         let bytes: usize = commands.clone().map(|command| COMMAND_OVERHEAD_BYTES + command.len()).sum();
         let mut buffer = BytesMut::with_capacity(COMMANDS_HEADER_BYTES + bytes);
-        buffer.put_u8(kind);
+        buffer.put_u8(level.feature().entry_kind);
         buffer.put_u64_le(u64::try_from(store_time.0.as_nanos()).unwrap_or(u64::MAX));
         // Lengths fit: a batch is capped far below 4 GiB.
         buffer.put_u32_le(u32::try_from(commands.len()).unwrap_or(u32::MAX));
@@ -176,7 +142,7 @@ pub(crate) fn decode(record: LogRecord) -> Result<Entry, DecodeError> {
     let payload = match record.payload.first() {
         None => return Err(DecodeError::Truncated),
         Some(&KIND_BLANK) => Payload::Blank,
-        Some(&(KIND_COMMANDS | KIND_NEWER_COMMANDS | KIND_COMMANDS_WITH_USERS | KIND_COMMANDS_WITH_COUNTERS)) => {
+        Some(&kind) if FeatureLevel::ALL.iter().any(|level| level.feature().entry_kind == kind) => {
             Payload::Normal(Batch(record.payload))
         }
         Some(&KIND_MEMBERSHIP) => Payload::Membership(decode_membership(&record.payload.slice(1..))?),
@@ -262,8 +228,8 @@ mod tests {
     fn newer_commands_have_an_entry_kind_that_older_versions_refuse() {
         let commands = [Bytes::from_static(b"one")];
         // The kinds of the first release end at 2, those of the second at 3.
-        for (appliers, kind) in [(Appliers::KnowPlans, 3), (Appliers::KnowUsers, 4), (Appliers::KnowCounters, 5)] {
-            let payload = Payload::Normal(Batch::encode_for(appliers, StoreTime::default(), commands.iter()));
+        for (level, kind) in [(FeatureLevel::Etcd, 3), (FeatureLevel::Users, 4), (FeatureLevel::Counters, 5)] {
+            let payload = Payload::Normal(Batch::encode_for(level, StoreTime::default(), commands.iter()));
             let entry = Entry { log_id: from_position(position()), payload };
             let record = encode(&entry);
             assert_eq!(record.payload[0], kind);

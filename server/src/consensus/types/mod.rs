@@ -7,7 +7,7 @@ mod raft;
 mod runtime;
 mod server_state;
 
-pub(crate) use entry::{Appliers, Batch, COMMAND_OVERHEAD_BYTES};
+pub(crate) use entry::{Batch, COMMAND_OVERHEAD_BYTES};
 pub(crate) use joint_consensus::change_membership;
 pub use member::{Member, Membership};
 pub(crate) use raft::{

@@ -26,6 +26,7 @@ use d_engine_proto::{LogIndex, NodeId, Term};
 use parking_lot::Mutex;
 
 use crate::consensus::{Consensus, StartError, StateHash};
+use crate::engine::write::OnFollower;
 use crate::engine::{Deadline, Engine, EngineError, Inner, deadline_exceeded};
 use crate::limits::{CHECK_PATIENCE, CHECK_TIMEOUT};
 use crate::metrics::{CheckOutcome, Metrics};
@@ -77,7 +78,7 @@ impl Engine {
             .map_err(|_| deadline_exceeded("another consistency check to finish"))?;
         let consensus = &self.inner.consensus;
         let (term, members) = (consensus.term(), consensus.membership());
-        let (header, _) = self.propose(Command::StateCheck(v1::StateCheck {}), deadline).await?;
+        let (header, _) = self.propose(Command::StateCheck(v1::StateCheck {}), OnFollower::Redirect, deadline).await?;
         let index = self.inner.kv.with_store(Store::checked).unwrap_or(LogIndex(0));
         let patience = CHECK_PATIENCE.min(deadline.saturating_duration_since(Deadline::now()));
         let hashes = consensus.state_hashes(index, patience).await;

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use d_engine_proto::v1::{self, command::Command, command_reply::Reply, compact_request::Target, operation::Request};
 
-use crate::consensus::Appliers;
-use crate::engine::write::revision_of;
+use crate::engine::write::OnFollower;
 use crate::engine::{Deadline, Engine, EngineError};
 
 impl Engine {
@@ -19,41 +18,30 @@ impl Engine {
         request: v1::CompactRequest,
         deadline: Deadline,
     ) -> Result<v1::CompactResponse, EngineError> {
-        let event = self.audited_request(&Request::Compact(request));
-        let compacted = self.compact_unaudited(request, deadline).await;
-        self.write_event(event, compacted.as_ref().map(|response| revision_of(response.header.as_ref())));
-        compacted
+        let command = self.compaction(request);
+        let Ok(Some(command)) = command else {
+            let revision = self.revision();
+            self.write_event(self.audited_request(&Request::Compact(request)), command.as_ref().map(|_| revision));
+            let compacted_revision = self.compacted().get();
+            return command.map(|_| v1::CompactResponse { header: self.header(revision), compacted_revision });
+        };
+        match self.propose(command, OnFollower::Redirect, deadline).await? {
+            (header, Reply::Compact(response)) => Ok(v1::CompactResponse { header, ..response }),
+            _ => Err(EngineError::unexpected_reply()),
+        }
     }
 
-    async fn compact_unaudited(
-        &self,
-        request: v1::CompactRequest,
-        deadline: Deadline,
-    ) -> Result<v1::CompactResponse, EngineError> {
-        let command = match request.target.ok_or(EngineError::NoTarget)? {
-            Target::Revision(revision) => {
-                Command::Compact(v1::CompactRequest { target: Some(Target::Revision(revision)) })
-            }
-            Target::RaiseTo(revision) => {
-                self.check_members(Appliers::KnowPlans).await?;
-                Command::Forget(v1::Forget { before: revision, raise: true })
-            }
+    /// The command for a request; `None`: there is nothing to compact.
+    fn compaction(&self, request: v1::CompactRequest) -> Result<Option<Command>, EngineError> {
+        let before = |revision| Command::Compact(v1::CompactRequest { target: Some(Target::Revision(revision)) });
+        Ok(match request.target.ok_or(EngineError::NoTarget)? {
+            Target::Revision(revision) => Some(before(revision)),
+            Target::RaiseTo(revision) => Some(Command::Forget(v1::Forget { before: revision, raise: true })),
             Target::OlderThanMs(age) => {
                 let now = self.inner.consensus.store_time().ok_or_else(|| self.not_leading())?;
                 let kept = self.inner.revision_times.revision_before(now, Duration::from_millis(age));
-                let compacted = self.compacted();
-                match kept.filter(|kept| *kept > compacted) {
-                    Some(kept) => Command::Compact(v1::CompactRequest { target: Some(Target::Revision(kept.get())) }),
-                    None => {
-                        let header = self.header(self.revision());
-                        return Ok(v1::CompactResponse { header, compacted_revision: compacted.get() });
-                    }
-                }
+                kept.filter(|kept| *kept > self.compacted()).map(|kept| before(kept.get()))
             }
-        };
-        match self.propose_unaudited(command, deadline).await? {
-            (header, Reply::Compact(response)) => Ok(v1::CompactResponse { header, ..response }),
-            _ => Err(EngineError::Stopped),
-        }
+        })
     }
 }

@@ -106,7 +106,7 @@ impl Engine {
         let is_own = matches!(command, Command::Tick(_) | Command::StateCheck(_) | Command::LeaseRenewals(_));
         // `accept_plans` proposes this in a new cluster. It compacts nothing, and no client has requested it.
         let accepts_plans = matches!(command, Command::Forget(forget) if forget.raise && forget.before == 0);
-        if is_own || accepts_plans {
+        if is_own || accepts_plans && self.caller.is_none() {
             return None;
         }
         let scope = if matches!(command, Command::Access(_)) { AuditScope::Changes } else { AuditScope::Writes };

@@ -15,11 +15,9 @@ use std::future::ready;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
 use d_engine_proto::LeaseId;
 use d_engine_proto::v1::command::Command;
 use d_engine_proto::v1::{self, AccessMode, operation::Request};
-use prost::Message;
 
 use super::caller::Caller;
 use crate::clock::unix_time;
@@ -185,7 +183,9 @@ impl Engine {
     pub(in crate::engine) fn permit_command(&self, proposal: &mut v1::Command) -> Result<(), EngineError> {
         if self.inner.kv.has_users() || self.has_file() {
             self.inner.kv.with_store(|store| {
-                proposal.author = self.author_of(store, proposal.command.as_ref().ok_or(EngineError::Stopped)?)?.0;
+                if let Some(command) = &proposal.command {
+                    proposal.author = self.author_of(store, command)?.0;
+                }
                 self.permit_session(store, proposal)
             })?;
         }
@@ -211,13 +211,11 @@ impl Engine {
     }
 
     /// Checks the author of a command that another member has forwarded, as it will be checked when it is applied.
-    pub(in crate::engine) fn permit_forwarded_command(&self, encoded: &Bytes) -> Result<(), EngineError> {
+    pub(in crate::engine) fn permit_forwarded_command(&self, command: &v1::Command) -> Result<(), EngineError> {
         if !self.inner.kv.has_users() {
             return Ok(());
         }
-        // What cannot be decoded is rejected when it is applied.
-        let Ok(command) = v1::Command::decode(encoded.clone()) else { return Ok(()) };
-        Ok(self.inner.kv.with_store(|store| store.check_author(Author::from(&command), command.command.as_ref()))?)
+        Ok(self.inner.kv.with_store(|store| store.check_author(Author::from(command), command.command.as_ref()))?)
     }
 
     /// Checks an operation that another member is to do.

@@ -55,9 +55,11 @@ impl Engine {
     pub(in crate::engine) async fn check_roles_apply(
         &self,
         author: Author,
+        names_caller: bool,
         deadline: Deadline,
     ) -> Result<(), EngineError> {
-        let is_outdated = || author.is_user() && !self.inner.kv.has_users();
+        // An older member, which does not name its caller, would pass this denial on to its client.
+        let is_outdated = || names_caller && author.is_user() && !self.inner.kv.has_users();
         if is_outdated() {
             // A follower may apply `auth enable` before its leader does.
             Box::pin(self.catch_up(deadline)).await?;

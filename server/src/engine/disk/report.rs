@@ -2,14 +2,12 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use d_engine_proto::NodeId;
 use d_engine_proto::v1::{self, DiskReport, forwarded_answer::Answer, forwarded_call::Call};
 use prost::Message;
 
 use super::Disks;
 use crate::clock::Moment;
-use crate::engine::EngineError;
 
 /// How long a follower waits for the leader's response.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -41,15 +39,6 @@ impl Disks {
             Some(Answer::FullDisks(full)) => full.nodes,
             _ => Vec::new(),
         }
-    }
-
-    /// As [`admit`](Self::admit), for a forwarded command: a follower knows only its own disk.
-    pub(in crate::engine) fn admit_encoded(&self, command: &Bytes) -> Result<(), EngineError> {
-        if !self.is_tight() {
-            return Ok(());
-        }
-        let command = v1::Command::decode(command.clone()).unwrap_or_default().command;
-        command.map_or(Ok(()), |command| self.admit(&command))
     }
 
     /// Records the report of a follower.

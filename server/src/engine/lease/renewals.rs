@@ -4,7 +4,7 @@
 //! Like the proposer, this never waits for more to arrive: an idle node proposes a renewal at once, a busy one gathers
 //! what arrives while earlier commands are in flight.
 
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -14,6 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
 
 use crate::consensus::{Poison, ProposeError, Proposed};
+use crate::engine::write::admission::Source;
 use crate::engine::{Deadline, Engine, EngineError, Inner, undecided};
 use crate::limits::{CALL_TIMEOUT_DEFAULT, RENEWALS_IN_FLIGHT_MAX, RENEWALS_PER_COMMAND_MAX, RENEWALS_WAITING_MAX};
 use crate::metrics::Metrics;
@@ -104,8 +105,9 @@ impl Engine {
         let command = Command::LeaseRenewals(v1::LeaseRenewals { leases, kept: true });
         let mut waiting: Vec<_> = renewals.into_iter().map(|renewal| (renewal.leases, Some(renewal.answer))).collect();
         let renewed = async {
-            let command = self.prepare(command, None, &mut BytesMut::new())?;
-            let Proposed { committed, mut answer } = self.inner.consensus.propose_for_leases(command);
+            let source =
+                Source::Caller { forwards: false, trace: None, audit: &OnceLock::new(), buffer: &mut BytesMut::new() };
+            let Proposed { committed, mut answer } = self.propose_renewals(self.admit(command.into(), source)?);
             let is_committed = committed.await.is_ok();
             if let Some(hand_over) = hand_over.filter(|_| is_committed) {
                 keeper.end_hand_over(hand_over);
@@ -129,7 +131,7 @@ impl Engine {
             let reply = applied.unwrap_or(Err(ProposeError::Stopped)).map_err(|error| self.explain_propose(error))?;
             match self.read_reply(reply)? {
                 (_, Reply::LeaseRenewed(renewed)) => Ok(renewed.ttl_ms),
-                _ => Err(EngineError::Stopped),
+                _ => Err(EngineError::unexpected_reply()),
             }
         };
         let renewed = tokio::time::timeout(CALL_TIMEOUT_DEFAULT, renewed).await;

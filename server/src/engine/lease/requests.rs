@@ -84,7 +84,7 @@ impl Engine {
         let (engine, denials, deadline) = (&self, &denials, Deadline::now() + CALL_TIMEOUT_DEFAULT);
         let alone = |lease| async move {
             match engine.audit(KEEP_ALIVE, engine.renew(vec![lease], deadline).await) {
-                Ok(mut renewed) => renewed.pop().ok_or(EngineError::Stopped),
+                Ok(mut renewed) => renewed.pop().ok_or_else(EngineError::unexpected_reply),
                 Err(error) if denials.ends_stream(engine, &error).await => Err(error),
                 Err(_) => Ok(v1::LeaseRenewResponse { header: engine.header(engine.revision()), lease, ttl_ms: 0 }),
             }
@@ -137,7 +137,7 @@ impl Engine {
 
     async fn renew_alone(self, lease: u64, deadline: Deadline) -> (u64, Result<u64, EngineError>) {
         let ttls_ms = self.renew_anywhere(vec![lease], deadline).await;
-        (lease, ttls_ms.and_then(|ttls_ms| ttls_ms.first().copied().ok_or(EngineError::Stopped)))
+        (lease, ttls_ms.and_then(|ttls_ms| ttls_ms.first().copied().ok_or_else(EngineError::unexpected_reply)))
     }
 
     async fn next_batch<Answers>(&self, answers: &mut Pin<Box<Answers>>) -> Option<Batch>

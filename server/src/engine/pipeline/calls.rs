@@ -5,10 +5,10 @@
 //! session number if the outcome is unknown, so it is applied once whichever way it takes.
 
 use d_engine_proto::LeaseId;
-use d_engine_proto::v1::{self, Consistency, answer::Reply, operation::Request};
+use d_engine_proto::v1::{self, Consistency, answer::Reply, command::Command, operation::Request};
 
 use crate::engine::operation::{Query, Work, header_of, is_read, with_header};
-use crate::engine::write::revision_of;
+use crate::engine::write::{OnFollower, revision_of};
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::state_machine::kv::KvError;
 
@@ -16,6 +16,8 @@ use crate::state_machine::kv::KvError;
 pub(super) enum Call {
     /// A read of the history.
     Past(Query),
+    /// A write whose admission has to wait for other members.
+    Write(Command),
     /// Whatever is rare.
     Rare(Request),
     /// To be done by the leader.
@@ -27,14 +29,14 @@ impl Call {
     pub(super) fn to_leader(engine: &Engine, request: &Request) -> Option<Self> {
         let by_lease =
             |options: v1::ReadOptions| matches!(engine.policy(options.consistency()), Ok(Consistency::Lease));
-        let needs_leader = match work_of(request.clone()) {
+        let needs_leader = match Work::of(request.clone()) {
             Work::Command(_) => true,
             Work::Query(query) => by_lease(query.options()),
             Work::Other(Request::LeaseTimeToLive(request)) => by_lease(request.read.unwrap_or_default()),
             Work::Other(Request::LeaseList(request)) => by_lease(request.read.unwrap_or_default()),
             // This member hashes the password, and forwards the command.
             Work::Other(Request::ChangeAccess(_)) => false,
-            Work::Other(request) => !Self::Rare(request).is_read(),
+            Work::Other(request) => !is_read(&request),
         };
         needs_leader.then(|| Self::Forwarded(request.clone()))
     }
@@ -43,11 +45,8 @@ impl Call {
     pub(super) fn is_read(&self) -> bool {
         match self {
             Self::Past(_) => true,
-            // A test that silences an operation has to be able to end it.
-            #[cfg(feature = "fault-points")]
-            Self::Rare(request) if has_fault_points(request) => true,
             Self::Rare(request) => is_read(request),
-            Self::Forwarded(_) => false,
+            Self::Write(_) | Self::Forwarded(_) => false,
         }
     }
 
@@ -55,6 +54,7 @@ impl Call {
     pub(super) async fn run(self, engine: Engine, deadline: Deadline) -> Result<Reply, EngineError> {
         match self {
             Self::Past(query) => engine.read_unaudited(query, deadline).await,
+            Self::Write(command) => engine.write(command, OnFollower::Redirect, deadline).await,
             Self::Rare(request) => engine.run(request, deadline).await,
             Self::Forwarded(request) => forward(&engine, request, deadline).await,
         }
@@ -64,7 +64,7 @@ impl Call {
 /// Has the leader do an operation. Members of the last release can be asked to do commands and renewals.
 async fn forward(engine: &Engine, request: Request, deadline: Deadline) -> Result<Reply, EngineError> {
     match Work::of(request.clone()) {
-        Work::Command(command) => engine.write_on_leader(command, deadline).await,
+        Work::Command(command) => engine.write(command, OnFollower::Forward, deadline).await,
         Work::Other(Request::LeaseRenew(v1::LeaseRenewRequest { lease })) => {
             match engine.audit("Lease/Renew", engine.renew_on_leader(lease, deadline).await)? {
                 0 => Err(KvError::LeaseNotFound { lease: LeaseId(lease) }.into()),
@@ -84,19 +84,4 @@ async fn forward(engine: &Engine, request: Request, deadline: Deadline) -> Resul
             Ok(with_header(reply, own))
         }
     }
-}
-
-/// What an operation is to a pipeline.
-pub(super) fn work_of(request: Request) -> Work {
-    #[cfg(feature = "fault-points")]
-    if has_fault_points(&request) {
-        return Work::Other(request);
-    }
-    Work::of(request)
-}
-
-/// Whether an operation passes the fault points of `faults`, as a unary one does.
-#[cfg(feature = "fault-points")]
-fn has_fault_points(request: &Request) -> bool {
-    crate::faults::is_prepared() && crate::engine::operation::method_of(request).starts_with("Kv/")
 }

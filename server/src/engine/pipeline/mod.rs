@@ -14,8 +14,24 @@
 //!
 //! Nothing here blocks or spawns: the owner polls the pipeline.
 
+/// Passes a fault point, and continues with a closure that gets the pipeline and the origin. Without the feature
+/// `fault-points`, only the closure's body remains.
+macro_rules! pass {
+    ($pipeline:expr, $point:ident, $id:expr, $from:expr, |$this:ident, $origin:ident| $resume:expr) => {{
+        #[cfg(feature = "fault-points")]
+        $pipeline.pass(crate::faults::$point, $id, $from, move |$this, $origin| $resume);
+        #[cfg(not(feature = "fault-points"))]
+        {
+            let ($origin, $this) = ($from, &mut *$pipeline);
+            $resume;
+        }
+    }};
+}
+
 mod answers;
 mod calls;
+#[cfg(feature = "fault-points")]
+mod fault_points;
 mod reads;
 mod table;
 mod timer;
@@ -26,7 +42,7 @@ use std::mem;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use d_engine_proto::v1::answer::Reply;
 use d_engine_proto::v1::{self, Outcome};
 use d_engine_proto::{ErrorCode, Revision};
@@ -36,13 +52,14 @@ use futures_util::{FutureExt, StreamExt};
 use tracing::Instrument;
 
 use super::operation::{Query, Work, header_of, method_of};
-use super::write::{counters, revision_of, uncommitted};
+use super::write::admission::Admitted;
+use super::write::{revision_of, uncommitted};
 use super::{CONFIRMATION, Deadline, Engine, EngineError, TURN, deadline_exceeded};
-use crate::consensus::{Answer as Applied, Appliers, EntryNeeds, Gathering, Role, Ticket};
+use crate::consensus::{Answer as Applied, Gathering, Role, Ticket};
 use crate::limits::PIPELINE_CALLS_MAX;
 pub(crate) use answers::{Answered, ENVELOPE_BYTES, Message};
 use answers::{Answers, Found};
-use calls::{Call, work_of};
+use calls::Call;
 use reads::Reads;
 use table::{Flight, Origin, Stage, Table};
 use timer::Timer;
@@ -76,9 +93,7 @@ pub(crate) struct Pipeline {
     /// When the message at hand arrived.
     now: Deadline,
     /// Writes to be proposed, in the order of their serials.
-    writes: VecDeque<(Ticket, Bytes)>,
-    /// What the log entries of its writes need. It is never lowered: by then, every member has what it takes.
-    needs: EntryNeeds,
+    writes: Vec<(Ticket, Admitted)>,
     /// Memory for encoded commands, which are split off: always empty.
     buffer: BytesMut,
     held_writes: Option<HeldWrites>,
@@ -90,6 +105,8 @@ pub(crate) struct Pipeline {
     calls_max: usize,
     timer: Timer,
     answers: Answers,
+    #[cfg(feature = "fault-points")]
+    paused: fault_points::Paused,
 }
 
 type Answering = BoxFuture<'static, (Ticket, Result<Reply, EngineError>)>;
@@ -102,8 +119,7 @@ impl Pipeline {
             engine,
             table: Table::default(),
             now,
-            writes: VecDeque::new(),
-            needs: EntryNeeds::NOTHING,
+            writes: Vec::new(),
             buffer: BytesMut::new(),
             held_writes: None,
             gathering: Gathering::default(),
@@ -113,6 +129,8 @@ impl Pipeline {
             calls_max: PIPELINE_CALLS_MAX,
             timer: Timer::new(now),
             answers: Answers::default(),
+            #[cfg(feature = "fault-points")]
+            paused: fault_points::Paused::new(),
         }
     }
 
@@ -173,24 +191,11 @@ impl Pipeline {
             self.wait_for_call(id, origin, call, bytes, deadline);
             return Ok(());
         }
-        if matches!(request, v1::operation::Request::LeaseRevoke(_)) && self.engine.has_file() {
-            // The keys of the lease have to be known first.
-            self.wait_for_call(id, origin, Call::Rare(request), bytes, deadline);
-            return Ok(());
-        }
-        if counters::increments(&request) && self.needs.appliers < Appliers::KnowCounters {
-            if !self.engine.has_counters() {
-                // The versions of the members have to be checked first.
-                self.wait_for_call(id, origin, Call::Rare(request), bytes, deadline);
-                return Ok(());
-            }
-            self.needs.appliers = Appliers::KnowCounters;
-        }
-        match work_of(request) {
-            Work::Command(command) => self.begin_write(id, origin, command, bytes, deadline),
-            Work::Query(query) => self.begin_read(id, origin, query, bytes, deadline),
-            Work::Other(request) => self.wait_for_call(id, origin, Call::Rare(request), bytes, deadline),
-        }
+        pass!(self, RECEIVED, id, origin, |this, origin| match Work::of(request) {
+            Work::Command(command) => this.begin_write(id, origin, command, bytes, deadline),
+            Work::Query(query) => this.begin_read(id, origin, query, bytes, deadline),
+            Work::Other(request) => this.wait_for_call(id, origin, Call::Rare(request), bytes, deadline),
+        });
         Ok(())
     }
 
@@ -205,19 +210,20 @@ impl Pipeline {
         bytes: usize,
         timeout: Duration,
     ) -> Result<(), Misuse> {
-        #[cfg(feature = "fault-points")]
-        if crate::faults::is_prepared() {
-            let request = Some(v1::operation::Request::Get(request));
-            return self.begin(v1::Operation { id, request, ..v1::Operation::default() }, bytes, timeout);
-        }
         if id == 0 {
             return Err(Misuse::NoId);
         }
         if self.table.contains(id) {
             return Err(Misuse::InFlight { id });
         }
-        let origin = Origin::new("Kv/Get", self.now, None);
-        self.begin_read(id, origin, Query::Get(request), bytes, self.now + timeout);
+        let (origin, deadline) = (Origin::new("Kv/Get", self.now, None), self.now + timeout);
+        pass!(self, RECEIVED, id, origin, |this, origin| this.begin_read(
+            id,
+            origin,
+            Query::Get(request),
+            bytes,
+            deadline
+        ));
         Ok(())
     }
 
@@ -298,6 +304,10 @@ impl Pipeline {
             self.reads.poll_behind(context);
             self.read();
             self.poll_calls(context);
+            #[cfg(feature = "fault-points")]
+            if self.poll_paused(context) {
+                continue;
+            }
             let has_more = self.poll_deadlines(context);
             // Operations that ended may have made room for others, which have to be polled too.
             if !has_more && !self.reads.can_start_round() && (self.writes.is_empty() || self.held_writes.is_some()) {
@@ -402,7 +412,7 @@ impl Pipeline {
         }
         if self.is_idle() {
             // Gives back the memory of a burst: the timer fires once more after the last operation.
-            (self.applied, self.waiting) = Default::default();
+            (self.writes, self.applied, self.waiting) = Default::default();
             self.gathering.shrink();
             self.reads.shrink();
         }
@@ -411,7 +421,7 @@ impl Pipeline {
     /// Answers an operation, if it is still in flight.
     fn finish(&mut self, ticket: Ticket, result: Result<Reply, EngineError>) {
         if let Some(flight) = self.table.remove_held(ticket) {
-            self.push(ticket.id, flight.origin, result);
+            pass!(self, BEFORE_REPLY, ticket.id, flight.origin, |this, origin| this.push(ticket.id, origin, result));
         }
     }
 
@@ -427,10 +437,10 @@ impl Pipeline {
         if let Some(event) = origin.take_event() {
             self.engine.write_event(Some(event), result.as_ref().map(|_| self.engine.revision()));
         }
-        match result {
-            Ok(found) => self.answers.found(id, origin, &found),
-            Err(error) => self.answers.reply(id, origin, &error_reply(&error)),
-        }
+        pass!(self, BEFORE_REPLY, id, origin, |this, origin| match result {
+            Ok(found) => this.answers.found(id, origin, &found),
+            Err(error) => this.answers.reply(id, origin, &error_reply(&error)),
+        });
     }
 }
 

@@ -1,7 +1,7 @@
 //! Writes of a pipeline. Those that have begun are proposed together, and answered once their log entry is applied.
 
-use std::collections::VecDeque;
 use std::mem;
+use std::sync::OnceLock;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -11,8 +11,10 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
 use super::Pipeline;
+use super::calls::Call;
 use super::table::{Flight, Origin, Stage};
 use crate::consensus::{ProposeError, Ticket};
+use crate::engine::write::admission::{Admitted, Source};
 use crate::engine::{Deadline, EngineError, TURN, deadline_exceeded, operation};
 use crate::state_machine::kv::{Touch, touches_any};
 
@@ -21,36 +23,37 @@ const BUFFER_BYTES: usize = 8 << 10;
 
 /// Writes that wait until everything due has expired.
 pub(super) struct HeldWrites {
-    writes: VecDeque<(Ticket, Bytes)>,
+    writes: Vec<(Ticket, Admitted)>,
     expired: BoxFuture<'static, Result<(), EngineError>>,
 }
 
 impl Pipeline {
-    /// Checks and encodes a write, for the next time that the pipeline proposes.
-    pub(super) fn begin_write(
-        &mut self,
-        id: u64,
-        mut origin: Origin,
-        command: Command,
-        bytes: usize,
-        deadline: Deadline,
-    ) {
+    /// Admits a write, for the next time that the pipeline proposes.
+    pub(super) fn begin_write(&mut self, id: u64, origin: Origin, command: Command, bytes: usize, deadline: Deadline) {
+        if self.engine.must_wait(&command) {
+            return self.wait_for_call(id, origin, Call::Write(command), bytes, deadline);
+        }
         if self.buffer.capacity() == 0 {
             self.buffer.reserve(BUFFER_BYTES);
         }
         // An increment reads its key, but returns only a number.
-        let returns_values =
-            !matches!(command, Command::Increment(_)) && touches_any(&command, |touch| matches!(touch, Touch::Read(_)));
-        if let Some(event) = self.engine.audited_command(&command) {
+        let returns_values = !matches!(command, Command::Increment(_))
+            && touches_any(&command, |touch| match touch {
+                Touch::Read(_) => true,
+                Touch::Put { .. } | Touch::Increment { .. } | Touch::Delete(_) => false,
+            });
+        let ((mut origin, trace), audit) = (origin.proposing(), OnceLock::new());
+        let source = Source::Caller { forwards: false, trace, audit: &audit, buffer: &mut self.buffer };
+        let admitted = self.engine.admit(command.into(), source);
+        if let Some(event) = audit.into_inner() {
             origin.keep_event(event);
         }
-        let (origin, trace) = origin.proposing();
-        match self.engine.prepare(command, trace, &mut self.buffer) {
-            Ok(command) => {
+        match admitted {
+            Ok(write) => pass!(self, BEFORE_PROPOSE, id, origin, |this, origin| {
                 let flight = Flight { returns_values, ..Flight::new(deadline, origin, bytes, Stage::Write) };
-                let ticket = self.insert(id, flight);
-                self.writes.push_back((ticket, command));
-            }
+                let ticket = this.insert(id, flight);
+                this.writes.push((ticket, write));
+            }),
             Err(error) => self.push(id, origin, Err(error)),
         }
     }
@@ -60,19 +63,18 @@ impl Pipeline {
         if self.writes.is_empty() || self.held_writes.is_some() {
             return;
         }
-        let mut writes = mem::take(&mut self.writes);
         let now = Deadline::now();
         // Rare: most operations have seconds left.
         if self.timer.earliest.is_some_and(|earliest| earliest <= now) {
             let in_time = |ticket: Ticket| self.table.find(ticket).is_some_and(|flight| flight.deadline > now);
-            let (rest, due): (VecDeque<_>, VecDeque<_>) = writes.into_iter().partition(|(ticket, _)| in_time(*ticket));
-            writes = rest;
+            let due: Vec<_> = self.writes.extract_if(.., |(ticket, _)| !in_time(*ticket)).collect();
             due.into_iter().for_each(|(ticket, _)| self.finish(ticket, Err(deadline_exceeded(TURN))));
         }
         if self.engine.due_now().is_none() {
-            self.engine.consensus().propose_all_in(self.engine.flow(), writes, self.needs, &self.gathering);
+            self.engine.propose_all(self.writes.drain(..), &self.gathering);
             return;
         }
+        let writes = mem::take(&mut self.writes);
         let deadlines = writes.iter().filter_map(|(ticket, _)| Some(self.table.get(ticket.id)?.deadline));
         let (engine, latest) = (self.engine.clone(), deadlines.max().unwrap_or(now));
         let expired = Box::pin(async move { engine.wait_for_expiry_now(latest).await });
@@ -87,7 +89,7 @@ impl Pipeline {
             match expired {
                 Ok(()) => {
                     writes.retain(|(ticket, _)| self.table.holds(*ticket));
-                    self.engine.consensus().propose_all_in(self.engine.flow(), writes, self.needs, &self.gathering);
+                    self.engine.propose_all(writes.into_iter(), &self.gathering);
                 }
                 Err(error) => writes.into_iter().for_each(|(ticket, _)| self.finish(ticket, Err(error.clone()))),
             }
@@ -99,33 +101,36 @@ impl Pipeline {
             // The same for all answers, apart from the revision.
             let header = self.engine.header(Revision(0));
             for (ticket, answer) in applied.drain(..) {
-                if let Ok(reply) = &answer
-                    && let Some(revision) = puts::reply(reply)
-                {
-                    if let Some(mut flight) = self.table.remove_held(ticket) {
-                        if let Some(event) = flight.origin.take_event() {
-                            self.engine.write_event(Some(event), Ok(Revision(revision)));
-                        }
-                        let header = header.map(|header| v1::ResponseHeader { revision, ..header });
-                        self.answers.put(ticket.id, &flight.origin, header.as_ref());
-                    }
-                    continue;
-                }
-                let result = match answer {
+                match answer {
                     Ok(reply) => {
-                        self.engine.read_reply(reply).and_then(|(header, reply)| operation::answer_to(header, reply))
+                        let Some(flight) = self.table.remove_held(ticket) else { continue };
+                        pass!(self, AFTER_COMMIT, ticket.id, flight.origin, |this, origin| {
+                            pass!(this, BEFORE_REPLY, ticket.id, origin, |this, origin| this
+                                .push_applied(ticket.id, origin, header, reply));
+                        });
                     }
-                    Err(error) => Err(match &explained {
-                        Some((same, explained)) if *same == error => explained.clone(),
-                        _ => {
-                            let explanation = self.engine.explain_propose(error.clone());
-                            explained.insert((error, explanation)).1.clone()
-                        }
-                    }),
-                };
-                self.finish(ticket, result);
+                    Err(error) => {
+                        explained.take_if(|(earlier, _)| *earlier != error);
+                        let (_, error) =
+                            explained.get_or_insert_with(|| (error.clone(), self.engine.explain_propose(error)));
+                        self.finish(ticket, Err(error.clone()));
+                    }
+                }
             }
         }
         self.applied = applied;
+    }
+
+    /// Answers a write with the encoded reply of the state machine. That of a usual put needs no decoding.
+    #[inline]
+    fn push_applied(&mut self, id: u64, mut origin: Origin, header: Option<v1::ResponseHeader>, reply: Bytes) {
+        let Some(revision) = puts::reply(&reply) else {
+            let result = self.engine.read_reply(reply).and_then(|(header, reply)| operation::answer_to(header, reply));
+            return self.push(id, origin, result);
+        };
+        if let Some(event) = origin.take_event() {
+            self.engine.write_event(Some(event), Ok(Revision(revision)));
+        }
+        self.answers.put(id, &origin, header.map(|header| v1::ResponseHeader { revision, ..header }).as_ref());
     }
 }

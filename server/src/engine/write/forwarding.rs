@@ -13,7 +13,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::Bytes;
 use d_engine_proto::ErrorCode;
 use d_engine_proto::v1::{
     self, answer, command::Command, command_reply::Reply, forwarded_answer::Answer, forwarded_call::Call, operation,
@@ -21,17 +21,16 @@ use d_engine_proto::v1::{
 use futures_util::FutureExt;
 use prost::Message;
 
-use super::counters;
-use crate::consensus::{Appliers, Flow, ForwardError, ForwardHandler, Load, Role};
+use super::admission::{Admitted, Source};
+use super::{OnFollower, Replied};
+use crate::consensus::{FeatureLevel, Flow, ForwardError, ForwardHandler, Load, Role, Unsupported};
 use crate::engine::auth::caller::Caller;
-use crate::engine::operation::{answer_to, method_of};
+use crate::engine::operation::method_of;
 use crate::engine::write::pacing::Permit;
-use crate::engine::write::revision_of;
 use crate::engine::{Deadline, Engine, EngineError, Inner, TURN, deadline_exceeded};
 use crate::limits::{FORWARD_RETRY_PAUSE, PLAN_ANSWER_BYTES_MAX};
 use crate::state_machine::StateMachine as _;
-use crate::state_machine::kv::{Author, Denied, Need, Store, has_increment};
-use crate::storage::versions::StoreState;
+use crate::state_machine::kv::{Author, Denied, KvError, Need, Store};
 
 /// Random lease ids are below this. They, and the ids that are counted up from the greatest, stay exact as numbers in
 /// JSON.
@@ -47,13 +46,7 @@ impl Engine {
                 let answer = match (engine, v1::ForwardedCall::decode(call)) {
                     (Some(engine), Ok(v1::ForwardedCall { call: Some(call), author, client, names_caller })) => {
                         let flow = client.parse().map_or(Flow::Local, Flow::Connection);
-                        #[cfg(feature = "fault-points")]
-                        let method = method_with_fault_points(flow, &call);
-                        let run =
-                            engine.run_forwarded(flow, call, Author(author), names_caller, Deadline::now() + patience);
-                        #[cfg(feature = "fault-points")]
-                        let run = crate::faults::around_write(method, run);
-                        run.await
+                        engine.run_forwarded(flow, call, Author(author), names_caller, Deadline::now() + patience).await
                     }
                     (None, _) => Err(EngineError::Stopped),
                     _ => Err(EngineError::rejected(
@@ -69,12 +62,8 @@ impl Engine {
             .boxed()
         });
         let kv = Arc::downgrade(&self.inner.kv);
-        let needed = |store: &Store| {
-            let for_logins = if store.access().has_current_hash() { Appliers::KnowBcrypt } else { Appliers::All };
-            appliers_of(store.state()).max(for_logins)
-        };
-        let appliers = move || kv.upgrade().map_or(Appliers::All, |kv| kv.with_store(needed));
-        self.inner.consensus.serve_forwarded(handler, appliers);
+        let level = move || kv.upgrade().map_or(FeatureLevel::Base, |kv| kv.with_store(Store::feature_level));
+        self.inner.consensus.serve_forwarded(handler, level);
     }
 
     /// Serves a call from another member, if its author may make it. See [`v1::ForwardedCall`] for the arguments.
@@ -86,101 +75,84 @@ impl Engine {
         names_caller: bool,
         deadline: Deadline,
     ) -> Result<Answer, EngineError> {
-        // An older member would pass this denial on to its client.
-        if names_caller {
-            let author = match &call {
-                Call::Command(command) | Call::CounterCommand(command) => Author::of_encoded(command),
-                _ => author,
-            };
-            self.check_roles_apply(author, deadline).await?;
+        if let Call::Command(encoded) | Call::CounterCommand(encoded) = call {
+            return self.commit_forwarded(flow, encoded, names_caller, deadline).await.map(Answer::Reply);
         }
-        let engine = match &call {
-            Call::Command(command) | Call::CounterCommand(command) => {
-                match self.leave_denial_to_leader(self.permit_forwarded_command(command)) {
-                    Ok(()) => self,
-                    // As if it had been applied: only in that form does every version recognize the reason.
-                    Err(EngineError::Refused(denied)) => {
-                        let reply = Some(Reply::Error(denied.into()));
-                        let reply = v1::CommandReply { revision: self.revision().get(), reply };
-                        return Ok(Answer::Reply(reply.encode_to_vec().into()));
-                    }
-                    Err(error) => return Err(error),
-                }
+        self.check_roles_apply(author, names_caller, deadline).await?;
+        // Otherwise an older member has checked it, and names no author.
+        let has_author = names_caller || matches!(call, Call::Operation(_));
+        self.on_behalf_of(has_author.then(|| Caller::forwarded(author, names_caller))).run_here(call, deadline).await
+    }
+
+    /// Admits and proposes a command from another member, and returns the encoded reply.
+    async fn commit_forwarded(
+        &self,
+        flow: Flow,
+        encoded: Bytes,
+        names_caller: bool,
+        deadline: Deadline,
+    ) -> Result<Bytes, EngineError> {
+        let write = v1::Command::decode(encoded.clone())
+            .map_err(|error| KvError::Undecodable { message: error.to_string() })?;
+        #[cfg(feature = "fault-points")]
+        let method = write.command.as_ref().map_or("", crate::engine::operation::method_of_command);
+        #[cfg(feature = "fault-points")]
+        crate::faults::reached(crate::faults::RECEIVED, method).await?;
+        self.check_roles_apply(Author::from(&write), names_caller, deadline).await?;
+        let reply = match self.wait_and_admit(write, Source::Member { encoded }, deadline).await {
+            // As if it had been applied: only in that form does every version recognize the reason.
+            Err(EngineError::Refused(reason)) => {
+                let reply = Some(Reply::Error(reason.into()));
+                v1::CommandReply { revision: self.revision().get(), reply }.encode_to_vec().into()
             }
-            call if names_caller || matches!(call, Call::Operation(_)) => {
-                self.on_behalf_of(Some(Caller::forwarded(author, names_caller)))
+            admitted => self.commit(flow, &admitted?, deadline).await?,
+        };
+        #[cfg(feature = "fault-points")]
+        crate::faults::reached(crate::faults::BEFORE_REPLY, method).await?;
+        Ok(reply)
+    }
+
+    /// Proposes a write on the member that leads. On return its effects can be read here, unless that takes too long.
+    pub(super) async fn commit_on_leader(
+        &self,
+        write: &Admitted,
+        on_follower: OnFollower,
+        deadline: Deadline,
+    ) -> Result<Replied, EngineError> {
+        let (flow, retries) = (self.flow(), on_follower == OnFollower::ForwardAndRetry);
+        let is_paced = retries && flow != Flow::Local && self.consensus().role() != Role::Leader;
+        let permit = if is_paced { Some(self.pace(flow, &write.encoded, deadline).await?) } else { None };
+        let attempt = || async {
+            match self.consensus().role() {
+                Role::Leader => self.commit(flow, write, deadline).await,
+                _ => self.forward_write(write, deadline).await,
             }
-            // An older member has checked it, and names no author.
-            _ => self,
         };
-        engine.run_here(flow, call, deadline).await
-    }
-
-    /// Proposes a command on the member that leads. On return its effects can be read here, unless that takes too long.
-    pub(in crate::engine) async fn propose_on_leader(
-        &self,
-        command: Command,
-        deadline: Deadline,
-    ) -> Result<(Option<v1::ResponseHeader>, Reply), EngineError> {
-        let paced = Some(self.flow()).filter(|flow| *flow != Flow::Local && self.consensus().role() != Role::Leader);
-        self.propose_by(command, paced, deadline, |call| self.run_on_leader(call, deadline)).await
-    }
-
-    /// As [`write`](Self::write), on any member.
-    async fn write_anywhere(&self, command: Command, deadline: Deadline) -> Result<answer::Reply, EngineError> {
-        let (header, reply) = self.propose_on_leader(command, deadline).await?;
-        answer_to(header, reply)
-    }
-
-    /// The same without a retry.
-    pub(in crate::engine) async fn write_on_leader(
-        &self,
-        command: Command,
-        deadline: Deadline,
-    ) -> Result<answer::Reply, EngineError> {
-        let run = |call| self.attempt_on_leader(call, deadline);
-        let proposed = self.propose_by(command, None, deadline, run).await;
-        let (header, reply) = proposed.map_err(|error| self.explain_attempt(error, deadline))?;
-        answer_to(header, reply)
-    }
-
-    /// `paced` is the flow in which the command is [paced](crate::engine::write::pacing), if it is.
-    async fn propose_by<F: Future<Output = Result<Answer, EngineError>>>(
-        &self,
-        command: Command,
-        paced: Option<Flow>,
-        deadline: Deadline,
-        run: impl Fn(Call) -> F,
-    ) -> Result<(Option<v1::ResponseHeader>, Reply), EngineError> {
-        let event = self.audited_command(&command);
-        let proposed =
-            self.recheck_denial(deadline, || self.propose_unaudited_by(&command, paced, deadline, &run)).await;
-        self.write_event(event, proposed.as_ref().map(|(header, _)| revision_of(header.as_ref())));
-        proposed
-    }
-
-    async fn propose_unaudited_by<F: Future<Output = Result<Answer, EngineError>>>(
-        &self,
-        command: &Command,
-        paced: Option<Flow>,
-        deadline: Deadline,
-        run: &impl Fn(Call) -> F,
-    ) -> Result<(Option<v1::ResponseHeader>, Reply), EngineError> {
-        self.know_lease(command, deadline).await?;
-        let encoded = self.check_and_encode(command.clone(), None, &mut BytesMut::new())?;
-        // The leader checks a forwarded command only against the disks: it alone knows which members get the log.
-        self.check_quota(command)?;
-        let permit = match paced {
-            Some(flow) => Some(self.pace(flow, &encoded, deadline).await?),
-            None => None,
-        };
-        let Answer::Reply(reply) = run(Call::Command(encoded)).await? else { return Err(EngineError::Stopped) };
+        let reply = if retries { self.retry(deadline, attempt).await } else { attempt().await }?;
         let ((header, reply), answered) = (self.read_reply(reply)?, Deadline::now());
         self.wait_until_applied_here(header, deadline).await;
         if let Some(permit) = permit {
             permit.end(answered.elapsed());
         }
         Ok((header, reply))
+    }
+
+    async fn forward_write(&self, write: &Admitted, deadline: Deadline) -> Result<Bytes, EngineError> {
+        // A leader of version 0.4.0 or older proposes a command without reading it, and a member may have been rolled
+        // back since it was asked. So a new level needs a kind of call that such a leader rejects.
+        let call = match write.level {
+            FeatureLevel::Base | FeatureLevel::Etcd | FeatureLevel::Users | FeatureLevel::Bcrypt => Call::Command,
+            FeatureLevel::Counters => Call::CounterCommand,
+        };
+        match self.forward(call(write.encoded.clone()), deadline).await {
+            Ok(Answer::Reply(reply)) => Ok(reply),
+            Ok(_) => Err(EngineError::unexpected_reply()),
+            // A leader gives no message for a call that it does not know.
+            Err(EngineError::Rejected { code: ErrorCode::Unsupported, message, .. }) if message.is_empty() => {
+                Err(self.unsupported(write.level, &Unsupported::OlderMember("the leader".to_owned())))
+            }
+            Err(error) => Err(error),
+        }
     }
 
     async fn pace(&self, flow: Flow, command: &[u8], deadline: Deadline) -> Result<Permit<'_>, EngineError> {
@@ -209,9 +181,9 @@ impl Engine {
         request: v1::PutRequest,
         deadline: Deadline,
     ) -> Result<v1::PutResponse, EngineError> {
-        match self.write_anywhere(Command::Put(request), deadline).await? {
+        match self.write(Command::Put(request), OnFollower::ForwardAndRetry, deadline).await? {
             answer::Reply::Put(response) => Ok(response),
-            _ => Err(EngineError::Stopped),
+            _ => Err(EngineError::unexpected_reply()),
         }
     }
 
@@ -228,11 +200,11 @@ impl Engine {
         loop {
             let lease = if request.lease == 0 { fastrand::u64(1..DRAWN_LEASE_END) } else { request.lease };
             let grant = v1::LeaseGrantRequest { lease, ..request };
-            match self.write_anywhere(Command::LeaseGrant(grant), deadline).await {
+            match self.write(Command::LeaseGrant(grant), OnFollower::ForwardAndRetry, deadline).await {
                 // The random id is taken: draw another one.
                 Err(EngineError::Rejected { code: ErrorCode::LeaseExists, .. }) if request.lease == 0 => {}
                 Ok(answer::Reply::LeaseGrant(response)) => return Ok(response),
-                granted => return Err(granted.err().unwrap_or(EngineError::Stopped)),
+                granted => return Err(granted.err().unwrap_or_else(EngineError::unexpected_reply)),
             }
         }
     }
@@ -246,9 +218,9 @@ impl Engine {
         request: v1::LeaseRevokeRequest,
         deadline: Deadline,
     ) -> Result<v1::LeaseRevokeResponse, EngineError> {
-        match self.write_anywhere(Command::LeaseRevoke(request), deadline).await? {
+        match self.write(Command::LeaseRevoke(request), OnFollower::ForwardAndRetry, deadline).await? {
             answer::Reply::LeaseRevoke(response) => Ok(response),
-            _ => Err(EngineError::Stopped),
+            _ => Err(EngineError::unexpected_reply()),
         }
     }
 
@@ -261,7 +233,7 @@ impl Engine {
         let renewals = v1::LeaseRenewals { leases, kept: true };
         match self.ask_leader(Call::Renewals(renewals), deadline).await? {
             Answer::Renewed(renewed) => Ok(renewed.ttl_ms),
-            _ => Err(EngineError::Stopped),
+            _ => Err(EngineError::unexpected_reply()),
         }
     }
 
@@ -269,8 +241,8 @@ impl Engine {
     pub(in crate::engine) async fn renew_on_leader(&self, lease: u64, deadline: Deadline) -> Result<u64, EngineError> {
         let renewals = v1::LeaseRenewals { leases: vec![lease], kept: true };
         match self.ask_leader_once(Call::Renewals(renewals), deadline).await? {
-            Answer::Renewed(renewed) => renewed.ttl_ms.first().copied().ok_or(EngineError::Stopped),
-            _ => Err(EngineError::Stopped),
+            Answer::Renewed(renewed) => renewed.ttl_ms.first().copied().ok_or_else(EngineError::unexpected_reply),
+            _ => Err(EngineError::unexpected_reply()),
         }
     }
 
@@ -288,7 +260,7 @@ impl Engine {
                 self.wait_until_applied_here(response.header, deadline).await;
                 self.permit_keys_from_leader(&response, deadline).await.map(|()| response)
             }
-            _ => Err(EngineError::Stopped),
+            _ => Err(EngineError::unexpected_reply()),
         }
     }
 
@@ -326,7 +298,7 @@ impl Engine {
         let operation = v1::Operation { request: Some(request), ..v1::Operation::default() };
         match self.audit(method, self.ask_leader(Call::Operation(operation), deadline).await)? {
             Answer::Answered(v1::Answer { reply: Some(answer::Reply::ChangeMember(changed)), .. }) => Ok(changed),
-            _ => Err(EngineError::Stopped),
+            _ => Err(EngineError::unexpected_reply()),
         }
     }
 
@@ -340,7 +312,7 @@ impl Engine {
         let Answer::Answered(v1::Answer { reply: Some(reply), .. }) =
             self.ask_leader_once(Call::Operation(operation), deadline).await?
         else {
-            return Err(EngineError::Stopped);
+            return Err(EngineError::unexpected_reply());
         };
         if let answer::Reply::LeaseTimeToLive(lease) = &reply {
             self.permit_keys_from_leader(lease, deadline).await?;
@@ -373,7 +345,7 @@ impl Engine {
 
     /// What no leader has taken is refused as by any node that does not lead: the node itself is well. The application
     /// that embeds the node cannot turn to another one, so it gets the reason instead, and a timeout as a timeout.
-    fn explain_attempt(&self, error: EngineError, deadline: Deadline) -> EngineError {
+    pub(super) fn explain_attempt(&self, error: EngineError, deadline: Deadline) -> EngineError {
         let (detail, is_application) = (error.detail(), self.caller.is_none());
         match (ErrorCode::from_number(detail.code), detail.outcome()) {
             (Some(ErrorCode::NotLeader), v1::Outcome::NotApplied) => self.not_leader(),
@@ -387,22 +359,18 @@ impl Engine {
 
     async fn attempt_on_leader(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
         match self.inner.consensus.role() {
-            Role::Leader => self.run_here(self.flow(), call, deadline).await,
+            Role::Leader => self.run_here(call, deadline).await,
             _ => self.forward(call, deadline).await,
         }
     }
 
     async fn run_on_leader(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
-        let attempt = || self.attempt_on_leader(call.clone(), deadline);
-        if matches!(call, Call::Command(_)) {
-            return self.retry(deadline, attempt).await;
-        }
         // Retried whatever became of the last attempt. A change that may have been made must not end as "not applied".
         // Clients rely on nothing after a failed renewal or read, and etcd's act on "no leader".
         let is_change = !matches!(call, Call::Renewals(_) | Call::TimeToLive(_));
         let mut unknown = None;
         loop {
-            let error = match attempt().await {
+            let error = match self.attempt_on_leader(call.clone(), deadline).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
@@ -456,11 +424,6 @@ impl Engine {
         let author = self.caller.as_ref().map_or(Author::TRUSTED, |caller| caller.checked_author());
         let flow = if matches!(call, Call::Renewals(_)) { Flow::Leases } else { self.flow() };
         let client = if let Flow::Connection(address) = flow { address.to_string() } else { String::new() };
-        let call = match call {
-            Call::Command(command) if has_increment(&command) => Call::CounterCommand(command),
-            call => call,
-        };
-        let increments = matches!(call, Call::CounterCommand(_));
         let call = v1::ForwardedCall { call: Some(call), author: author.0, client, names_caller: true }.encode_to_vec();
         let answer = match self.inner.consensus.forward_in(flow, call.into(), patience).await {
             Ok(answer) => v1::ForwardedAnswer::decode(answer).ok().and_then(|answer| answer.answer),
@@ -471,10 +434,6 @@ impl Engine {
             }
         };
         match answer {
-            // A leader gives no message for a call that it does not know.
-            Some(Answer::Error(error)) if increments && error.message.is_empty() => {
-                Err(counters::too_old("the leader"))
-            }
             Some(Answer::Error(v1::ForwardedError { detail: Some(detail), .. }))
                 if detail.code == ErrorCode::Unauthenticated.number() =>
             {
@@ -485,16 +444,15 @@ impl Engine {
                 Err(EngineError::rejected(error.detail.unwrap_or_else(unknown), error.message))
             }
             Some(answer) => Ok(answer),
-            None => Err(EngineError::Stopped),
+            None => Err(EngineError::unexpected_reply()),
         }
     }
 
-    /// Serves a call on this node.
-    async fn run_here(&self, flow: Flow, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
+    /// Serves a call that is no command on this node.
+    async fn run_here(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
         Ok(match call {
-            Call::Command(command) | Call::CounterCommand(command) => {
-                self.inner.disks.admit_encoded(&command)?;
-                Answer::Reply(self.commit(flow, command, deadline).await?)
+            Call::Command(_) | Call::CounterCommand(_) => {
+                return Err(EngineError::internal("a write was not admitted"));
             }
             Call::DiskReport(report) => Answer::FullDisks(self.inner.disks.take_report(report)),
             Call::Placement(placement) => {
@@ -519,30 +477,5 @@ impl Engine {
                 Answer::Answered(v1::Answer { reply: Some(reply), ..v1::Answer::default() })
             }
         })
-    }
-}
-
-/// The method whose fault points a forwarded call passes; empty unless it is a write of an embedding application. Remote
-/// clients reach the leader's points directly.
-#[cfg(feature = "fault-points")]
-fn method_with_fault_points(flow: Flow, call: &Call) -> &'static str {
-    match call {
-        Call::Command(encoded) | Call::CounterCommand(encoded)
-            if flow == Flow::Local && crate::faults::is_prepared() =>
-        {
-            let command = v1::Command::decode(encoded.clone()).ok().and_then(|command| command.command);
-            command.as_ref().map_or("", crate::engine::operation::method_of_command)
-        }
-        _ => "",
-    }
-}
-
-/// Which members can apply the commands that a state has seen.
-pub(in crate::engine) fn appliers_of(state: &StoreState) -> Appliers {
-    match state {
-        StoreState { knows_counters: true, .. } => Appliers::KnowCounters,
-        StoreState { knows_users: true, .. } => Appliers::KnowUsers,
-        StoreState { newer_commands: true, .. } => Appliers::KnowPlans,
-        _ => Appliers::All,
     }
 }

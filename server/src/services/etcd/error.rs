@@ -29,7 +29,7 @@ pub(crate) fn to_status(error: EngineError) -> Status {
         (Some(ErrorCode::FailedPrecondition), _) if matches!(error, EngineError::Rejected { .. }) => KEY_NOT_FOUND,
         (Some(ErrorCode::FailedPrecondition), _) if matches!(error, EngineError::Forbidden { .. }) => FORBIDDEN,
         (Some(ErrorCode::ResourceExhausted), _) if matches!(error, EngineError::TooLarge { .. }) => TOO_LARGE,
-        (Some(ErrorCode::ResourceExhausted), _) if matches!(error, EngineError::StoreFull { .. }) => NO_SPACE,
+        (Some(ErrorCode::ResourceExhausted), _) if error.is_quota_exceeded() => NO_SPACE,
         (Some(ErrorCode::ResourceExhausted), _) => (Code::ResourceExhausted, "too many requests"),
         (code, _) => {
             let code = code.map_or(Code::Internal, ErrorCode::grpc);

@@ -56,7 +56,7 @@ impl Kv for Etcd {
         if put.ignore_value || put.ignore_lease || may_return_much {
             let (header, outcome) =
                 one_step(&engine, Step::Put(translate::put(put)), deadline).await.map_err(to_status)?;
-            let Outcome::Put(put) = outcome else { return Err(to_status(EngineError::Stopped)) };
+            let Outcome::Put(put) = outcome else { return Err(to_status(EngineError::unexpected_reply())) };
             let prev_kv = put.previous.map(translate::key_value);
             return Ok(written(&engine, etcd::PutResponse { header, prev_kv }, copies));
         }
@@ -80,7 +80,7 @@ impl Kv for Etcd {
             (header, Outcome::Delete(deletion)) => {
                 Ok(written(&engine, translate::delete_response(header, deletion), copies(&request)))
             }
-            _ => Err(to_status(EngineError::Stopped)),
+            _ => Err(to_status(EngineError::unexpected_reply())),
         }
     }
 
@@ -143,6 +143,6 @@ async fn one_step(
 ) -> Result<(Option<etcd::ResponseHeader>, Outcome), EngineError> {
     let plan = v1::Plan { then: vec![v1::PlanStep { step: Some(step) }], ..v1::Plan::default() };
     let (head, mut reply) = engine.plan(plan, deadline).await?;
-    let outcome = reply.results.pop().and_then(|result| result.result).ok_or(EngineError::Stopped)?;
+    let outcome = reply.results.pop().and_then(|result| result.result).ok_or_else(EngineError::unexpected_reply)?;
     Ok((header(head), outcome))
 }

@@ -12,13 +12,14 @@ use prost::Message;
 use super::access::{Author, Denied, Need, Right};
 use super::budget::{AnswerBudget, EntryBudget};
 use super::command::{Attachment, Call, Command, Proposal, Reviewed};
-use super::counter::has_increment;
 use super::error::KvError;
+use super::level::level_of;
 use super::read::Source;
 use super::revision_writer::RevisionWriter;
 use super::rules;
 use super::store::Store;
 use super::touches::Keys;
+use crate::feature_level::FeatureLevel;
 use crate::limits::{ENTRY_ANSWERS_BYTES_MAX, EXPIRIES_PER_ENTRY_MAX, SMALL_ANSWER_BYTES_MAX};
 use crate::state_machine::{CommittedEntry, EntryContent, StoreTime};
 use crate::storage::versions::{Change, Record, RecordKey};
@@ -144,12 +145,14 @@ impl Store {
         if let Some(put) = puts::command(command) {
             return (self.answer_put(&put, buffer, changes), None);
         }
-        // Even if the increment fails or is not reached: it is in the log, so every member can apply increments.
-        self.state.knows_counters = self.state.knows_counters || has_increment(command);
         let command = match Proposal::decode(command) {
             Ok(command) => command,
             Err(refusal) => return (self.encode(Err(refusal), buffer), None),
         };
+        // Even if the command fails, it is in the log. Released members record the earlier levels only as they apply it.
+        if let Some(level) = command.command.as_ref().map(level_of).filter(|level| *level >= FeatureLevel::Counters) {
+            self.state.record(level);
+        }
         let (author, session_owner) = (Author(command.author), command.session_owner);
         let checked = self.check_author(author, command.command.as_ref());
         match (Proposal::try_from(command), checked) {
@@ -331,7 +334,7 @@ impl Store {
                 Ok(Reply::SessionClose(v1::SessionCloseResponse::default()))
             }
             Command::Access(change) => {
-                (self.state.newer_commands, self.state.knows_users) = (true, true);
+                self.state.record(FeatureLevel::Users);
                 Arc::make_mut(&mut self.access).change(&change)?;
                 Ok(Reply::Access(v1::ChangeAccessResponse::default()))
             }
@@ -389,7 +392,7 @@ impl Store {
 
     /// Goes on from a greater revision, and forgets the history before it.
     fn raise(&mut self, revision: Revision, changes: &mut Vec<Change>) {
-        self.state.newer_commands = true;
+        self.state.record(FeatureLevel::Etcd);
         if revision > self.revision() {
             // As in `begin_revisions`: a change that no watch is told of.
             changes.push(Change::deletion(&[], revision, None));

@@ -6,8 +6,7 @@
 use std::num::IntErrorKind;
 
 use bytes::Bytes;
-use d_engine_proto::fields::{Field, Fields};
-use d_engine_proto::{ErrorCode, limits, v1};
+use d_engine_proto::{ErrorCode, v1};
 
 use super::error::KeyText;
 
@@ -94,25 +93,4 @@ fn parse(value: &[u8]) -> Result<i64, &'static str> {
         IntErrorKind::PosOverflow | IntErrorKind::NegOverflow => "does not fit in a signed 64-bit integer",
         _ => NOT_DECIMAL,
     })
-}
-
-/// Whether an encoded command is an increment, or a transaction with an increment in any branch. The numbers in patterns
-/// are those of protobuf fields.
-pub(crate) fn has_increment(command: &[u8]) -> bool {
-    fn in_txn(txn: &[u8], depth: u64) -> bool {
-        let in_operation = |operation| match Fields::of(operation).next() {
-            Some(Ok((7, _))) => true,
-            // A transaction that is nested more deeply is rejected by every version.
-            Some(Ok((6, Field::Bytes(nested)))) => depth < limits::TXN_DEPTH_MAX && in_txn(nested, depth + 1),
-            _ => false,
-        };
-        Fields::of(txn)
-            .flatten()
-            .any(|field| matches!(field, (2 | 3, Field::Bytes(operation)) if in_operation(operation)))
-    }
-    match Fields::of(command).next() {
-        Some(Ok((23, _))) => true,
-        Some(Ok((5, Field::Bytes(txn)))) => in_txn(txn, 1),
-        _ => false,
-    }
 }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use d_engine_proto::{Epoch, LeaseId, Revision, SessionId};
 
 use super::Change;
+use crate::feature_level::FeatureLevel;
 use crate::storage::LogPosition;
 
 /// A record that the state machine keeps beside the versions: stored, replaced and removed as a whole.
@@ -78,4 +79,26 @@ pub struct StoreState {
     pub knows_users: bool,
     /// Whether the log has had an increment. If so, every member can apply increments.
     pub knows_counters: bool,
+}
+
+impl StoreState {
+    /// The highest level that was [recorded](Self::record).
+    pub(crate) fn feature_level(&self) -> FeatureLevel {
+        match self {
+            Self { knows_counters: true, .. } => FeatureLevel::Counters,
+            Self { knows_users: true, .. } => FeatureLevel::Users,
+            Self { newer_commands: true, .. } => FeatureLevel::Etcd,
+            _ => FeatureLevel::Base,
+        }
+    }
+
+    /// Records that the log has had a command of this level.
+    pub(crate) fn record(&mut self, level: FeatureLevel) {
+        match level {
+            FeatureLevel::Base => {}
+            FeatureLevel::Etcd => self.newer_commands = true,
+            FeatureLevel::Users | FeatureLevel::Bcrypt => (self.newer_commands, self.knows_users) = (true, true),
+            FeatureLevel::Counters => self.knows_counters = true,
+        }
+    }
 }

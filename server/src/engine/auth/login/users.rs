@@ -4,7 +4,8 @@
 use d_engine_proto::v1::{self, access_change::Change, command::Command, password::Form};
 
 use super::hash;
-use crate::consensus::Appliers;
+use crate::consensus::{FeatureLevel, Unsupported};
+use crate::engine::write::OnFollower;
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::state_machine::kv::{AccessError, Need};
 
@@ -18,17 +19,16 @@ impl Engine {
         let change = self.prepare_change(request.change.unwrap_or_default(), deadline).await;
         // Once it is proposed, the command has a line in the audit log.
         let change = change.inspect_err(|error| self.write_check("Access/Change", None, Err(error)))?;
-        let (header, _) = self.propose_on_leader(Command::Access(change), deadline).await?;
+        let (header, _) = self.propose(Command::Access(change), OnFollower::ForwardAndRetry, deadline).await?;
         Ok(v1::ChangeAccessResponse { header })
     }
 
-    /// The change as the log stores it, if every member can apply it.
+    /// The change as the log stores it.
     async fn prepare_change(
         &self,
         mut change: v1::AccessChange,
         deadline: Deadline,
     ) -> Result<v1::AccessChange, EngineError> {
-        self.check_members(Appliers::KnowUsers).await?;
         if let Some(Change::AddUser(user) | Change::SetPassword(user)) = &mut change.change
             && let Some(password) = &mut user.password
         {
@@ -54,14 +54,14 @@ impl Engine {
         let text = match form {
             Some(Form::Text(text)) => text,
             Some(Form::Stored(stored)) if hash::is_current(&stored) => {
-                let checked = self.check_all_know_bcrypt(deadline).await;
+                let checked = self.check_members(FeatureLevel::Bcrypt, deadline).await;
                 return checked.map(|()| stored).map_err(|reason| needs_all_members("a hashed password", &reason));
             }
             Some(Form::Stored(_)) => return Err(EngineError::Refused(AccessError::PasswordHash.into())),
             None => String::new(),
         };
         hash::check_new(&text)?;
-        let Err(reason) = self.check_all_know_bcrypt(deadline).await else {
+        let Err(reason) = self.check_members(FeatureLevel::Bcrypt, deadline).await else {
             return verifier.on_a_core(deadline, move || hash::new(&text)).await?;
         };
         if hash::is_repetition(&text) {
@@ -69,20 +69,10 @@ impl Engine {
         }
         // A leaked password has to be replaceable during an upgrade, and while a member is down.
         tracing::warn!(
-            reason,
+            %reason,
             "storing a new password with the legacy hash: set it again once every member is running 0.4.0 or later"
         );
         verifier.on_a_core(deadline, move || hash::new_legacy(&text)).await?
-    }
-
-    /// Once the store has a current hash, no older member can join, so the members are not asked again.
-    async fn check_all_know_bcrypt(&self, deadline: Deadline) -> Result<(), String> {
-        if self.inner.kv.with_store(|store| store.access().has_current_hash()) {
-            return Ok(());
-        }
-        let half = deadline.saturating_duration_since(Deadline::now()) / 2;
-        let checked = tokio::time::timeout(half, self.inner.consensus.check_that_all_are(Appliers::KnowBcrypt)).await;
-        checked.unwrap_or_else(|_| Err("a member did not report its version in time".to_owned()))
     }
 
     /// Lists users and roles: all of them for an administrator, and for other users only their own.
@@ -109,7 +99,7 @@ impl Engine {
     }
 }
 
-fn needs_all_members(what: &str, reason: &str) -> EngineError {
+fn needs_all_members(what: &str, reason: &Unsupported) -> EngineError {
     let reason = format!("{what} can be set only once every member is running 0.4.0 or later: {reason}");
     EngineError::MembersForbid { reason }
 }

@@ -1,6 +1,5 @@
 //! Whether somebody may do something.
 
-use d_engine_proto::fields::{Field, Fields};
 use d_engine_proto::v1::command::Command;
 use d_engine_proto::v1::{self, AccessMode, Denial};
 use d_engine_proto::{ErrorCode, LeaseId, SessionId};
@@ -24,7 +23,7 @@ pub(crate) enum Right {
 /// What an operation takes.
 #[derive(Clone, Copy)]
 pub(crate) enum Need<'a> {
-    /// To be somebody.
+    /// An authenticated caller.
     Name,
     Keys(Right, Keys<'a>),
     /// The right to all keys of a lease.
@@ -55,13 +54,6 @@ impl Author {
     pub(crate) const TRUSTED: Self = Self(1);
     /// Users and passwords have greater numbers.
     pub(super) const LAST_RESERVED: u64 = 1;
-
-    /// The author of an encoded [`v1::Command`].
-    pub(crate) fn of_encoded(command: &[u8]) -> Self {
-        const AUTHOR: u32 = 22;
-        let author = |field| if let Ok((AUTHOR, Field::Number(author))) = field { Some(Self(author)) } else { None };
-        Fields::of(command).find_map(author).unwrap_or_default()
-    }
 
     /// Whether it is a user, whose roles decide what it may do.
     pub(crate) fn is_user(self) -> bool {

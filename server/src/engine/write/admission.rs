@@ -1,0 +1,172 @@
+//! Decides whether a write may enter the log. Every write of every API passes [`Engine::admit`], and a forwarded one
+//! passes it again on the leader. Nothing else creates an [`Admitted`], which is what [`proposal`](super::proposal) takes.
+
+use std::sync::OnceLock;
+
+use bytes::{Bytes, BytesMut};
+use d_engine_proto::ErrorCode;
+use d_engine_proto::v1::{self, command::Command};
+
+use super::sessions;
+use crate::consensus::{FeatureLevel, Role, Unsupported};
+use crate::engine::auth::audit::Event;
+use crate::engine::operation::take_session;
+use crate::engine::{Deadline, Engine, EngineError};
+use crate::state_machine::kv::{self, Store, Touch, level_of, touches_any};
+
+/// Where a write comes from.
+pub(in crate::engine) enum Source<'a> {
+    /// The caller of this engine.
+    Caller {
+        /// Whether a follower forwards the write, instead of naming the leader.
+        forwards: bool,
+        trace: Option<v1::TraceContext>,
+        /// Receives the line for the audit log, which is written once the write has ended.
+        audit: &'a OnceLock<Box<Event>>,
+        /// An empty buffer for the encoded command. Many commands may share it.
+        buffer: &'a mut BytesMut,
+    },
+    /// A member that has admitted it from its caller. Its encoding is kept, because it may have fields of a newer version.
+    Member { encoded: Bytes },
+}
+
+/// A command that has passed every check, encoded for the log.
+pub(in crate::engine) struct Admitted {
+    pub(super) encoded: Bytes,
+    pub(super) level: FeatureLevel,
+    pub(super) is_plan: bool,
+    #[cfg(feature = "fault-points")]
+    pub(super) method: &'static str,
+}
+
+impl Engine {
+    /// Audits, validates and authorizes a write, checks that there is room for it, and encodes it with its trace. A write
+    /// that [must wait](Self::must_wait) comes here through [`wait_and_admit`](Self::wait_and_admit).
+    #[inline]
+    pub(in crate::engine) fn admit(&self, mut write: v1::Command, source: Source<'_>) -> Result<Admitted, EngineError> {
+        // The audit log and the settings are those of the member that has received the write.
+        if let (Source::Caller { audit, .. }, Some(command)) = (&source, &mut write.command) {
+            self.begin_audit(command, audit);
+            if !self.inner.config.leases_enabled && makes_lease(command) {
+                return Err(EngineError::LeasesDisabled);
+            }
+            sessions::complete(command);
+            write.session = take_session(command);
+            self.check_request_size(prost::Message::encoded_len(&write))?;
+        }
+        kv::validate(&write)?;
+        // Before the quota, whose error tells whether a key exists.
+        let permitted = match source {
+            Source::Caller { .. } => self.permit_command(&mut write),
+            Source::Member { .. } => self.permit_forwarded_command(&write),
+        };
+        if source.forwards() { permitted } else { self.leave_denial_to_leader(permitted) }?;
+        let command = write.command.as_ref().ok_or_else(|| EngineError::internal("a valid write has no command"))?;
+        if self.is_full() {
+            if self.consensus().role() == Role::Leader {
+                self.refuse_growth(Some(command))?;
+            } else if source.forwards() {
+                // A leader of version 0.4.0 or older leaves the quota to the member that forwards.
+                self.check_quota(command)?;
+            }
+        }
+        Ok(Admitted {
+            level: level_of(command),
+            is_plan: matches!(command, Command::Plan(_)),
+            #[cfg(feature = "fault-points")]
+            method: crate::engine::operation::method_of_command(command),
+            encoded: match source {
+                Source::Caller { trace, buffer, .. } => sessions::encode(v1::Command { trace, ..write }, buffer),
+                Source::Member { encoded } => encoded,
+            },
+        })
+    }
+
+    /// Whether the admission of a command may have to wait for other members.
+    #[inline]
+    pub(in crate::engine) fn must_wait(&self, command: &Command) -> bool {
+        matches!(command, Command::LeaseRevoke(_)) && self.has_file() || !self.uses(level_of(command))
+    }
+
+    /// As [`admit`](Self::admit), for any write.
+    pub(super) async fn wait_and_admit(
+        &self,
+        write: v1::Command,
+        source: Source<'_>,
+        deadline: Deadline,
+    ) -> Result<Admitted, EngineError> {
+        if let (Source::Caller { audit, .. }, Some(command)) = (&source, &write.command) {
+            self.know_lease(command, deadline).await.inspect_err(|_| self.begin_audit(command, audit))?;
+        }
+        let forwards = source.forwards();
+        let admitted = self.admit(write, source)?;
+        // Only now, so that a denied write causes no work on other members.
+        if !self.uses(admitted.level) {
+            if !forwards && self.consensus().role() != Role::Leader {
+                return Err(self.not_leader());
+            }
+            // Boxed, so that other writes do not carry its size.
+            let checked = Box::pin(self.check_members(admitted.level, deadline)).await;
+            checked.map_err(|reason| self.unsupported(admitted.level, &reason))?;
+        }
+        Ok(admitted)
+    }
+
+    fn begin_audit(&self, command: &Command, audit: &OnceLock<Box<Event>>) {
+        if let Some(event) = self.audited_command(command) {
+            audit.get_or_init(|| event);
+        }
+    }
+
+    /// The cluster's feature level, as far as this node has applied the log.
+    pub(crate) fn feature_level(&self) -> FeatureLevel {
+        self.inner.kv.with_store(Store::feature_level)
+    }
+
+    /// Whether the log has had a command of this level or a higher one.
+    fn uses(&self, level: FeatureLevel) -> bool {
+        level == FeatureLevel::Base || level <= self.inner.kv.with_store(|store| store.state().feature_level())
+    }
+
+    /// Checks that every member supports a level. Once it is in use, no older node can join, so nobody is asked.
+    pub(in crate::engine) async fn check_members(
+        &self,
+        level: FeatureLevel,
+        deadline: Deadline,
+    ) -> Result<(), Unsupported> {
+        if level <= self.feature_level() {
+            return Ok(());
+        }
+        // A member that hangs must leave time for the check by the leader, and for the write itself.
+        self.consensus().check_members(level, deadline.saturating_duration_since(Deadline::now()) / 4).await
+    }
+
+    pub(super) fn unsupported(&self, level: FeatureLevel, reason: &Unsupported) -> EngineError {
+        let feature = level.feature();
+        let message =
+            format!("{} need version {} or later on every member, but {reason}", feature.name, feature.release);
+        // Clients were promised a retryable error for the earlier levels.
+        if matches!(reason, Unsupported::OlderMember(_)) && level >= FeatureLevel::Counters {
+            return EngineError::rejected(
+                v1::ErrorDetail::of(ErrorCode::Unsupported, v1::Outcome::NotApplied),
+                message,
+            );
+        }
+        self.unavailable(message)
+    }
+}
+
+impl Source<'_> {
+    fn forwards(&self) -> bool {
+        matches!(self, Self::Caller { forwards: true, .. })
+    }
+}
+
+/// Whether a command grants a lease, or writes a key with a time to live.
+fn makes_lease(command: &Command) -> bool {
+    matches!(command, Command::LeaseGrant(_))
+        || touches_any(command, |touch| match touch {
+            Touch::Put { ttl_ms, .. } | Touch::Increment { ttl_ms, .. } => ttl_ms != 0,
+            Touch::Read(_) | Touch::Delete(_) => false,
+        })
+}

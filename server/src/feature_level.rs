@@ -1,0 +1,79 @@
+//! Feature levels: what a member must support to follow a cluster's log.
+//!
+//! A member advertises the latest level that it supports. A command is proposed only if every member supports its level.
+//! The cluster's level is the highest one in use: older nodes cannot join, and members cannot be rolled back below it.
+
+/// A row of the table of levels.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Feature {
+    /// The kind of a log entry with such a command. An older member rejects it, instead of skipping the command.
+    pub(crate) entry_kind: u8,
+    /// The format of a store that has applied such a command. An older release rejects it, instead of running as a voter
+    /// that accepts no log entries.
+    pub(crate) store_format: u32,
+    /// The first release that supports the level.
+    pub(crate) release: &'static str,
+    /// What the level adds, as a plural for error messages.
+    pub(crate) name: &'static str,
+}
+
+macro_rules! levels {
+    ($($level:ident = $number:literal, $entry_kind:literal, $store_format:literal, $release:literal, $name:literal;)+) => {
+        /// Each level includes those before it.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub(crate) enum FeatureLevel { $($level = $number),+ }
+
+        impl FeatureLevel {
+            pub(crate) const ALL: &[Self] = &[$(Self::$level),+];
+
+            pub(crate) const fn feature(self) -> Feature {
+                match self {$(
+                    Self::$level => {
+                        Feature { entry_kind: $entry_kind, store_format: $store_format, release: $release, name: $name }
+                    }
+                )+}
+            }
+        }
+    };
+}
+
+// Released rows never change. The columns after the number are the fields of `Feature`.
+levels! {
+    Base     = 1, 1, 3, "0.1.0", "keys, leases and sessions";
+    Etcd     = 2, 3, 4, "0.2.0", "etcd's transactions and compactions";
+    Users    = 3, 4, 5, "0.3.0", "users and roles";
+    // No log entry needs this level, but logins do.
+    Bcrypt   = 4, 4, 5, "0.4.0", "standard bcrypt hashes";
+    Counters = 5, 5, 6, "0.4.0", "counters";
+}
+
+impl FeatureLevel {
+    /// The level that this node advertises.
+    pub(crate) const LATEST: Self = Self::ALL[Self::ALL.len() - 1];
+
+    pub(crate) const fn number(self) -> u32 {
+        self as u32
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn older_members_reject_the_entries_and_the_store_of_a_new_level() {
+        for pair in FeatureLevel::ALL.windows(2).filter(|pair| pair[1] != FeatureLevel::Bcrypt) {
+            let (old, new) = (pair[0].feature(), pair[1].feature());
+            assert!(new.entry_kind > old.entry_kind && new.store_format > old.store_format, "{new:?}");
+        }
+    }
+
+    #[test]
+    fn the_manual_lists_every_level() {
+        let page = std::fs::read_to_string("../docs/operating/upgrading.md").unwrap();
+        for level in FeatureLevel::ALL {
+            let row = format!("| {} | {} | {} |", level.number(), level.feature().name, level.feature().release);
+            assert!(page.contains(&row), "upgrading.md lacks {row}");
+        }
+    }
+}
