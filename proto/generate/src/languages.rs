@@ -48,7 +48,7 @@ pub(crate) fn swift(vocabulary: &Vocabulary) -> String {
          /// What a call can fail with. The numbers are the same in every language.\n    \
          public enum Kind: Int32, Sendable {{\n"
     );
-    for row in &vocabulary.errors {
+    for row in vocabulary.of_closed_enums() {
         let name = match row.camel().as_str() {
             "internal" => "`internal`".to_owned(),
             name => name.to_owned(),
@@ -64,7 +64,7 @@ pub(crate) fn kotlin(vocabulary: &Vocabulary) -> String {
         "{NOTICE}\npackage dengine\n\n/** What a caller acts on. */\npublic enum class ErrorKind(\n    \
          /** The same in every language. */\n    public val number: Int,\n) {{\n"
     );
-    for row in &vocabulary.errors {
+    for row in vocabulary.of_closed_enums() {
         writeln!(out, "    /** {} */\n    {}({}),\n", row.meaning, row.screaming(), row.number).unwrap();
     }
     out + "    ;\n\n    internal companion object {\n        \
@@ -81,4 +81,18 @@ pub(crate) fn typescript(vocabulary: &Vocabulary) -> String {
         writeln!(out, "  /** {} */\n  {}: {},", row.meaning, row.name, row.number).unwrap();
     }
     out + "} as const;\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_error_adds_no_case_in_kotlin_or_swift() {
+        let mut vocabulary = Vocabulary::read("../vocabulary.toml".as_ref());
+        let before = (kotlin(&vocabulary), swift(&vocabulary));
+        vocabulary.errors.push(toml::from_str("name = 'New'\nnumber = 106\nmeaning = ''\nremedy = ''").unwrap());
+        assert_eq!((kotlin(&vocabulary), swift(&vocabulary)), before);
+        assert!(go(&vocabulary).contains("ErrNew"));
+    }
 }

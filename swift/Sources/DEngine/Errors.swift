@@ -5,7 +5,13 @@ import Foundation
 /// ``Client`` says what a cancelled task throws.
 public struct DEngineError: Error, Sendable {
     /// The kind of the error, for callers to act on.
-    public var kind: Kind
+    public var kind: Kind {
+        get { Kind(rawValue: code) ?? .unrecognized }
+        set { code = newValue.rawValue }
+    }
+    /// The number of the error, as the error reference lists it. It tells apart the errors whose ``kind`` is
+    /// ``Kind/unrecognized``.
+    public var code: Int32
     /// Whether a write was applied. Failed reads are always ``Outcome/notApplied``.
     public var outcome: Outcome
     /// The cause, the outcome and the remedy. It is meant for humans, and may change.
@@ -19,7 +25,7 @@ public struct DEngineError: Error, Sendable {
 
     /// Creates an error, for example in an application's tests.
     public init(_ kind: Kind, _ outcome: Outcome, _ message: String, revision: UInt64 = 0) {
-        self.kind = kind
+        self.code = kind.rawValue
         self.outcome = outcome
         self.message = message
         self.revision = revision
@@ -60,7 +66,7 @@ extension DEngineError: Message {
         self.init(.unrecognized, .unknown, read.message)
         if let bytes = read.detail {
             let detail = try ErrorDetailMessage(bytes)
-            kind = Kind(rawValue: Int32(truncatingIfNeeded: detail.code)) ?? .unrecognized
+            code = Int32(truncatingIfNeeded: detail.code)
             outcome =
                 switch OutcomeValue(rawValue: detail.outcome) {
                 case .notApplied: .notApplied

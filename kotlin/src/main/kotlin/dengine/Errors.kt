@@ -36,7 +36,13 @@ public class DEngineException internal constructor(
      */
     public val isPermissionDenied: Boolean = false,
 ) : RuntimeException(message) {
-    internal constructor(code: Int, outcome: Outcome, message: String) : this(ErrorKind.of(code), outcome, message)
+    /** The number of the error, as the error reference lists it. It tells apart the errors whose [kind] is [ErrorKind.UNRECOGNIZED]. */
+    public var code: Int = kind.number
+        internal set
+
+    internal constructor(code: Int, outcome: Outcome, message: String) : this(ErrorKind.of(code), outcome, message) {
+        this.code = code
+    }
 }
 
 /**
@@ -58,6 +64,7 @@ internal fun Reader.error(): DEngineException {
         OutcomeValue.APPLIED -> Outcome.APPLIED
         OutcomeValue.UNKNOWN, null -> Outcome.UNKNOWN
     }
-    val kind = ErrorKind.of((detail?.code ?: 0L).toInt())
-    return DEngineException(kind, outcome, error.message, detail?.revision ?: 0, detail?.permissionDenied == true)
+    val code = (detail?.code ?: 0L).toInt()
+    val exception = DEngineException(ErrorKind.of(code), outcome, error.message, detail?.revision ?: 0, detail?.permissionDenied == true)
+    return exception.also { it.code = code }
 }
