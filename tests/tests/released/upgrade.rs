@@ -1,5 +1,5 @@
-//! A cluster of a release's own servers is upgraded node by node, the leader last, while clients write, watch and keep a
-//! lease: none of them notices, and nothing is lost. `make upgrade` builds the release, which takes too long for every run.
+//! A cluster of a release's own servers is upgraded node by node, rolled back and upgraded again, while clients write,
+//! watch and keep a lease: none of them notices, and nothing is lost. `make upgrade` builds the release.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -71,7 +71,7 @@ async fn add_role(cluster: &Cluster, id: u32, name: &str) -> Result<(), Status> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the server of a release: make upgrade"]
-async fn a_cluster_is_upgraded_node_by_node() {
+async fn a_cluster_is_upgraded_and_rolled_back_node_by_node() {
     let released: PathBuf = std::env::var_os("RELEASED_D_ENGINE").expect("the server of a release").into();
     let extra = format!("{HISTORY_FOR_EVER}{SNAPSHOTS_SOON}");
     let mut cluster = Cluster::prepare(Shape { extra, ..Shape::default() }).await;
@@ -124,6 +124,22 @@ async fn a_cluster_is_upgraded_node_by_node() {
         assert_eq!(added.is_ok(), knew_users || id == leader, "roles need members that know users: {added:?}");
     }
 
+    // A release without users cannot return, because a role has raised the feature level.
+    for binary in [&released, &d_engine()].into_iter().filter(|_| knew_users) {
+        for id in 1..=3 {
+            let node = cluster.node_mut(id);
+            node.stop().await;
+            node.runs_from_now_on(binary);
+            node.start();
+            node.ready().await;
+            assert_eq!(node.direct(wait::PATIENCE).at(filled).await.unwrap(), before, "node {id}");
+            let reached = written().await + GOING_ON;
+            wait::until("writing to go on", wait::PATIENCE, || async { (written().await >= reached).then_some(()) })
+                .await;
+            run(Command::new(d_engine()).args(["--endpoints", &cluster.addresses().join(","), "check"]));
+        }
+    }
+
     stop.store(true, Ordering::Relaxed);
     let last = writer.await.unwrap();
     assert_eq!(written().await, last);
@@ -136,14 +152,11 @@ async fn a_cluster_is_upgraded_node_by_node() {
     assert!(keeper.is_alive() && client.get("kept").await.unwrap().kv.is_some(), "the lease was kept");
 
     // The role that was added is on every member once the leader has it: from then on, a release without users stops.
-    let downgraded = cluster.node_mut(leader);
-    downgraded.stop().await;
-    downgraded.runs_from_now_on(&released);
-    downgraded.start();
-    if knew_users {
-        downgraded.ready().await;
-        assert_eq!(downgraded.direct(wait::PATIENCE).at(filled).await.unwrap(), before, "after the rollback");
-    } else {
+    if !knew_users {
+        let downgraded = cluster.node_mut(leader);
+        downgraded.stop().await;
+        downgraded.runs_from_now_on(&released);
+        downgraded.start();
         let (succeeded, output) = downgraded.exit().await;
         assert!(!succeeded && output.contains("start the newer version again"), "{output}");
     }
