@@ -37,7 +37,15 @@ const TRIES: usize = 5;
 const CLUSTERS: usize = 8;
 
 /// The lines that no cluster has taken yet. The last ones of the table take longest, and are taken first.
-type Lines = Arc<Mutex<Vec<(Transport, &'static table::Line)>>>;
+type Lines = Arc<Mutex<Vec<(Route, &'static table::Line)>>>;
+
+/// How a call reaches the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Route {
+    Direct(Transport),
+    /// The client knows one follower, which forwards writes.
+    Follower,
+}
 
 /// The kind of call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -162,7 +170,7 @@ impl Fault {
 struct Matrix {
     cluster: Cluster,
     /// Of the current line.
-    transport: Transport,
+    route: Route,
     cases: usize,
 }
 
@@ -179,8 +187,13 @@ impl Matrix {
     async fn client(&self, call: Call, timeout: Duration) -> (Client, Reign) {
         wait::until("a client of the current leader", wait::PATIENCE, || async {
             let reign = self.cluster.reign().await;
-            let client =
-                self.transport.client().endpoints(self.cluster.addresses()).sessions(call == Call::WriteUnderSession);
+            let client = match self.route {
+                Route::Direct(transport) => transport.client().endpoints(self.cluster.addresses()),
+                Route::Follower => Client::builder()
+                    .endpoints([self.proxy(reign.leader % 3 + 1).address().to_string()])
+                    .only_endpoints(true),
+            };
+            let client = client.sessions(call == Call::WriteUnderSession);
             let client = client.default_consistency(Consistency::Linearizable).call_timeout(timeout);
             let client = client.connect().await.ok()?;
             // Learned now, since a later request for it would tell the client of a new leader too soon.
@@ -334,12 +347,13 @@ async fn go_through(mut matrix: Matrix, lines: Lines) -> Vec<String> {
     let (mut report, mut wrong) = (Table::new(), Vec::new());
     report.load_style(presets::ASCII_MARKDOWN);
     report.set_header(["over", "where", "what", "leader", "write", "write under a session", "read"]);
-    for (transport, &(place, what, kept, changed)) in std::iter::from_fn(|| lines.lock().unwrap().pop()) {
-        matrix.transport = transport;
+    for (route, &(place, what, kept, changed)) in std::iter::from_fn(|| lines.lock().unwrap().pop()) {
+        matrix.route = route;
         let fault = Fault::new(place, what);
         for (leader, cells) in [("the same", kept), ("another", changed)] {
-            let mut line = vec![format!("{transport:?}"), place.to_owned(), what.to_owned(), leader.to_owned()];
+            let mut line = vec![format!("{route:?}"), place.to_owned(), what.to_owned(), leader.to_owned()];
             for (call, cell) in Call::ALL.into_iter().zip(cells) {
+                let cell = if route == Route::Follower && call == Call::Read { table::NOT_FORWARDED } else { cell };
                 if let Some(reason) = cell.strip_prefix("impossible: ") {
                     assert!(!reason.is_empty(), "{place} {what}: no reason");
                     line.push(cell.to_owned());
@@ -359,8 +373,7 @@ async fn go_through(mut matrix: Matrix, lines: Lines) -> Vec<String> {
                     seen.seen.clone_from(&expected.seen);
                 }
                 if !expected.allows(&seen) {
-                    wrong
-                        .push(format!("{transport:?}, {place}, {what}, {leader} leader, {call:?}: {seen}, not {cell}"));
+                    wrong.push(format!("{route:?}, {place}, {what}, {leader} leader, {call:?}: {seen}, not {cell}"));
                 }
                 line.push(seen.to_string());
             }
@@ -387,11 +400,15 @@ async fn after_each_fault_the_client_does_and_says_what_the_table_says() {
         // it.
         let is_refusal = what.starts_with("refuse ") && matches!(Fault::new(place, what).place, Place::Point(_));
         let transports = if is_refusal { 1 } else { Transport::ALL.len() };
-        lines.extend(Transport::ALL.into_iter().take(transports).map(|transport| (transport, line)));
+        lines.extend(Transport::ALL.into_iter().take(transports).map(|transport| (Route::Direct(transport), line)));
+        // The proxies are in front of the ports for clients, which a forwarded write does not pass.
+        if matches!(Fault::new(place, what).place, Place::Point(_)) {
+            lines.push((Route::Follower, line));
+        }
     }
     let (lines, mut runs) = (Arc::new(Mutex::new(lines)), Vec::new());
     for _ in 0..CLUSTERS {
-        let matrix = Matrix { cluster: Cluster::start_with(shape()).await, transport: Transport::Pipeline, cases: 0 };
+        let matrix = Matrix { cluster: Cluster::start_with(shape()).await, route: Route::Follower, cases: 0 };
         runs.push(tokio::spawn(go_through(matrix, Arc::clone(&lines))));
     }
     let mut wrong = Vec::new();

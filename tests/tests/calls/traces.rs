@@ -322,3 +322,14 @@ async fn a_collector_that_never_answers_stops_nobody() {
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     goes_on_without(silent.local_addr().unwrap()).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_forwarded_put_keeps_its_trace() {
+    let (cluster, _) = traced_cluster(Shape::stable()).await;
+    let follower = cluster.leader(&[]).await as usize % 3;
+    let client = cluster.endpoints().client_of_one(follower, wait::PATIENCE);
+    let application = tracing::info_span!("application");
+    let id = application.context().span().span_context().trace_id();
+    client.put("k", "v").into_future().instrument(application).await.unwrap();
+    SCENE.traced(id, "every member to apply the put", |spans| appliers(spans) == everybody()).await;
+}

@@ -129,3 +129,14 @@ async fn large_reads_of_a_pipeline_wait_for_memory_and_small_ones_do_not() {
     drop(held);
     assert!(matches!(&large.await[..], [Reply::Get(_), Reply::Get(_), Reply::Get(_)]));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_quota_of_the_leader_applies_to_forwarded_writes() {
+    let cluster = Cluster::start(3).await;
+    let (leader, followers) = cluster.roles().await;
+    let put = |key: &'static str| v1::PutRequest { key: key.into(), ..Default::default() };
+    followers[0].engine.put_anywhere(put("first"), soon()).await.unwrap();
+    leader.engine.limit_store(1);
+    let error = followers[0].engine.put_anywhere(put("second"), soon()).await.unwrap_err();
+    assert!(error.is_quota_exceeded() && error.detail().backoff_ms == 0, "{error}");
+}

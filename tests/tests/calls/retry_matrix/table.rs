@@ -13,6 +13,7 @@ use d_engine_proto::ErrorCode::{self, *};
 
 pub(crate) type Line = (&'static str, &'static str, [&'static str; 3], [&'static str; 3]);
 
+pub(crate) const NOT_FORWARDED: &str = "impossible: a follower serves a read itself";
 const SESSION: &str = "impossible: only a call under a session is told so";
 const LEASE: &str = "impossible: a read has no lease";
 const NO_READ: &str = "impossible: a read is never answered so: it changes nothing, so it was not applied";
@@ -99,6 +100,9 @@ pub(crate) const TABLE: &[Line] = &[
     ("after-commit", "refuse LeadershipLost Unknown",
         ["LeadershipLost Unknown 1 once",         "ok 2+ once",                            COMMITTED],
         [ENDED,                                   "ok 2+ once",                            COMMITTED]),
+    ("after-commit", "refuse Internal Unknown",
+        ["Internal Unknown 1 once",               "Internal Unknown 1 once",               COMMITTED],
+        [ENDED,                                   ENDED,                                   COMMITTED]),
     ("after-commit", "refuse AlreadyAcknowledged Applied",
         [SESSION,                                 "AlreadyAcknowledged Applied 1 once",    SESSION],
         [SESSION,                                 ENDED,                                   SESSION]),
@@ -201,7 +205,6 @@ pub(crate) const IMPOSSIBLE: &[(&[ErrorCode], &str, &str)] = &[
     (&[NotANumber, CounterOverflow, OutOfBounds], "NotApplied", "only an increment fails so: see counters.rs"),
     (&[NotLeader], "Unknown", "a node that does not lead proposes nothing"),
     (&[Behind], "Unknown", "said of reads only"),
-    (&[Internal], "Unknown", "a node that fails with a write under way answers nothing, or that it stopped: Unavailable"),
     (&[SessionExpired], "Unknown", "the store applies nothing under a session that is not there; in doubt is what the client makes of it"),
     (&[LeadershipLost], "NotApplied", "a write that is certainly not applied is refused as NotLeader"),
     (&[AlreadyAcknowledged], "NotApplied", "what was never answered cannot be acknowledged"),
