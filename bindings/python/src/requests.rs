@@ -61,18 +61,34 @@ impl Request {
     pub(crate) fn writes(&self) -> bool {
         use operation::Request as Of;
         match &self.0 {
-            BridgeRequest::Protocol(request) => matches!(
-                request,
+            BridgeRequest::Protocol(request) => match request {
                 Of::Put(_)
-                    | Of::Delete(_)
-                    | Of::DeleteRange(_)
-                    | Of::CompareAndSwap(_)
-                    | Of::Increment(_)
-                    | Of::Txn(_)
-                    | Of::LeaseGrant(_)
-                    | Of::LeaseRenew(_)
-                    | Of::LeaseRevoke(_)
-            ),
+                | Of::Delete(_)
+                | Of::DeleteRange(_)
+                | Of::CompareAndSwap(_)
+                | Of::Increment(_)
+                | Of::Txn(_)
+                | Of::LeaseGrant(_)
+                | Of::LeaseRenew(_)
+                | Of::LeaseRevoke(_)
+                | Of::SessionRegister(_)
+                | Of::SessionRenew(_)
+                | Of::SessionClose(_)
+                | Of::Compact(_)
+                | Of::ChangeMember(_)
+                | Of::TransferLeadership(_)
+                | Of::ChangeAccess(_) => true,
+                Of::Get(_)
+                | Of::GetMany(_)
+                | Of::Range(_)
+                | Of::LeaseTimeToLive(_)
+                | Of::LeaseList(_)
+                | Of::Members(_)
+                | Of::Status(_)
+                | Of::Login(_)
+                | Of::ShowAccess(_)
+                | Of::Cancel(_) => false,
+            },
             BridgeRequest::Client(request) => {
                 matches!(
                     request,

@@ -68,13 +68,17 @@ pub(crate) fn put_put(operation: &mut Vec<u8>, put: &v1::PutRequest) {
     puts::write_request(operation, v1::PutRequest::TAG, put);
 }
 
-/// Appends an increment to an operation, after a transaction with one empty operation. The last member of a `oneof`
-/// counts, so only a server older than 0.4.0 sees the transaction, and rejects it. Without a request that it knows, such
-/// a server would close the stream, and fail every other operation in flight.
-pub(crate) fn put_increment(operation: &mut Vec<u8>, increment: &v1::IncrementRequest) {
+/// Appends a request to an operation.
+///
+/// A server closes the stream on an operation without a request that it knows, and so fails every other operation in
+/// flight. A request that is newer than 0.3.0 therefore follows a transaction with one empty operation. The last member
+/// of a `oneof` counts, so only an older server sees the transaction, and rejects it.
+pub(crate) fn put_request<R: Unary>(operation: &mut Vec<u8>, request: &R) {
     const THEN: u32 = 2;
-    put_message(operation, v1::TxnRequest::TAG, |txn| put_message(txn, THEN, |_| ()));
-    message::encode(v1::IncrementRequest::TAG, increment, operation);
+    if R::TAG >= v1::IncrementRequest::TAG {
+        put_message(operation, v1::TxnRequest::TAG, |txn| put_message(txn, THEN, |_| ()));
+    }
+    message::encode(R::TAG, request, operation);
 }
 
 /// Appends an operation to a message, with its id and its remaining time.

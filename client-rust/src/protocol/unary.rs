@@ -23,7 +23,7 @@ pub(crate) trait Unary: prost::Message + AddPrefix + Clone + 'static {
     const IDEMPOTENT: bool = false;
     /// Appends the request to a pipeline operation, as the field [`TAG`](Self::TAG).
     fn put_into(&self, operation: &mut Vec<u8>) {
-        prost::encoding::message::encode(Self::TAG, self, operation);
+        super::frame::put_request(operation, self);
     }
     /// Decodes the reply into `reply`, which is empty, from `bytes`, which are a part of `answer`. Returns `None` if
     /// they are malformed.
@@ -88,7 +88,7 @@ unary! {
     "delete", "/d_engine.v1.Kv/Delete": 9 DeleteRequest => DeleteResponse, session;
     "delete range", "/d_engine.v1.Kv/DeleteRange": 10 DeleteRangeRequest => DeleteRangeResponse, session;
     "compare and swap", "/d_engine.v1.Kv/CompareAndSwap": 11 CompareAndSwapRequest => CompareAndSwapResponse, session;
-    "increment", "/d_engine.v1.Kv/Increment": 30 IncrementRequest => IncrementResponse | encode: super::frame::put_increment, session;
+    "increment", "/d_engine.v1.Kv/Increment": 30 IncrementRequest => IncrementResponse, session;
     "transaction", "/d_engine.v1.Kv/Txn": 12 TxnRequest => TxnResponse | check: check_depth | options: read, session;
     "grant lease", "/d_engine.v1.Lease/Grant": 13 LeaseGrantRequest => LeaseGrantResponse, session;
     "revoke lease", "/d_engine.v1.Lease/Revoke": 14 LeaseRevokeRequest => LeaseRevokeResponse, session;

@@ -149,6 +149,13 @@ fn with_default_methods(code: String) -> String {
 #[cfg(test)]
 mod tests {
     #[test]
+    fn server_traits_require_only_the_released_methods() {
+        let required = |(_, code): &(_, Vec<u8>)| String::from_utf8_lossy(code).matches("tonic::Status>;").count();
+        let required: usize = super::generated_files().iter().map(required).sum();
+        assert_eq!(required, 173, "add the new method to `with_default_methods`");
+    }
+
+    #[test]
     fn generated_files_are_up_to_date() {
         for (path, expected) in super::generated_files() {
             let current = std::fs::read(&path).unwrap_or_default();

@@ -2,6 +2,7 @@
 
 mod access;
 mod answers;
+mod complete;
 mod counters;
 mod crash;
 mod etcd;

@@ -3,6 +3,7 @@
 use d_engine_proto::{Epoch, SessionId};
 
 use super::*;
+use crate::feature_level::FeatureLevel;
 
 /// Format 2, written by [`writes_the_fixture`]. Never written again: a new format gets a directory of its own.
 const FORMAT_2: &str = "src/storage/versions/tests/format-2";
@@ -65,6 +66,20 @@ fn format_2_is_read() {
     assert_eq!(current, [changes[2].after().unwrap().clone()]);
     let past = scan(&store, &[], None, 2, ScanOrder::Ascending).unwrap();
     assert_eq!(past, [changes[1].after().unwrap().clone()]);
+}
+
+#[test]
+fn every_feature_level_is_stored_with_its_format() {
+    for level in FeatureLevel::ALL {
+        let (root, mut state) = (tempfile::tempdir().unwrap(), final_state());
+        state.record(*level);
+        let store = VersionStore::open(root.path()).unwrap();
+        store.submit(Submission { changes: Arc::new(changes()), records: Vec::new(), state }).unwrap();
+        store.flush().unwrap();
+        drop(store);
+        let recovered = VersionStore::open(root.path()).unwrap().recovered().feature_level();
+        assert_eq!(recovered.feature().store_format, level.feature().store_format, "{level:?} is not stored");
+    }
 }
 
 #[test]
