@@ -7,7 +7,7 @@ use d_engine_common::net::TcpListener;
 use futures_util::future::{BoxFuture, FutureExt, TryFutureExt, try_join_all};
 use tokio::sync::watch;
 
-use super::{Door, asked};
+use super::{Door, Presence, asked};
 use crate::config::RaftNodeConfig;
 use crate::consensus::PeerServer;
 use crate::metrics::Metrics;
@@ -29,12 +29,18 @@ pub(super) struct Ports {
     pub(super) address: Option<SocketAddr>,
     /// What `monitoring.listen_address` was bound to.
     pub(super) monitoring_address: Option<SocketAddr>,
+    /// Outlives the listeners, so that the next start waits until their ports are free.
+    presence: Presence,
 }
 
 impl Ports {
     /// Binds the addresses in `config`. Without a `listen_address`, only those for monitoring.
-    pub(super) async fn bind(config: &RaftNodeConfig, listen_address: Option<&str>) -> Result<Self, ServeError> {
-        let mut ports = Self::default();
+    pub(super) async fn bind(
+        config: &RaftNodeConfig,
+        listen_address: Option<&str>,
+        presence: Presence,
+    ) -> Result<Self, ServeError> {
+        let mut ports = Self { presence, ..Self::default() };
         if let Some(address) = listen_address {
             ports.address = Some(bind(&mut ports.client, address).await?);
             bind_all(&mut ports.client, &config.extra_addresses.client).await?;
@@ -58,7 +64,7 @@ impl Ports {
         let serve = |listener| {
             monitoring::serve_subject(listener, subject.clone(), metrics.clone(), asked(stopped.clone())).boxed()
         };
-        together(self.monitoring.drain(..).map(serve).collect())
+        together(self.monitoring.drain(..).map(serve).collect(), self.presence.clone())
     }
 
     /// Serves peers, and clients if the node has the key-value store; `None` if it has no port.
@@ -94,7 +100,7 @@ impl Ports {
             (Door::Custom(_), Some(peers)) => serving.push(only_peers(for_clients, peers)),
             (Door::Custom(_), None) => {}
         }
-        together(serving)
+        together(serving, self.presence)
     }
 }
 
@@ -117,6 +123,7 @@ fn sockets(listeners: Vec<TcpListener>, tls: Option<&Arc<Tls>>) -> Vec<Socket> {
     listeners.into_iter().map(|listener| Socket { listener, tls: tls.cloned() }).collect()
 }
 
-fn together(mut serving: Vec<Serving>) -> Option<Serving> {
-    if serving.len() > 1 { Some(try_join_all(serving).map_ok(drop).boxed()) } else { serving.pop() }
+fn together(serving: Vec<Serving>, presence: Presence) -> Option<Serving> {
+    // The closure is dropped after the futures, also if they fail or are cancelled.
+    (!serving.is_empty()).then(|| try_join_all(serving).map_ok(move |_| drop(presence)).boxed())
 }

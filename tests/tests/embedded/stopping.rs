@@ -53,6 +53,26 @@ fn start_waits_for_apply_of_an_engine_whose_runtime_has_ended() {
     assert_eq!(parts.commands(), ["hung"]);
 }
 
+/// A runtime drops its tasks in any order, so the data directory may be free before the port is.
+#[test]
+fn start_waits_for_the_port_of_an_engine_whose_runtime_has_ended() {
+    struct SlowDrop;
+    impl Drop for SlowDrop {
+        fn drop(&mut self) {
+            std::thread::park_timeout(Duration::from_millis(5));
+        }
+    }
+    let (fleet, parts) = (Fleet::prepared(3), Arc::<Parts>::default());
+    for _ in 0..20 {
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let _engine = runtime.block_on(parts.start(&fleet, 1)).unwrap();
+        for slow in std::iter::repeat_with(|| SlowDrop).take(9) {
+            runtime.spawn(std::future::pending().map(move |()| drop(slow)));
+        }
+        runtime.shutdown_background();
+    }
+}
+
 #[tokio::test]
 async fn failed_final_sync_or_flush_is_the_error_of_stop() {
     let policy = "[raft.persistence]\nstrategy = \"MemFirst\"\n\
