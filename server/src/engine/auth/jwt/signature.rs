@@ -8,13 +8,15 @@
 use std::sync::Arc;
 
 use base64::Engine as _;
-use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
 use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
 use jsonwebtoken::errors::{Error, ErrorKind};
 use jsonwebtoken::signature::{self, Verifier};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, Validation};
 use ring::signature::{self as algorithms, UnparsedPublicKey, VerificationAlgorithm};
 use serde_json::Value;
+use x509_cert::Certificate;
+use x509_cert::der::{Decode, Encode};
 
 use super::{Claims, Rejection, shown};
 
@@ -34,9 +36,21 @@ impl PublicKey {
         if block.contains("PRIVATE KEY-----") {
             return None;
         }
+        let subject_key = subject_key(block);
+        let block = subject_key.as_deref().unwrap_or(block);
         let readers = [DecodingKey::from_rsa_pem, DecodingKey::from_ec_pem, DecodingKey::from_ed_pem];
         readers.into_iter().find_map(|read| read(block.as_bytes()).ok()).map(Self)
     }
+}
+
+/// The public key of a certificate, as a PEM block. Given the whole certificate, `jsonwebtoken` takes the first algorithm
+/// that it knows for the key's, and that is the CA's if the CA signs with Ed25519.
+fn subject_key(block: &str) -> Option<String> {
+    // Strict PEM parsers reject an indented block, which `jsonwebtoken` accepts.
+    let (body, _) = block.strip_prefix("-----BEGIN CERTIFICATE-----")?.split_once("-----END")?;
+    let der = BASE64_STANDARD.decode(body.split_whitespace().collect::<String>()).ok()?;
+    let key = Certificate::from_der(&der).ok()?.tbs_certificate.subject_public_key_info.to_der().ok()?;
+    Some(format!("-----BEGIN PUBLIC KEY-----\n{}\n-----END PUBLIC KEY-----\n", BASE64_STANDARD.encode(key)))
 }
 
 impl PartialEq for PublicKey {

@@ -106,6 +106,20 @@ fn every_algorithm_accepts_only_the_signed_claims_and_the_right_key() {
 }
 
 #[test]
+fn a_certificate_verifies_tokens_whatever_algorithm_its_ca_uses() {
+    let signers = ["RS256", "ES256", "ES512", "EdDSA"].map(|algorithm| (algorithm, Signer::new(algorithm)));
+    for (ca_algorithm, ca) in &signers {
+        for (algorithm, signer) in signers.iter().filter(|(algorithm, _)| algorithm != ca_algorithm) {
+            std::fs::write(ca.0.path().join("subject"), signer.public()).unwrap();
+            ca.openssl("x509 -new -subj /CN=idp -key key -force_pubkey subject -out public");
+            let issuer = ca.issuer();
+            assert_eq!(check(&issuer, &signer.sign(algorithm, &claims())), Ok(()), "{algorithm} by {ca_algorithm}");
+            assert_eq!(check(&issuer, &ca.sign(ca_algorithm, &claims())), Err(Rejection::Signature));
+        }
+    }
+}
+
+#[test]
 fn tokens_without_a_public_key_signature_are_rejected() {
     let signer = Signer::new("ES256");
     let issuer = signer.issuer();
