@@ -9,7 +9,9 @@ mod export;
 mod format;
 mod import;
 mod incr;
+mod json;
 mod list;
+mod oversized;
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -256,7 +258,10 @@ async fn get(get: GetArgs, args: &ClientArgs) -> Result<(), Failure> {
         return history::show(&key, args).await;
     }
     let request = args.client()?.get(&key).revision(Revision(get.revision)).min_revision(args.min_revision());
-    let answer = request.await?;
+    let answer = request.await.map_err(|error| match oversized::is_cause_of(&error) {
+        true => Failure::Stopped(oversized::explain(&key)),
+        false => error.into(),
+    })?;
     match &answer.kv {
         Some(kv) if get.raw => return output::bytes(&kv.value),
         Some(kv) if args.output == OutputFormat::Table => print_kvs([kv], args)?,

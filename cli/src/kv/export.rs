@@ -7,7 +7,7 @@ use d_engine_cli_common::units;
 use d_engine_client::{Error, ErrorKind, KeyRange, Revision};
 use indicatif::ProgressBar;
 
-use super::{batch, document, format};
+use super::{batch, document, format, oversized};
 use crate::args::{ClientArgs, OutputFormat, trimmed};
 use crate::failure::Failure;
 use crate::output;
@@ -39,7 +39,8 @@ pub(super) async fn run(export: ExportArgs, args: &ClientArgs) -> Result<(), Fai
         return Err(Failure::Usage(problem.to_owned()));
     }
     let prefix = args.encoding.decode(export.prefix.as_deref().unwrap_or_default())?;
-    let range = args.client()?.range(KeyRange::prefix(&prefix));
+    let client = args.client()?;
+    let range = client.range(KeyRange::prefix(&prefix));
     let range = range.revision(Revision(export.revision)).min_revision(args.min_revision());
     let bar = match stderr().is_terminal() && !stdout().is_terminal() {
         true => batch::progress(range.clone().count_only().await?.count.unwrap_or_default()),
@@ -47,7 +48,20 @@ pub(super) async fn run(export: ExportArgs, args: &ClientArgs) -> Result<(), Fai
     };
     let (mut pages, mut text) = (range.pages(), format::header(&prefix));
     let (mut revision, mut exported, mut skipped) = (None, 0, 0);
-    while let Some(page) = pages.next().await.map_err(|error| stopped(error, revision, exported))? {
+    let mut unread = KeyRange::prefix(&prefix);
+    loop {
+        let page = match pages.next().await {
+            Ok(Some(page)) => page,
+            Ok(None) => break,
+            // Only the first key of a page can be too large for it.
+            Err(error) if oversized::is_cause_of(&error) => {
+                let first = client.range(unread).keys_only().limit(1);
+                let first = first.revision(Revision(export.revision)).await.ok().and_then(|mut page| page.kvs.pop());
+                return Err(incomplete(exported, &first.map_or(error.to_string(), |kv| oversized::explain(&kv.key))));
+            }
+            Err(error) => return Err(stopped(error, revision, exported)),
+        };
+        unread = page.rest.unwrap_or(unread);
         revision.get_or_insert(page.header.revision);
         for kv in &page.kvs {
             if kv.lease.is_some() && !export.include_leased {
@@ -79,6 +93,10 @@ fn stopped(error: Error, revision: Option<Revision>, exported: u64) -> Failure {
         ),
         _ => error.to_string(),
     };
+    incomplete(exported, &cause)
+}
+
+fn incomplete(exported: u64, cause: &str) -> Failure {
     Failure::Stopped(format!(
         "the export is incomplete after {} and cannot be imported: {cause}",
         units::keys(exported)

@@ -7,7 +7,8 @@
 use d_engine_cli_common::encoding::Encoding;
 use d_engine_common::text::{look_alike, trim};
 
-use super::document::{Document, Place, json_bracket};
+use super::document::{Document, Place};
+use super::json::bracket;
 
 /// Begins an export; the prefix follows.
 const HEADER: &str = "# d-engine export of prefix:";
@@ -79,7 +80,7 @@ pub(super) fn parse(text: &str) -> Result<Document, String> {
     for (number, line) in (1..).zip(lines.map(trim)) {
         // Text that is copied from a web page or a chat may have no-break spaces.
         let comment = if line.starts_with('#') { line.replace('\u{a0}', " ") } else { String::new() };
-        if pending.is_none() && document.prefixes.is_empty() && json_bracket(line).is_some() {
+        if pending.is_none() && document.prefixes.is_empty() && bracket(line).is_some() {
             return Err(format!("JSON begins on line {number}. Remove the lines around it"));
         } else if let Some(prefix) = comment.strip_prefix(HEADER) {
             if let Some(start) = open_export.replace(number) {

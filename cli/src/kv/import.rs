@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use clap::Args;
+use clap::{Args, value_parser};
 use d_engine_client::{Client, KeyRange, KeyValue};
 use d_engine_common::text;
 use serde_json::{Value, json};
@@ -13,16 +13,17 @@ use similar::{ChangeTag, TextDiff};
 
 use super::batch::{self, Change};
 use super::document::Document;
+use super::json::{self, JsonFormat};
 use super::{confirm, format, read_text};
-use crate::args::{ClientArgs, OutputFormat, path};
+use crate::args::{ClientArgs, OutputFormat, path, trimmed};
 use crate::failure::Failure;
 use crate::output::{self, KeyJson};
 
 pub(super) const ABOUT: &str = "\
-Write the keys from a file of `kv export`, `etcdctl get -w json` or `consul kv export`
+Write the keys from a file of `kv export`, `kv range -o json`, `etcdctl get -w json` or `consul kv export`
 
-The format is detected. The whole file is validated before the first write, and only keys that differ are written. A \
-key that is overwritten keeps its lease or its remaining TTL.
+The format is detected, and an ambiguous file is rejected. The whole file is validated before the first write, and only \
+keys that differ are written. A key that is overwritten keeps its lease or its remaining TTL.
 
 An import is not atomic: it writes in transactions of up to 128 keys, and other clients can see it half done. If it \
 stops, run it again. --prune deletes last, and never deletes keys that have a lease or a TTL.";
@@ -44,8 +45,17 @@ pub(crate) struct ImportArgs {
     #[arg(long)]
     prune: bool,
     /// Prefix to prune, if the file names none or you have renamed its keys
-    #[arg(long, value_name = "PREFIX", requires = "prune")]
+    #[arg(long, value_name = "PREFIX")]
     prefix: Option<String>,
+    /// Remove this prefix from every key; a key without it is an error
+    #[arg(long, value_name = "PREFIX")]
+    strip_prefix: Option<String>,
+    /// Put this prefix before every key, after --strip-prefix; no `/` is inserted
+    #[arg(long, value_name = "PREFIX")]
+    add_prefix: Option<String>,
+    /// Encoding of JSON entries whose fields do not show it, such as the output of `jq .kvs`
+    #[arg(long, value_name = "FORMAT", ignore_case = true, value_parser = trimmed(value_parser!(JsonFormat)))]
+    json_format: Option<JsonFormat>,
     /// Also import keys that have a lease in etcd's JSON, as permanent keys
     #[arg(long)]
     include_leased: bool,
@@ -73,8 +83,17 @@ impl Difference {
 pub(super) async fn run(import: ImportArgs, args: &ClientArgs) -> Result<(), Failure> {
     let name = if import.file == Path::new("-") { "standard input".to_owned() } else { text::path(&import.file) };
     let invalid = |problem: String| Failure::Usage(format!("cannot import {name}: {problem}. Nothing was written"));
-    let document = Document::parse(&read_text(&import.file)?, import.include_leased).map_err(invalid)?;
-    let prefix = import.prefix.as_deref().map(|prefix| args.encoding.decode(prefix)).transpose()?;
+    let mut document = parse(&read_text(&import.file)?, &import).map_err(invalid)?;
+    if import.prefix.is_some() && !import.prune {
+        let problem = "--prefix names what --prune deletes. To import the keys under a prefix, pass --add-prefix";
+        return Err(Failure::Usage(problem.to_owned()));
+    }
+    let prefix = decode_prefix("--prefix", import.prefix.as_deref(), args)?;
+    let stripped = decode_prefix("--strip-prefix", import.strip_prefix.as_deref(), args)?;
+    let added = decode_prefix("--add-prefix", import.add_prefix.as_deref(), args)?;
+    if stripped.is_some() || added.is_some() {
+        document.replace_prefix(&stripped.unwrap_or_default(), &added.unwrap_or_default()).map_err(invalid)?;
+    }
     let pruned = import.prune.then(|| pruned_range(&document, prefix)).transpose().map_err(invalid)?;
     for warning in &document.warnings {
         output::message(&format!("d-engine: {name}: {warning}"));
@@ -85,10 +104,6 @@ pub(super) async fn run(import: ImportArgs, args: &ClientArgs) -> Result<(), Fai
     let count = |action: &str| differences.values().filter(|difference| difference.action() == action).count();
     let (created, updated, deleted) = (count("create"), count("update"), count("delete"));
     let unchanged = document.entries.len() - created - updated;
-    if document.may_lack_values && updated > 0 {
-        let problem = "it has no values, as after --keys-only, and would erase values that exist";
-        return Err(invalid(problem.to_owned()));
-    }
 
     let mut summary = json!({
         "dry_run": import.dry_run, "created": created, "updated": updated, "deleted": deleted, "unchanged": unchanged,
@@ -117,6 +132,22 @@ pub(super) async fn run(import: ImportArgs, args: &ClientArgs) -> Result<(), Fai
     if import.dry_run { printed } else { printed.map_err(Failure::after_write) }
 }
 
+fn decode_prefix(flag: &str, prefix: Option<&str>, args: &ClientArgs) -> Result<Option<Vec<u8>>, Failure> {
+    match prefix.map(|prefix| args.encoding.decode(prefix)).transpose()? {
+        Some(prefix) if prefix.is_empty() => {
+            Err(Failure::Usage(format!("{flag} is empty. If it comes from a variable, check that the variable is set")))
+        }
+        prefix => Ok(prefix),
+    }
+}
+
+fn parse(text: &str, import: &ImportArgs) -> Result<Document, String> {
+    if import.json_format.is_some() || json::bracket(text).is_some() {
+        return json::parse(text, import.json_format, import.include_leased);
+    }
+    format::parse(text)
+}
+
 /// The range that `--prune` makes equal to the file, unless the file is unfit for that.
 fn pruned_range(document: &Document, prefix: Option<Vec<u8>>) -> Result<KeyRange, String> {
     if let Some(reason) = &document.incomplete {
@@ -126,9 +157,6 @@ fn pruned_range(document: &Document, prefix: Option<Vec<u8>>) -> Result<KeyRange
         return Err("it has no keys, so --prune would delete the whole prefix. For that, use `kv del --prefix`".into());
     }
     let prefix = match (prefix, &document.prefixes[..]) {
-        (Some(prefix), _) if prefix.is_empty() => {
-            return Err("--prefix is empty. If it comes from a variable, check that the variable is set".to_owned());
-        }
         (Some(prefix), _) => prefix,
         (None, [prefix]) => prefix.clone(),
         (None, _) => return Err("it does not name a single prefix to prune. Pass --prefix".to_owned()),

@@ -6,11 +6,13 @@
 //! source    what etcd stores in it: keys, leases and metadata
 //! auth      users and roles
 //! wal       the writes that the file lacks
+//! large     values above the default limits
 //! restore   the new node
 //! ```
 
 mod auth;
 mod bolt;
+mod large;
 mod restore;
 mod source;
 mod wal;

@@ -13,6 +13,7 @@ use d_engine_proto::{Epoch, LeaseId, NodeId, Revision, limits};
 use ring::rand::SystemRandom;
 use ring::{digest, hmac};
 
+use super::large::LargeValues;
 use super::source::{EtcdData, Event, check_key, for_each_event};
 use super::{MigrationError, Pass, Progress};
 use crate::backup::{create_node, io_error};
@@ -114,9 +115,11 @@ impl EtcdData {
         let mut importer = Importer::create(state)?;
         let (renamed, last_lease) = self.lease_ids();
         let lease_id = |id: i64| renamed.get(&id).copied().unwrap_or(LeaseId(id.cast_unsigned()));
+        let mut large = LargeValues::default();
         for_each_event(&self.bolt, Pass::Restore, progress, |revision, event| match event {
             Event::Put(kv) => {
                 check_key(&self.bolt, &kv.key)?;
+                large.record(&kv.key, kv.value.len());
                 let is_orphan = self.orphans.get(&kv.key[..]) == Some(&kv.mod_revision);
                 let numbers = VersionNumbers {
                     create_revision: Revision(kv.create_revision.unsigned_abs()),
@@ -128,6 +131,7 @@ impl EtcdData {
             }
             Event::Delete(key) => {
                 check_key(&self.bolt, &key)?;
+                large.record(&key, 0);
                 Ok(importer.delete(&key, revision)?)
             }
         })?;
@@ -157,7 +161,8 @@ impl EtcdData {
         });
         let beginning = begin_cluster(derive("cluster ID"), options.node_id, members.collect(), None);
         importer.finish(beginning.position, beginning.membership)?;
-        let warnings = self.warnings(options, renamed.len());
+        let mut warnings = self.warnings(options, renamed.len());
+        warnings.extend(large.warning());
         Ok((beginning.operations, Migrated { cluster_id: beginning.cluster_id, revision, compacted, epoch, warnings }))
     }
 

@@ -497,3 +497,24 @@ async fn an_import_with_a_small_bump_stays_within_32_bits_and_above_etcds_revisi
     assert!(last < keys[0].mod_revision && revision < last + 10 && imported["revision"] == revision, "{imported}");
     assert_eq!(events(&client, last + 1, last + 1).await, Err(revision));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_value_above_the_response_limit_is_named_by_the_restore_and_by_reads() {
+    let (etcd, mut cluster) = (Etcd::start_with(&["--max-request-bytes=8000000"]).await, prepare(1).await);
+    for (key, bytes) in [("a", 1), ("huge", 4_200_000), ("shrunk", 1_600_000), ("shrunk", 1)] {
+        put(&etcd.client, key, &"v".repeat(bytes), 0).await;
+    }
+    let restored = restore(&save(&etcd.client, cluster.directory()).await, &cluster, 1, &[]);
+    let warning = String::from_utf8_lossy(&restored.stderr);
+    assert!(restored.status.success() && warning.contains("(1 in all): \"huge\" has 4200000 bytes."), "{warning}");
+
+    let client = start_single(&mut cluster).await;
+    for words in [&["get", "huge"][..], &["export"], &["export", "h"]] {
+        let mut command = Command::new(d_engine());
+        command.args(["--endpoints", &cluster.addresses()[0], "--timeout", "60s", "kv"]).args(words);
+        assert_fails(command.output().unwrap(), "the value of key huge does not fit in a response");
+    }
+    let get = etcd::RangeRequest { key: "huge".into(), ..Default::default() };
+    let found = client.kv.clone().max_decoding_message_size(usize::MAX).range(get).await.unwrap();
+    assert_eq!(found.into_inner().kvs[0].value.len(), 4_200_000);
+}

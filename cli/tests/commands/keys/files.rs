@@ -96,7 +96,71 @@ fn the_json_of_etcd_consul_and_kv_range_is_imported() {
     assert_eq!(server.imported(&[], own), "0 created, 0 updated, 0 deleted, 4 unchanged\n");
     assert_rejected(&server, &[], &format!("# a comment\n{ETCD}"), "JSON begins on line 2");
     assert_rejected(&server, &[], r#"{"header":{},"kvs":[{"key":"YXBwL2E="}],"count":1}"#, "--keys-only");
-    assert_rejected(&server, &[], r#"[{"key":"a","value":"MQ=="},{"key":"b","value":"?"}]"#, "entry 2: the value");
+    let invalid = r#"[{"key":"a","flags":0,"value":"MQ=="},{"key":"b","flags":0,"value":"?"}]"#;
+    assert_rejected(&server, &[], invalid, "entry 2: the value");
+}
+
+#[test]
+fn an_edit_of_json_is_never_ignored() {
+    // The key and the value are valid base64, before and after the edits.
+    let server = Server::with("prod/release = blue");
+    let mut saved = server.json(&["kv", "range"]);
+    for (field, edited) in [("key", "test/release"), ("value", "pink")] {
+        saved["kvs"][0][field] = edited.into();
+        let cause = format!("entry 1: key test/release: `{field}` and `{field}_base64` disagree");
+        assert_rejected(&server, &[], &saved.to_string(), &cause);
+        saved["kvs"][0].as_object_mut().unwrap().remove(&format!("{field}_base64"));
+    }
+    assert_rejected(&server, &[], &saved["kvs"].to_string(), "--json-format");
+    server.imported(&[], saved.to_string());
+    assert_eq!(server.content(), "prod/release = blue\ntest/release = pink\n");
+}
+
+#[test]
+fn the_encoding_of_a_list_is_never_guessed() {
+    let server = Server::start();
+    let list = r#"[{"key":"YXBw","create_revision":3,"mod_revision":3,"version":1,"value":"MQ=="}]"#;
+    assert_rejected(&server, &[], list, "entry 1: its fields do not show");
+    assert_rejected(&server, &["--json-format=etcd", "--prune", "--prefix=a"], list, "needs a complete file");
+    for (format, key, value) in [("etcd", "app", "1"), ("consul", "YXBw", "1"), ("plain", "YXBw", "MQ==")] {
+        server.imported(&["--json-format", format], list);
+        assert_eq!(server.value(key), value);
+    }
+}
+
+#[test]
+fn the_json_of_other_commands_is_imported_or_rejected() {
+    let server = Server::with("a = \\xff");
+    let (one, list) = (server.json(&["kv", "get", "a"]), server.json(&["kv", "range"])["kvs"].take());
+    server.imported(&["--add-prefix=one/"], one.to_string());
+    server.imported(&["--add-prefix=list/"], list.to_string());
+    assert_eq!(server.content(), "a = \\xff\nlist/a = \\xff\none/a = \\xff\n");
+    assert_rejected(&server, &["--prune", "--prefix=a"], &one.to_string(), "needs a complete file");
+    for (file, cause) in [
+        (server.json(&["kv", "range", "--keys-only"]).to_string(), "--keys-only"),
+        (server.json(&["kv", "range", "--count-only"]).to_string(), "--count-only"),
+        (server.json(&["kv", "del", "a", "--prev"]).to_string(), "has no keys"),
+        (r#"{"header":{"member_id":1},"kvs":[{"key":"bmV3"}],"count":1}"#.to_owned(), "--keys-only"),
+        (ETCD.replacen("value", "Value", 1), "entry 1: it has no field `value`, but the unknown field `Value`"),
+        (r#"["YQ==","Yg=="]"#.to_owned(), "expected an object with a key and a value"),
+    ] {
+        assert_rejected(&server, &[], &file, cause);
+    }
+}
+
+#[test]
+fn keys_are_imported_and_pruned_under_another_prefix() {
+    let server = Server::with("prod/a = 1\ntest/stale = 1");
+    let file = server.text(&["kv", "export", "prod/"]);
+    server.imported(&[], "prod/later = 1");
+    server.imported(&["--add-prefix=copy/", "--prune"], &file);
+    server.imported(&["--strip-prefix=prod/", "--add-prefix=test/", "--prune"], &file);
+    assert_eq!(server.content(), "copy/prod/a = 1\nprod/a = 1\nprod/later = 1\ntest/a = 1\n");
+    assert_rejected(&server, &["--strip-prefix=prod/", "--prune"], &file, "Pass --prefix");
+    assert_rejected(&server, &["--strip-prefix=test/"], &file, "line 2: key prod/a does not begin with");
+    assert_rejected(&server, &["--strip-prefix=prod/a"], &file, "line 2: the key is empty");
+    assert_rejected(&server, &["--add-prefix="], &file, "--add-prefix is empty");
+    assert_rejected(&server, &["--prefix=test/"], &file, "pass --add-prefix");
 }
 
 #[test]

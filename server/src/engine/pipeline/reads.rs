@@ -21,7 +21,7 @@ use crate::engine::read::rule::{Lack, Next, ReadTime, next};
 use crate::engine::{Cost, Deadline, Engine, EngineError, Permit};
 use crate::limits::{PIPELINE_OPERATIONS_MAX, PIPELINE_ROUNDS_MAX};
 use crate::state_machine::StoreTime;
-use crate::state_machine::kv::{KvError, Store};
+use crate::state_machine::kv::{KvError, Store, fitting};
 
 /// What a read waits for.
 #[derive(Clone, Copy)]
@@ -309,7 +309,7 @@ impl Reads {
 /// Answers a read from memory. The most frequent ones are encoded without a message in between.
 fn find(query: &Query, store: &Store, header: Option<v1::ResponseHeader>) -> Result<Found, KvError> {
     Ok(match query {
-        Query::Get(request) => Found::Key(header, store.version(&request.key).cloned()),
+        Query::Get(request) => Found::Key(header, store.version(&request.key).map(fitting).transpose()?.cloned()),
         Query::Range(request) => Found::Page(header, store.page(request)?),
         query => Found::Other(Box::new(with_header(query.answer(store)?, header))),
     })

@@ -119,6 +119,16 @@ pub(super) fn size(version: &KeyVersion, with_value: bool) -> u64 {
     answered(version, with_value).len_in_response() as u64
 }
 
+/// The version, if it fits in a response by itself. A value from etcd's API or from etcd's files may not.
+#[inline]
+pub(crate) fn fitting(version: &KeyVersion) -> Result<&KeyVersion, KvError> {
+    // Most gets skip the computation of the encoded size.
+    if version.value().len() as u64 > limits::REQUEST_BYTES_MAX {
+        AnswerBudget::default().take(size(version, true))?;
+    }
+    Ok(version)
+}
+
 /// A version as answers carry it, with its value or without.
 pub(crate) fn answered(version: &KeyVersion, with_value: bool) -> KeyValue<'_> {
     let VersionNumbers { create_revision, mod_revision, version: puts, lease } = **version;

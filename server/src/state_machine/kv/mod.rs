@@ -40,7 +40,7 @@ mod touches;
 
 pub(crate) use access::{Access, Author, Need, ROOT, Right};
 pub use access::{AccessError, Denied};
-pub(crate) use budget::{answered, key_only, key_value};
+pub(crate) use budget::{answered, fitting, key_only, key_value};
 pub(crate) use cost::revoked_lease;
 pub use epoch::{REVISION_GAP, revision_at};
 pub use error::{KeyText, KvError, ReadError};

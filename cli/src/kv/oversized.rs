@@ -1,0 +1,22 @@
+//! Explains a read that fails because one value does not fit in a response. Only etcd's API, or a restore of etcd's
+//! data, can store such a value.
+
+use d_engine_client::{Error, ErrorKind};
+use d_engine_proto::limits;
+
+use super::format::escape_key;
+
+/// Whether the server has rejected a response as too large. That message never changes, because sessions store it.
+pub(super) fn is_cause_of(error: &Error) -> bool {
+    error.kind() == ErrorKind::InvalidArgument && error.message().contains("(answer_bytes_max)")
+}
+
+/// The cause and the remedy. The server's advice, to ask for fewer keys, does not help with a single key.
+pub(super) fn explain(key: &[u8]) -> String {
+    format!(
+        "the value of key {} does not fit in a response of {} bytes (answer_bytes_max). Read it with `etcdctl get`, and \
+         then split or delete it",
+        escape_key(key),
+        limits::ANSWER_BYTES_MAX
+    )
+}
