@@ -47,7 +47,8 @@ spec:
           terminationMessagePolicy: FallbackToLogsOnError
           # A node's id is its pod's ordinal plus one. The id never changes, and the volume belongs to that id. Members
           # find each other within their namespace; clients may connect from any namespace. Pods without data form a new
-          # cluster only after `d-engine member new-cluster` has run in d-engine-0.
+          # cluster only after `d-engine member new-cluster` has run in d-engine-0. In an IPv6 cluster, replace
+          # 0.0.0.0 with [::].
           args:
             - server
             - --node-id=$(POD_NAME)
@@ -68,6 +69,9 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.namespace
+            # For `d-engine snapshot`: the root file system is read-only.
+            - name: TMPDIR
+              value: /var/lib/d-engine
           ports:
             - name: grpc
               containerPort: 9081

@@ -78,6 +78,8 @@ fn for_xtask(x: &Checkout) -> Checkout {
 }
 
 pub fn generate(x: &Checkout) -> Result<()> {
+    // A copy, because Helm reads no file outside the chart and Flux drops symbolic links.
+    x.copy_file("deploy/monitoring/alerts.yaml", "deploy/helm/files/alerts.yaml")?;
     let x = cargo::prepare(x, Rocksdb::Prebuilt)?;
     cmd!(x, "cargo run --quiet -p d-engine-proto-generate").run()?;
     cmd!(x, "cargo test --quiet -p d-engine-c --test header").env("D_ENGINE_GENERATE", "1").run()?;

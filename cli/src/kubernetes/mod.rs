@@ -7,8 +7,10 @@
 //!
 //! Every command works out what is left to do from the present state, so it can be interrupted and run again.
 
+mod api;
 mod authentication;
 mod bootstrap;
+mod claims;
 mod cluster_check;
 mod hooks;
 mod plan;

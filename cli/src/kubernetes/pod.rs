@@ -21,7 +21,7 @@ use super::authentication::RootPasswordArgs;
 use super::bootstrap::{FirstPod, remove_directory, rename_durably};
 use super::cluster_check::PodWithData;
 use super::record::ConfigMapRecord;
-use super::{Decision, PAUSE, PORT, PodState, Progress, StatefulSet};
+use super::{Decision, PAUSE, PORT, PodState, Progress, StatefulSet, api, claims};
 use crate::args::{ClientArgs, path, trimmed, word};
 use crate::failure::Failure;
 use crate::output;
@@ -29,7 +29,7 @@ use crate::server::{self, LogFormat, Startup};
 use crate::signals::EndSignals;
 use crate::umask::keep_others_out;
 
-const MONITORING_ADDRESS: &str = "0.0.0.0:9181";
+const MONITORING_PORT: u16 = 9181;
 /// In the volume: the node's data.
 const DATA: &str = "data";
 /// In the volume: the data that the node had when it was last removed from the cluster.
@@ -66,17 +66,23 @@ pub(crate) struct PodArgs {
 
 impl PodArgs {
     /// Completes `config`, which has the settings of the environment.
-    fn configuration(&self, id: u32, mut config: RaftNodeConfig) -> Result<RaftNodeConfig, Failure> {
+    fn configuration(&self, id: u32, is_ipv6: bool, mut config: RaftNodeConfig) -> Result<RaftNodeConfig, Failure> {
         let ids = (1..=self.set.replicas).filter(|other| *other != id).chain([id]);
         let members: Vec<_> = ids.map(|id| format!("{id}={}", self.set.address(id))).collect();
         let mut settings = vec![
             ("--pod", "cluster.node_id", id.to_string()),
             ("--replicas", "cluster.initial_cluster", members.join(",")),
             ("--name", "cluster.initial_cluster_state", "existing".to_owned()),
-            ("--name", "cluster.listen_address", format!("0.0.0.0:{PORT}")),
-            ("--name", "monitoring.listen_address", MONITORING_ADDRESS.to_owned()),
             ("--volume", "cluster.db_root_dir", self.volume.join(DATA).to_string_lossy().into_owned()),
         ];
+        // `[::]` accepts IPv4 too, but cannot be bound if the kernel has no IPv6.
+        let host = if is_ipv6 { "[::]" } else { "0.0.0.0" };
+        if config.cluster.listen_address.is_none() {
+            settings.push(("--name", "cluster.listen_address", format!("{host}:{PORT}")));
+        }
+        if config.monitoring.listen_address.is_none() {
+            settings.push(("--name", "monitoring.listen_address", format!("{host}:{MONITORING_PORT}")));
+        }
         if let Some(limit) = self.memory_limit.filter(|_| config.store.max_bytes == 0) {
             settings.push(("--memory-limit", "store.max_bytes", quota(limit)?.to_string()));
         }
@@ -117,11 +123,14 @@ pub(super) fn run(pod: &PodArgs, args: &ClientArgs) -> Result<(), Failure> {
     let id = set.id_of(&pod.pod).ok_or_else(|| {
         Failure::Usage(format!("{} is not a pod of the StatefulSet {}, such as {}", pod.pod, set.name, set.pod(1)))
     })?;
-    let config = pod.configuration(id, RaftNodeConfig::new().map_err(invalid)?)?;
+    let config = pod.configuration(id, api::is_ipv6(), RaftNodeConfig::new().map_err(invalid)?)?;
     let is_wanted = id <= set.replicas;
     keep_others_out();
+    claims::protect_in_background(set.clone())?;
     if has_log(&config.cluster.db_root_dir) {
-        before_start(async |reason| await_own_cluster(set, id, &config.cluster.db_root_dir, args, reason).await)?;
+        before_start(&config, async |reason| {
+            await_own_cluster(set, id, &config.cluster.db_root_dir, args, reason).await
+        })?;
     } else {
         // The next `helm upgrade` would delete the pod without demoting its member.
         if !is_wanted {
@@ -132,7 +141,7 @@ pub(super) fn run(pod: &PodArgs, args: &ClientArgs) -> Result<(), Failure> {
             )));
         }
         if id == 1 {
-            before_start(async |reason| await_cluster(pod, &config, args, reason).await)?;
+            before_start(&config, async |reason| await_cluster(pod, &config, args, reason).await)?;
         }
     }
     let startup = Startup { log_format: pod.log_format, log_level: "info", only_checks: false, is_etcd: false };
@@ -162,15 +171,19 @@ fn set_aside(volume: &Path) -> Result<PathBuf, Failure> {
 type Reason = watch::Sender<String>;
 
 /// Runs `waiting`, and responds to the kubelet's probes meanwhile.
-fn before_start(waiting: impl AsyncFnOnce(Reason) -> Result<(), Failure>) -> Result<(), Failure> {
+fn before_start(
+    config: &RaftNodeConfig,
+    waiting: impl AsyncFnOnce(Reason) -> Result<(), Failure>,
+) -> Result<(), Failure> {
     // Not `block_on`, which would take the process's only logger from the server.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(Failure::io("cannot start the runtime"))?;
     let (reason, shown) = watch::channel("this pod is looking for its cluster".to_owned());
+    let address = config.monitoring.listen_address.as_deref().unwrap_or_default();
     let probed = async {
         tokio::select! {
             done = waiting(reason) => done,
-            failed = serve_probes(shown) => failed.map_err(Failure::io(format!("cannot listen on {MONITORING_ADDRESS}"))),
+            failed = serve_probes(address, shown) => failed.map_err(Failure::io(format!("cannot listen on {address}"))),
         }
     };
     let done = runtime.block_on(async { EndSignals::listen()?.unless_ended(probed).await });
@@ -238,10 +251,10 @@ async fn repeat(reason: &Reason, decide: impl AsyncFn() -> Result<Decision, Fail
 }
 
 /// Reports the pod as healthy but not ready, so that Kubernetes does not restart it while an operator restores a backup.
-async fn serve_probes(reason: watch::Receiver<String>) -> std::io::Result<()> {
+async fn serve_probes(address: &str, reason: watch::Receiver<String>) -> std::io::Result<()> {
     let not_ready = move || std::future::ready((StatusCode::SERVICE_UNAVAILABLE, reason.borrow().clone()));
     let routes = Router::new().route("/health", get(async || "ok")).fallback(not_ready);
-    axum::serve(TcpListener::bind(MONITORING_ADDRESS).await?, routes).await
+    axum::serve(TcpListener::bind(address).await?, routes).await
 }
 
 #[cfg(test)]
@@ -254,11 +267,29 @@ mod tests {
     use crate::args::{Cli, Command};
 
     fn configuration(flags: &str, base: RaftNodeConfig) -> RaftNodeConfig {
+        let pod = pod(flags);
+        pod.configuration(pod.set.id_of(&pod.pod).unwrap(), false, base).unwrap()
+    }
+
+    fn pod(flags: &str) -> PodArgs {
         let line = format!("d-engine kubernetes server --name db --namespace shop --volume /volume {flags}");
         let Command::Kubernetes(KubernetesCommand::Server(pod)) = Cli::parse_from(line.split(' ')).command else {
             panic!("{line}")
         };
-        pod.configuration(pod.set.id_of(&pod.pod).unwrap(), base).unwrap()
+        pod
+    }
+
+    #[test]
+    fn a_pod_listens_in_the_address_family_of_its_cluster_unless_it_is_configured() {
+        let addresses = |is_ipv6, base| {
+            let config = pod("--replicas 3 --pod db-0").configuration(1, is_ipv6, base).unwrap();
+            [config.cluster.listen_address.unwrap(), config.monitoring.listen_address.unwrap()]
+        };
+        assert_eq!(addresses(false, RaftNodeConfig::default()), ["0.0.0.0:9081", "0.0.0.0:9181"]);
+        assert_eq!(addresses(true, RaftNodeConfig::default()), ["[::]:9081", "[::]:9181"]);
+        let set = RaftNodeConfig::default().with_setting("test", "cluster.listen_address", "[::]:9081").unwrap();
+        let set = set.with_setting("test", "monitoring.listen_address", "[::]:9181").unwrap();
+        assert_eq!(addresses(false, set), ["[::]:9081", "[::]:9181"]);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use kube::Api;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
 
-use super::StatefulSet;
+use super::{StatefulSet, api};
 use crate::failure::Failure;
 
 const KEY: &str = "cluster-id";
@@ -35,18 +35,7 @@ pub(super) struct ConfigMapRecord {
 impl ConfigMapRecord {
     /// Sends no request yet.
     pub(super) fn of(set: &StatefulSet) -> Result<Self, Failure> {
-        let failed = |error: &dyn std::error::Error| {
-            Failure::Usage(format!(
-                "cannot use the Kubernetes API: {error}. Run this command in a pod that has a service account token"
-            ))
-        };
-        let mut config = kube::Config::incluster().map_err(|error| failed(&error))?;
-        // By default, a response that hangs is awaited forever.
-        config.read_timeout = Some(std::time::Duration::from_secs(10));
-        // A pod with data waits for this long if the API is unreachable.
-        config.connect_timeout = Some(std::time::Duration::from_secs(5));
-        let client = kube::Client::try_from(config).map_err(|error| failed(&error))?;
-        Ok(Self { api: Api::namespaced(client, &set.namespace), owner: set.name.clone() })
+        Ok(Self { api: Api::namespaced(api::client()?, &set.namespace), owner: set.name.clone() })
     }
 
     /// Server-side apply, unlike a POST, names the object in its URL. So the role allows only this one ConfigMap.
@@ -102,12 +91,7 @@ fn manager(cluster_id: &str) -> PatchParams {
 }
 
 fn failure(operation: &str, name: &str, error: kube::Error) -> Failure {
-    let reason = match error {
-        // `kube::Error` would show the status as debug output.
-        kube::Error::Api(status) => status.message,
-        other => other.to_string(),
-    };
-    Failure::Stopped(format!("cannot {operation} the ConfigMap {name}: {reason}"))
+    api::failure(&format!("{operation} the ConfigMap {name}"), error)
 }
 
 #[cfg(test)]

@@ -68,6 +68,24 @@ labels:
 {{- end }}
 {{- end }}
 
+{{/* A quantity of memory, such as 1.5Gi, in bytes. */}}
+{{- define "d-engine.bytes" -}}
+{{- $unit := regexFind "[a-zA-Z]*$" (toString .) }}
+{{- $factors := dict "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 0x1p10 "Mi" 0x1p20 "Gi" 0x1p30 "Ti" 0x1p40 }}
+{{- mulf (trimSuffix $unit (toString .)) (get $factors $unit) | int64 }}
+{{- end }}
+
+{{/* Kubernetes rejects a request above the limit, and a user who lowers only the limit keeps the default request. */}}
+{{- define "d-engine.resources" -}}
+{{- $resources := deepCopy (.Values.resources | default dict) }}
+{{- $limit := include "d-engine.bytes" (($resources.limits).memory | default 0) | int64 }}
+{{- $request := include "d-engine.bytes" (($resources.requests).memory | default 0) | int64 }}
+{{- if and $limit (gt $request $limit) }}
+{{- $_ := set $resources.requests "memory" $resources.limits.memory }}
+{{- end }}
+{{- toJson $resources }}
+{{- end }}
+
 {{/* What all pods have in common. */}}
 {{- define "d-engine.pod" -}}
 enableServiceLinks: false
@@ -111,11 +129,15 @@ securityContext:
 /var/run/secrets/d-engine/auth/password
 {{- end }}
 
-{{/* How the CLI reaches the cluster, in the hooks, in the backup and under `kubectl exec`. */}}
+{{/*
+How the CLI reaches the cluster, in the hooks, in the backup and under `kubectl exec`. Takes the root context, and any
+endpoints besides the client Service.
+*/}}
 {{- define "d-engine.clientEnv" -}}
+{{- $ := first . -}}
 - name: D_ENGINE_ENDPOINTS
-  value: {{ printf "%s:9081" (include "d-engine.clientHost" .) | quote }}
-{{- if .Values.tls.enabled }}
+  value: {{ append (rest .) (printf "%s:9081" (include "d-engine.clientHost" $)) | join "," | quote }}
+{{- if $.Values.tls.enabled }}
 - name: D_ENGINE_TLS_CA
   value: /var/run/secrets/d-engine/tls/ca.crt
 - name: D_ENGINE_TLS_CERT
@@ -123,7 +145,7 @@ securityContext:
 - name: D_ENGINE_TLS_KEY
   value: /var/run/secrets/d-engine/tls/tls.key
 {{- end }}
-{{- if .Values.auth.enabled }}
+{{- if $.Values.auth.enabled }}
 - name: D_ENGINE_USER
   value: root
 - name: D_ENGINE_PASSWORD_FILE
@@ -147,16 +169,22 @@ securityContext:
 {{/* Takes the root context, and whether the pod may start without the Secrets. */}}
 {{- define "d-engine.secretVolumes" -}}
 {{- $ := first . }}
+{{- /* The files belong to root, so mode 0440 needs an fsGroup. OpenShift assigns one by itself. */}}
+{{- $group := dig "fsGroup" nil ($.Values.podSecurityContext | default dict) }}
+{{- $hasGroup := or (not (kindIs "invalid" $group)) ($.Capabilities.APIVersions.Has "security.openshift.io/v1") }}
+{{- $mode := ternary 0440 0444 $hasGroup }}
 {{- if $.Values.tls.enabled }}
 - name: tls
   secret:
     secretName: {{ include "d-engine.tlsSecret" $ | quote }}
+    defaultMode: {{ $mode }}
     optional: {{ last . }}
 {{- end }}
 {{- if $.Values.auth.enabled }}
 - name: auth
   secret:
     secretName: {{ quote $.Values.auth.existingSecret }}
+    defaultMode: {{ $mode }}
     optional: {{ last . }}
     items:
       - key: {{ quote $.Values.auth.passwordKey }}

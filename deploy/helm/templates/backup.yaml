@@ -12,7 +12,7 @@ spec:
       {{- include "d-engine.container" $ | nindent 6 }}
       args: {{ toJson (rest .) }}
       env:
-        {{- include "d-engine.clientEnv" $ | nindent 8 }}
+        {{- include "d-engine.clientEnv" (list $) | nindent 8 }}
       resources: {{ toJson $.Values.jobs.resources }}
       volumeMounts:
         - name: backups
@@ -51,6 +51,9 @@ metadata:
   {{- include "d-engine.metadata" (list . "-backup") | nindent 2 }}
   annotations:
     helm.sh/resource-policy: keep
+    # Argo CD ignores Helm's annotation when it prunes. The pods put these two on the claims of the members.
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    argocd.argoproj.io/compare-options: IgnoreExtraneous
 spec:
   accessModes: ["ReadWriteOnce"]
   {{- with $backup.className }}

@@ -46,7 +46,7 @@ spec:
             - --root-password-file={{ include "d-engine.passwordFile" $ }}
             {{- end }}
           env:
-            {{- include "d-engine.clientEnv" $ | nindent 12 }}
+            {{- include "d-engine.clientEnv" (list $) | nindent 12 }}
             {{- if $isEarly }}
             - name: INSTALLED_REPLICAS
               valueFrom:

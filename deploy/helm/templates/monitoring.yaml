@@ -16,10 +16,10 @@ spec:
     - port: http
       interval: {{ quote .Values.serviceMonitor.interval }}
 {{- if .Values.serviceMonitor.alerts }}
-{{- /* The file is a link to deploy/monitoring/alerts.yaml. Each release's rules cover only its own pods. */}}
+{{- /* `make generate` copies deploy/monitoring/alerts.yaml. Each release's rules cover only its own pods. */}}
 {{- $scope := printf "job=\"d-engine\",namespace=%q,service=%q" .Release.Namespace $name }}
 {{- $alerts := .Files.Get "files/alerts.yaml" | fromYaml }}
-{{- range required "files/alerts.yaml has no rules: check out the chart with symbolic links" $alerts.groups }}
+{{- range required "files/alerts.yaml has no rules" $alerts.groups }}
 {{- range .rules }}
 {{- $_ := set . "expr" (replace "job=\"d-engine\"" $scope .expr) }}
 {{- $_ := set .labels "service" $name }}

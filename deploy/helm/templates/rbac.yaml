@@ -17,7 +17,16 @@ rules:
   - apiGroups: [""]
     resources: [configmaps]
     resourceNames: [{{ $name }}-cluster]
-    verbs: [get, create, patch]
+    # OpenShift lets only those who may delete an object change its owner.
+    verbs: [get, create, patch, delete]
+  # The pods annotate the claims of all nine possible members, so that Argo CD does not prune them.
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    resourceNames:
+      {{- range until 9 }}
+      - data-{{ $name }}-{{ . }}
+      {{- end }}
+    verbs: [get, patch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

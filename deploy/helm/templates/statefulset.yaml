@@ -84,7 +84,14 @@ spec:
                   resource: limits.memory
                   divisor: "1"
             {{- end }}
-            {{- include "d-engine.clientEnv" . | nindent 12 }}
+            {{- if not (contains `"name":"TMPDIR"` (toJson .Values.extraEnv)) }}
+            # For `d-engine snapshot`: the root file system is read-only.
+            - name: TMPDIR
+              value: /var/lib/d-engine
+            {{- end }}
+            {{- /* Without a quorum, no pod is ready and the client Service has no endpoints. */}}
+            {{- $ownAddress := printf "$(POD_NAME).%s.%s.svc:9081" $name .Release.Namespace }}
+            {{- include "d-engine.clientEnv" (list . $ownAddress) | nindent 12 }}
             {{- $settings := dict "cluster.self_replacement" .Values.selfReplacement }}
             {{- if .Values.tls.enabled }}
             {{- $directory := "/var/run/secrets/d-engine/tls" }}
@@ -125,7 +132,7 @@ spec:
               port: http
             periodSeconds: 10
             failureThreshold: 6
-          resources: {{ toJson .Values.resources }}
+          resources: {{ include "d-engine.resources" . }}
           volumeMounts:
             - name: data
               mountPath: /var/lib/d-engine
@@ -153,6 +160,7 @@ spec:
         - {{ toJson . }}
         {{- end }}
       {{- end }}
+  # Kubernetes rejects any change below, even a new annotation, when an existing release is upgraded.
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim

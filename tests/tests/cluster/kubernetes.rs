@@ -175,10 +175,11 @@ async fn pods() {
         command.args(["unshare", "--mount", "--", "setpriv", "--pdeathsig", "KILL", "sh", "-c", POD, "sh"]);
         command.arg(&program).env("HOSTS", &inside);
         let variables = container["env"].as_array().unwrap().iter().map(|variable| {
-            let value = match variable["valueFrom"]["fieldRef"]["fieldPath"].as_str().unwrap() {
-                "metadata.name" => format!("d-engine-{pod}"),
-                "metadata.namespace" => NAMESPACE.to_owned(),
-                other => panic!("{other} is not known here"),
+            let value = match variable["valueFrom"]["fieldRef"]["fieldPath"].as_str() {
+                None => variable["value"].as_str().unwrap().to_owned(),
+                Some("metadata.name") => format!("d-engine-{pod}"),
+                Some("metadata.namespace") => NAMESPACE.to_owned(),
+                Some(other) => panic!("{other} is not known here"),
             };
             (format!("$({})", variable["name"].as_str().unwrap()), value)
         });

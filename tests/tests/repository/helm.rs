@@ -89,7 +89,11 @@ fn the_chart_and_its_page_name_this_version() {
 #[test]
 fn the_chart_has_the_alerts_of_deploy_monitoring() {
     let alerts = read("deploy/helm/files/alerts.yaml");
-    assert!(alerts == read("deploy/monitoring/alerts.yaml"), "deploy/helm/files/alerts.yaml must be a symbolic link");
+    assert!(
+        alerts == read("deploy/monitoring/alerts.yaml"),
+        "deploy/helm/files/alerts.yaml is stale: run make generate"
+    );
+    assert!(!root().join("deploy/helm/files/alerts.yaml").is_symlink(), "Flux drops symbolic links");
     // The chart limits the rules to one release by extending this matcher.
     for rule in yaml("deploy/monitoring/alerts.yaml")["groups"][0]["rules"].as_array().unwrap() {
         let expression = rule["expr"].as_str().unwrap();
