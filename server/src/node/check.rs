@@ -108,7 +108,7 @@ pub(super) fn unwritable_audit_file(path: &Path, error: &io::Error) -> NodeError
 pub(super) fn data_directory(root: &Path) -> Result<Option<String>, NodeError> {
     refuse_if_marked(root)?;
     refuse_unfinished(root)?;
-    if etcd_marker::etcd_data(root).is_none() {
+    if etcd_marker::etcd_data(root).is_none() || etcd_marker::is_corrupt(root) {
         return Ok(None);
     }
     // Earlier releases started here, and their nodes must go on.

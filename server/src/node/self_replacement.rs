@@ -106,6 +106,8 @@ pub(super) async fn remember(failure: &NodeError, root: PathBuf, access: &FileAc
 fn is_corruption(error: &NodeError, root: &Path) -> bool {
     let storage = match error {
         NodeError::Consensus(StartError::Diverged { .. } | StartError::MarkedDiverged { .. }) => return true,
+        // The log is there, but has lost its newest file.
+        NodeError::Consensus(StartError::StateWithoutLog { last, .. }) => return last.get() > 0,
         NodeError::Consensus(StartError::Storage(error)) => &**error,
         NodeError::Storage(error) => error,
         _ => return false,
@@ -204,7 +206,7 @@ mod tests {
     fn only_corrupt_files_and_a_diverged_state_count_as_corruption() {
         let path = || PathBuf::from("/data/log");
         let corrupt = |path| StorageError::Corrupt { what: "log".into(), path, message: String::new() };
-        let errors: [(NodeError, bool); 9] = [
+        let errors: [(NodeError, bool); 10] = [
             (corrupt(path()).into(), true),
             (StartError::Storage(corrupt(path()).into()).into(), true),
             (StartError::MarkedDiverged { found: String::new() }.into(), true),
@@ -213,6 +215,7 @@ mod tests {
             (StorageError::NewerFormat { path: path(), found: 2, supported: 1 }.into(), false),
             (StorageError::Locked { path: path() }.into(), false),
             (StartError::StateWithoutLog { applied: LogIndex(1), last: LogIndex(0) }.into(), false),
+            (StartError::StateWithoutLog { applied: LogIndex(2), last: LogIndex(1) }.into(), true),
             (StartError::OtherNodesDirectory { expected: NodeId(1), found: NodeId(2) }.into(), false),
         ];
         for (error, expected) in errors {

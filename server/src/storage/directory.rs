@@ -9,7 +9,7 @@
 //! `FORMAT` is written last. A new directory first gets the file as `FORMAT.new`, then its content; once that is
 //! durable, the directory is [sealed](Directory::seal) by renaming the file. So a directory without `FORMAT` never held
 //! anything acknowledged, and a directory with `FORMAT` but without content has lost it. A directory that is not ours
-//! is left unchanged.
+//! is left unchanged. One of ours whose `FORMAT` is lost or unreadable is corrupt.
 
 use std::fmt::Display;
 use std::fs::{self, DirBuilder, File, TryLockError};
@@ -18,7 +18,8 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::layout::QUARANTINE_DIRECTORY;
+use super::layout::{QUARANTINE_DIRECTORY, SNAPSHOT_DIRECTORY};
+use super::owner_file::Owner;
 use super::{StorageError, crash_points};
 use crate::refusal;
 
@@ -86,6 +87,7 @@ impl Directory {
         let held = lock_directory(path)?;
         let mut directory = Self { path: path.into(), held, sealed: true, retired: AtomicBool::new(false) };
         match directory.read_marker(FORMAT)? {
+            Some(text) if !text.starts_with(MAGIC) => return Err(directory.without_marker(Some(&text))?),
             Some(text) => {
                 // From now on the content is written in the new format, so older versions must refuse it.
                 if check_marker(&text, path, format)? < format.version {
@@ -131,16 +133,12 @@ impl Directory {
 
     /// Marks an empty directory, or one whose creation was interrupted, as incomplete.
     fn begin(&self, format: DirectoryFormat) -> Result<(), StorageError> {
-        let others = self.other_names()?;
-        if !others.is_empty() {
+        if !self.other_names()?.is_empty() {
             let interrupted =
                 self.read_marker(FORMAT_NEW)?.filter(|text| check_marker(text, &self.path, format).is_ok());
             return match interrupted {
                 Some(_) => Ok(()),
-                None => Err(StorageError::Foreign {
-                    path: self.path.clone(),
-                    message: format!("it contains {} but no file {FORMAT}", others.join(", ")),
-                }),
+                None => Err(self.without_marker(None)?),
             };
         }
         let write = || {
@@ -152,7 +150,28 @@ impl Directory {
         write().map_err(|error| io_error("write to", &self.path, &error))
     }
 
-    /// Up to three names in the directory, apart from the marker's.
+    /// The error for a directory whose `FORMAT` is missing, or has this `text`, which d-engine did not write.
+    ///
+    /// Self-replacement moves corrupt data aside and later deletes it, so familiar file names are not enough: another
+    /// application's database has them too.
+    fn without_marker(&self, text: Option<&str>) -> Result<StorageError, StorageError> {
+        let (path, mut names) = (self.path.clone(), self.other_names()?);
+        // What the repair of a file system leaves.
+        let is_blank = text.is_some_and(|text| text.bytes().all(|byte| byte == 0));
+        let has_node_run = || Owner::read(&self.path.with_file_name(SNAPSHOT_DIRECTORY)).is_some();
+        if names.iter().all(|name| is_storage_file(name)) && (is_blank || has_node_run()) {
+            let message = if text.is_some() { "its content is lost" } else { "it is missing" };
+            return Ok(StorageError::Corrupt { what: format!("file {FORMAT}"), path, message: message.into() });
+        }
+        names.truncate(3);
+        let message = match text {
+            Some(_) => format!("its file {FORMAT} belongs to another application"),
+            None => format!("it contains {} but no file {FORMAT}", names.join(", ")),
+        };
+        Ok(StorageError::Foreign { path, message })
+    }
+
+    /// The names in the directory, sorted, apart from that of an unfinished marker.
     fn other_names(&self) -> Result<Vec<String>, StorageError> {
         let list = || {
             let mut names = Vec::new();
@@ -164,7 +183,6 @@ impl Directory {
                 }
             }
             names.sort();
-            names.truncate(3);
             Ok(names)
         };
         list().map_err(|error| io_error("list", &self.path, &error))
@@ -178,6 +196,15 @@ impl Directory {
             Err(error) => Err(io_error("read", &path, &error)),
         }
     }
+}
+
+/// Whether the log or the history may have a file of this name.
+fn is_storage_file(name: &str) -> bool {
+    const NAMED: [&str; 9] =
+        [FORMAT, "CURRENT", "IDENTITY", "INSTALLED", "LOCK", "LOG", "MANIFEST", "OPTIONS", "unfinished"];
+    const NUMBERED: [&str; 5] = ["dbtmp", "log", "segment", "segment.new", "sst"];
+    let (stem, rest) = name.split_once(['.', '-']).unwrap_or((name, ""));
+    NAMED.contains(&stem) || NUMBERED.contains(&rest) && u64::from_str_radix(stem, 16).is_ok()
 }
 
 /// The lock on a directory, against other processes and other claims of this one. Released when dropped.
@@ -332,9 +359,6 @@ fn check_marker(text: &str, path: &Path, format: DirectoryFormat) -> Result<u32,
         message: message.into(),
     };
 
-    if !text.starts_with(MAGIC) {
-        return Err(foreign(format!("its file {FORMAT} belongs to another application")));
-    }
     let (content, checksum) = text.trim_end().rsplit_once(' ').ok_or_else(|| corrupt("truncated"))?;
     if checksum != format!("{:08x}", crc32c::crc32c(content.as_bytes())) {
         return Err(corrupt("checksum mismatch"));
@@ -448,6 +472,34 @@ mod tests {
             Directory::claim(&file.join("below"), LOG_FORMAT),
             Err(StorageError::Io { action: "create directory", .. })
         ));
+    }
+
+    #[test]
+    fn a_lost_marker_is_corruption_only_in_a_directory_that_is_provably_ours() {
+        for (text, file, has_node_run, is_corrupt) in [
+            (Some(""), "000008.sst", false, true),
+            (Some("\0\0"), "000008.sst", false, true),
+            (Some("noise"), "000008.sst", true, true),
+            (None, "000000000000000a.segment", true, true),
+            (Some("noise"), "000008.sst", false, false),
+            (None, "000008.sst", false, false),
+            (Some(""), "thesis.tex", true, false),
+            (None, "access.log", true, false),
+        ] {
+            let root = tempfile::tempdir().unwrap();
+            let (log, snapshots) = (root.path().join("log"), root.path().join(SNAPSHOT_DIRECTORY));
+            fs::create_dir(&log).unwrap();
+            fs::write(log.join(file), "data").unwrap();
+            if let Some(text) = text {
+                fs::write(log.join(FORMAT), text).unwrap();
+            }
+            if has_node_run {
+                fs::create_dir(&snapshots).unwrap();
+                Owner { node_id: 1_u32.into(), incarnation: 1, state_machine: "kv".into() }.write(&snapshots).unwrap();
+            }
+            let error = Directory::claim(&log, LOG_FORMAT).unwrap_err();
+            assert_eq!(matches!(error, StorageError::Corrupt { .. }), is_corrupt, "{text:?}, {file}: {error}");
+        }
     }
 
     #[test]

@@ -17,7 +17,7 @@ use d_engine_common::text;
 use super::directory::{DirectoryLock, create_durably, io_error, lock_directory};
 use super::layout::{
     CORRUPT_FILE, DIVERGED_FILE, LOG_DIRECTORY, NEW_CLUSTER_FILE, QUARANTINE_DIRECTORY, ROLLED_BACK_FILE,
-    SNAPSHOT_DIRECTORY, STATE_DIRECTORY,
+    SNAPSHOT_DIRECTORY, STATE_DIRECTORY, etcd_marker,
 };
 use super::versions::is_installed;
 use super::{StorageError, crash_points};
@@ -49,6 +49,10 @@ pub(crate) fn unmark(root: &Path) -> Result<(), StorageError> {
 /// [`StorageError::Locked`] if a node uses the data; [`StorageError::Io`].
 pub(crate) fn move_aside(root: &Path, reason: &str) -> Result<(), StorageError> {
     let _locks = lock(root)?;
+    // Without the node's data beside it, a corrupt marker would pass for etcd's data.
+    if etcd_marker::is_corrupt(root) {
+        etcd_marker::write(root)?;
+    }
     for parent in RELOCATABLE.map(|name| root.join(name)).into_iter().chain([root.to_owned()]) {
         let earlier = parent.join(QUARANTINE_DIRECTORY);
         if earlier.exists() {

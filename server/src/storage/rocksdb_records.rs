@@ -29,7 +29,7 @@ const RECORD_TYPE_MAX: u8 = 13;
 /// The types in `db/log_format.h` for recycled files. No database here recycles its files.
 const RECYCLABLE_TYPES: [u8; 6] = [5, 6, 7, 8, 11, 131];
 
-/// Checks the record types of every write-ahead log and manifest in `directory`.
+/// Checks the record types of every write-ahead log and manifest in `directory`, and that the current manifest exists.
 ///
 /// # Errors
 /// [`StorageError::Corrupt`] naming the file, or [`StorageError::Io`].
@@ -38,6 +38,12 @@ pub(super) fn check_types(directory: &Path) -> Result<(), StorageError> {
         if let Some(offset) = first_recyclable(&path).map_err(|error| io_error("read", &path, &error))? {
             return Err(corrupt(path, format!("the record at byte {offset} is corrupt")));
         }
+    }
+    // RocksDB reports a lost manifest as an I/O error. It does find what is wrong with `CURRENT` itself.
+    let current = fs::read_to_string(directory.join("CURRENT")).unwrap_or_default();
+    let manifest = directory.join(current.trim_end());
+    if current.starts_with("MANIFEST-") && matches!(manifest.try_exists(), Ok(false)) {
+        return Err(corrupt(manifest, "it is missing".into()));
     }
     Ok(())
 }

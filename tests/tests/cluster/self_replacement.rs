@@ -3,11 +3,12 @@
 
 use std::fs;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
 use d_engine_client::{CheckFinding, Client, MemberRole};
+use d_engine_proto::v1::Consistency;
 use d_engine_server::storage::versions::{Change, KeyVersion, ScanOrder, Submission, VersionStore};
 use d_engine_tests::cluster::transports::Transport;
 use d_engine_tests::cluster::{Cluster, LONG_LEASE, Node, Shape};
@@ -164,6 +165,79 @@ async fn corrupt_data_is_moved_aside_and_only_one_copy_is_kept() {
     assert!(data.join("log").is_symlink() && !data.join("quarantine/log").exists());
     assert_eq!(fs::read_to_string(other_disk.join("quarantine/FORMAT")).unwrap(), "d-engine raft-log many");
     every_node_shows(&cluster, "key", "value").await;
+}
+
+fn files_below(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    entries.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_whose_files_are_all_empty_replaces_itself() {
+    let mut cluster = start(3).await;
+    cluster.node_mut(3).stop().await;
+    for file in files_below(&cluster.node(3).data()) {
+        fs::write(file, "").unwrap();
+    }
+    cluster.node_mut(3).start();
+    until_replaced(&mut cluster, 3).await;
+    every_node_shows(&cluster, "key", "value").await;
+}
+
+/// The other member is down, so the node gets only as far as its decision, and can have the key only from its own files.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_lost_or_corrupt_file_is_harmless_or_starts_a_self_replacement() {
+    let copy =
+        |from: &Path, to: &Path| assert!(Command::new("cp").arg("-r").args([from, to]).status().unwrap().success());
+    // The engines differ only in the log.
+    for (engine, part) in [("Segments", ""), ("RocksDB", "log")] {
+        let snapshots = "[raft.snapshot]\nmax_log_entries_before_snapshot = 10\nretained_log_entries = 0\n";
+        let mut cluster = start_with(2, &format!("[raft.persistence]\nengine = {engine:?}\n{snapshots}")).await;
+        // So that the log has older and newer files.
+        cluster.node_mut(1).restart().await;
+        let client = cluster.client(wait::PATIENCE);
+        for _ in 0..10 {
+            client.put("other", "value").await.unwrap();
+        }
+        cluster.node(1).until_metric("d_engine_raft_purged_index", |index| index > 0.0).await;
+        client.close();
+        cluster.stop_all().await;
+        let (data, intact) = (cluster.node(1).data(), cluster.directory().join("intact"));
+        copy(&data, &intact);
+        let node = cluster.node_mut(1);
+        for file in files_below(&data.join(part)) {
+            let mut damages = vec![None, Some(0), Some(fs::read(&file).unwrap().len())];
+            damages.dedup();
+            for noise_bytes in damages {
+                match noise_bytes {
+                    None => fs::remove_file(&file).unwrap(),
+                    Some(bytes) => fs::write(&file, "Z".repeat(bytes)).unwrap(),
+                }
+                let case = format!("{} with {noise_bytes:?} bytes of noise", file.display());
+                serves_or_finds_corruption(node, &case).await;
+                fs::remove_dir_all(&data).unwrap();
+                copy(&intact, &data);
+            }
+        }
+    }
+}
+
+async fn serves_or_finds_corruption(node: &mut Node, case: &str) {
+    let before = node.output().len();
+    node.start();
+    let running = &*node;
+    wait::until(case, wait::PATIENCE, || async {
+        let said = running.output().split_off(before);
+        if said.contains("self-replacement: this node's data is corrupt") {
+            return Some(());
+        }
+        assert!(!said.contains("cannot start") && !said.contains("etcd's data"), "{case}: {said}");
+        said.find("node started")?;
+        let read = running.direct(wait::PATIENCE).get("key", Consistency::Eventual, 0).await.ok()?;
+        (read.kv?.value == "value").then_some(())
+    })
+    .await;
+    node.kill();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -27,17 +27,16 @@ const EXPLANATION: &str = "The data directory belongs to d-engine, and this file
 /// Marks a data directory, unless it is marked or etcd has data there. Durable on return. Blocks.
 pub(crate) fn write(data_directory: &Path) -> Result<(), StorageError> {
     let (member, unfinished) = (data_directory.join(MEMBER), data_directory.join(UNFINISHED));
+    if is_corrupt(data_directory) {
+        return write_database(&member).map_err(|error| io_error("write to", &member, &error));
+    }
     if looks_like_member(&member) {
         return Ok(());
     }
     let make = || -> io::Result<()> {
-        let snap = unfinished.join("snap");
-        create_durably(&snap)?;
+        create_durably(&unfinished.join("snap"))?;
         create_durably(&unfinished.join(WAL))?;
-        let mut database = File::create(unfinished.join(DATABASE))?;
-        database.write_all([FIRST_LINE, EXPLANATION].concat().as_bytes())?;
-        database.sync_all()?;
-        File::open(snap)?.sync_all()?;
+        write_database(&unfinished)?;
         fs::rename(&unfinished, &member)?;
         File::open(data_directory)?.sync_all()
     };
@@ -46,6 +45,24 @@ pub(crate) fn write(data_directory: &Path) -> Result<(), StorageError> {
         let _ = fs::remove_dir_all(&unfinished);
         io_error("create", &member, &error)
     })
+}
+
+fn write_database(member: &Path) -> io::Result<()> {
+    let mut database = File::create(member.join(DATABASE))?;
+    database.write_all([FIRST_LINE, EXPLANATION].concat().as_bytes())?;
+    database.sync_all()?;
+    File::open(member.join("snap"))?.sync_all()
+}
+
+/// Whether a node's data directory has a marker whose text is lost. etcd would have left a log, or a larger database.
+pub(crate) fn is_corrupt(data_directory: &Path) -> bool {
+    let member = data_directory.join(MEMBER);
+    let has_no_log = fs::read_dir(member.join(WAL)).is_ok_and(|mut files| files.next().is_none());
+    let has_no_database = match fs::metadata(member.join(DATABASE)) {
+        Ok(file) => [0, (FIRST_LINE.len() + EXPLANATION.len()) as u64].contains(&file.len()),
+        Err(error) => error.kind() == io::ErrorKind::NotFound && member.join("snap").is_dir(),
+    };
+    super::has_node_data(data_directory) && has_no_log && has_no_database && !is_marker(&member)
 }
 
 /// Whether this entry of a data directory is the marker.
