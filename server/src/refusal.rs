@@ -17,10 +17,13 @@ const REMEDIES: [(&str, &str); 4] = [
     ("File name too long", "choose a shorter path"),
 ];
 
+/// With fewer free inodes, a volume counts as having none: a failed operation has freed those of its temporary files.
+const FREE_INODES_MIN: u64 = 32;
+
 /// The refusal of an operation on `path`, with its cause and a remedy. `otherwise` is the remedy if nothing more is
 /// known about the cause.
 ///
-/// Reads from the disk only if permission was denied.
+/// Reads from the disk only if permission was denied, or space is lacking.
 #[must_use]
 pub fn explain(path: &Path, refusal: &dyn Display, otherwise: &str) -> String {
     let refusal = refusal.to_string();
@@ -35,8 +38,26 @@ pub fn explain(path: &Path, refusal: &dyn Display, otherwise: &str) -> String {
         };
         return format!("{refusal}{owner}; {remedy}");
     }
+    if refusal.contains("No space left")
+        && let Some(shortage) = inode_shortage(path)
+    {
+        return format!("{refusal}; {shortage}");
+    }
     let known = REMEDIES.iter().find(|(reason, _)| refusal.contains(reason));
     format!("{refusal}; {}", known.map_or(otherwise, |(_, remedy)| remedy))
+}
+
+/// Says that the volume of `path` has free space but hardly any inodes, if that is so. The system has one error for both.
+pub(crate) fn inode_shortage(path: &Path) -> Option<String> {
+    let volume = std::path::absolute(path).ok()?.ancestors().find_map(|path| rustix::fs::statvfs(path).ok())?;
+    let (free, all) = (volume.f_favail, volume.f_files);
+    // A file system without a limit reports 0 inodes.
+    (all > 0 && free < FREE_INODES_MIN && volume.f_bavail > 0).then(|| {
+        format!(
+            "the volume is out of inodes ({free} of {all} are free, see `df -i`): delete files of other applications, \
+             or use a volume with more inodes"
+        )
+    })
 }
 
 /// The path that this process has no access to: `path`, or the nearest directory above it that exists; or else an entry

@@ -9,8 +9,11 @@ use d_engine_proto::{NodeId, v1};
 
 use super::{BackupError, archive, io_error};
 use crate::VERSION;
+use crate::refusal::inode_shortage;
 use crate::state_machine::StoreTime;
 use crate::state_machine::kv::KvStateMachine;
+use crate::storage::disk_space;
+use crate::storage::space::{HistoryUsage, Space};
 use crate::storage::versions::verify_copy;
 
 /// Where a backup comes from.
@@ -43,6 +46,7 @@ impl Backup {
         // As of now: the copy may be a few entries further.
         let counted = kv.current();
         let history = kv.history();
+        check_space(history.path(), history.usage())?;
         let (directory, source) = (into.to_owned(), history.path().to_owned());
         let mut backup = Self { directory, source, manifest: v1::ArchiveManifest::default() };
         let state = history.checkpoint(into)?;
@@ -97,6 +101,16 @@ impl Drop for Backup {
             );
         }
     }
+}
+
+/// A backup begins with a flush of the history, and a flush that fails stops the node.
+fn check_space(history: &Path, usage: HistoryUsage) -> Result<(), BackupError> {
+    let disk = disk_space(history).ok().filter(|disk| disk.size_bytes > 0);
+    let full = disk.filter(|disk| !Space::of(disk, usage, false).can_flush);
+    let shortage = full.map(|disk| format!("the node's disk has only {} bytes free: free some space", disk.free_bytes));
+    let Some(shortage) = shortage.or_else(|| inode_shortage(history)) else { return Ok(()) };
+    let error = io::Error::other(format!("{shortage}, or take the backup from another member"));
+    Err(io_error("back up", history)(error))
 }
 
 /// Removes what a killed process has left of a backup: its hard links keep files on the disk that the store has

@@ -5,6 +5,8 @@
 //!
 //! The small disk is a file system in memory, in mounts that this test alone sees.
 
+use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +15,7 @@ use d_engine_proto::v1::{self, Consistency, Outcome};
 use d_engine_proto::{DetailedStatus, etcd};
 use d_engine_tests::cluster::direct::DirectNode;
 use d_engine_tests::cluster::network;
+use d_engine_tests::cluster::process::d_engine;
 use d_engine_tests::cluster::{Cluster, Shape};
 use d_engine_tests::faults::disk::Disk;
 use d_engine_tests::wait;
@@ -77,6 +80,51 @@ async fn fills_up(cluster: &mut Cluster, disk: &Disk) {
         assert!(ledger.put(&node).await);
     }
     ledger.stands(&node).await;
+}
+
+/// Runs `snapshot save` on the only node. An error is what the command printed.
+fn save(cluster: &Cluster, directory: &Path) -> Result<(), String> {
+    let mut command = Command::new(d_engine());
+    command.args(["--endpoints", &cluster.addresses()[0], "--timeout", "60s", "snapshot", "save"]);
+    let output = command.arg(directory).output().unwrap();
+    if output.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&output.stderr).into_owned()) }
+}
+
+#[test]
+fn a_backup_without_disk_space_fails_and_the_node_keeps_running() {
+    network::inside(async || {
+        let mut cluster = Cluster::prepare(Shape { nodes: 1, ..Shape::default() }).await;
+        let disk = Disk::in_memory(&cluster.node(1).data(), 64);
+        cluster.start_all().await;
+        cluster.node(1).direct(wait::PATIENCE).put("key", "value").await.unwrap();
+        // This flushes the history, so that no flush of the node's own meets the full disk.
+        save(&cluster, &cluster.directory().join("first")).unwrap();
+        disk.fill();
+        let message = save(&cluster, cluster.directory()).unwrap_err();
+        assert!(message.contains("take the backup from another member"), "{message}");
+        disk.free();
+        save(&cluster, cluster.directory()).unwrap();
+
+        let target = cluster.directory().join("backups");
+        let target_disk = Disk::in_memory(&target, 1);
+        target_disk.fill();
+        let message = save(&cluster, &target).unwrap_err();
+        assert!(message.contains("would fill the volume"), "{message}");
+        cluster.check_alive();
+    });
+}
+
+#[test]
+fn a_volume_without_inodes_is_not_reported_as_lacking_space() {
+    network::inside(async || {
+        let mut cluster = Cluster::prepare(Shape { nodes: 1, ..Shape::default() }).await;
+        let data = cluster.node(1).data();
+        let _disk = Disk::in_memory(&data, 64);
+        assert!(Command::new("mount").args(["-o", "remount,nr_inodes=8"]).arg(&data).status().unwrap().success());
+        cluster.node_mut(1).start();
+        let (_, output) = cluster.node_mut(1).exit().await;
+        assert!(output.contains("out of inodes") && !output.contains("free space"), "{output}");
+    });
 }
 
 /// The member whose disk is small.
@@ -159,6 +207,7 @@ fn without_retention_a_full_follower_raises_the_alarm_until_a_client_compacts() 
         let length = free(small.data()).saturating_sub(50 << 20);
         std::fs::write(&ballast, vec![0; usize::try_from(length).unwrap()]).unwrap();
         until_alarms(&cluster, &[SMALL]).await;
+        small.until_metric("d_engine_alarm{name=\"disk_space\"}", |raised| raised == 1.0).await;
 
         // Large, because a small put that does not make the store larger is accepted.
         let large = "x".repeat(16 << 10);
