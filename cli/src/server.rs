@@ -27,8 +27,9 @@ use crate::signals::{Hangup, STOP_REQUEST_WINDOW};
 use crate::umask::keep_others_out;
 use crate::{logging, settings, systemd};
 
-/// openraft logs every step, and every failed attempt to reach a peer.
-const QUIET_MODULES: &str = "openraft=error";
+/// openraft logs every step, every failed attempt to reach a peer, and an error for each message that arrives during a
+/// graceful stop. The node logs the failures that matter itself.
+const QUIET_MODULES: &str = "openraft=off";
 
 /// How the name of the temporary directory of `--dev` begins.
 const DEV_DIRECTORY_PREFIX: &str = "d-engine-dev-";
@@ -188,6 +189,8 @@ pub(crate) fn run(args: &ServerArgs, format: OutputFormat) -> Result<(), Failure
     let directory = dev_directory.as_ref().map(tempfile::TempDir::path).or(args.dev_cluster_dir.as_deref());
     let config = args.configuration(directory).map_err(|error| Failure::Usage(format!("configuration: {error}")))?;
     if let Some((nodes, directory)) = args.nodes.zip(directory) {
+        // The nodes log to files.
+        settings::print_warnings(&config.warnings);
         return DevCluster { nodes, config: &config, directory, log_format: args.log_format }.run(format);
     }
     let _launcher_watch = args.dev_cluster_dir.as_deref().map(LauncherWatch::start).transpose()?;

@@ -12,12 +12,18 @@ const VALUE_WIDTH_MAX: usize = 56;
 
 /// Prints every key with its value and where it came from; warnings go to standard error.
 pub(crate) fn print(config: &RaftNodeConfig, more_warnings: &[String], format: OutputFormat) -> Result<(), Failure> {
-    for warning in config.warnings.iter().chain(more_warnings) {
-        output::message(&format!("d-engine: warning: {}", visible(warning)));
-    }
+    print_warnings(&config.warnings);
+    print_warnings(more_warnings);
     match format {
         OutputFormat::Json => output::json(&config.settings()),
         OutputFormat::Table => output::bytes(document(&config.settings()).as_bytes()),
+    }
+}
+
+/// Prints warnings about a configuration on standard error.
+pub(crate) fn print_warnings(warnings: &[String]) {
+    for warning in warnings {
+        output::message(&format!("d-engine: warning: {}", visible(warning)));
     }
 }
 

@@ -30,11 +30,7 @@ struct Options {
 async fn main() {
     let options = Options::parse();
     assert_eq!(options.command, "server");
-    tracing_subscriber::fmt()
-        .with_env_filter("info,openraft=error")
-        .with_writer(std::io::stderr)
-        .with_ansi(false)
-        .init();
+    tracing_subscriber::fmt().with_env_filter("info,openraft=off").with_writer(std::io::stderr).with_ansi(false).init();
     let config = RaftNodeConfig::new().unwrap().with_override_config(&options.config).unwrap().validate().unwrap();
     let mut terminate = signal(SignalKind::terminate()).unwrap();
     // Before the node starts, as it may die while it starts.

@@ -11,6 +11,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
+const IGNORED_VARIABLE: &str = "D_ENGINE__STORE__MAX_BYTES";
+
 struct Launcher {
     process: Process,
     directory: TempDir,
@@ -24,6 +26,7 @@ impl Launcher {
         let mut command = bound_to_this_thread(&d_engine());
         command.args(["server", "--dev", "--nodes", "3", "-o", "json", "--listen-address"]);
         command.arg(format!("{ip}:{}", GRPC_PORT + 1)).env("TMPDIR", temporary);
+        command.env(IGNORED_VARIABLE, "1000000");
         Self { process: Process::start(command, &directory.path().join("output")), directory }
     }
 
@@ -57,6 +60,7 @@ fn client_of(nodes: &[Value]) -> Client {
 async fn killed_node_restarts_while_the_others_serve_and_a_stop_leaves_nothing_behind() {
     let mut launcher = Launcher::start(free_loopback(3));
     let nodes = launcher.printed(3).await;
+    assert!(launcher.process.output().contains(IGNORED_VARIABLE), "warnings reach the terminal");
     let pid = Pid::from_raw(nodes[0]["pid"].as_i64().unwrap().try_into().unwrap()).unwrap();
     kill_process(pid, Signal::KILL).unwrap();
     client_of(&nodes[1..]).put("key", "value").await.unwrap();
