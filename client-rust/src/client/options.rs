@@ -8,7 +8,7 @@ use std::time::Duration;
 use std::{env, fmt};
 
 use d_engine_common::{text, variables};
-use d_engine_proto::{DEFAULT_ADDRESS, defaults};
+use d_engine_proto::{DEFAULT_ADDRESS, defaults, v1};
 use tokio::runtime::Handle;
 
 use super::handle::Client;
@@ -17,7 +17,7 @@ use crate::calls::{Settings, bounded};
 use crate::connection::TlsOptions;
 use crate::connection::{Address, Credentials, InProcessNode, Password, Security};
 use crate::observe::{OBSERVERS_MAX, Observer, Observers};
-use crate::types::{Consistency, Error};
+use crate::types::{Consistency, Error, ErrorKind};
 
 /// Several times as many as saturate a cluster over one connection, at about a kilobyte each.
 const CALLS_IN_FLIGHT_MAX: u32 = number(defaults::CLIENT_CALLS_IN_FLIGHT_MAX);
@@ -299,10 +299,10 @@ impl ClientBuilder {
         Ok(Client::start(seeds, self.settings, login, &runtime))
     }
 
-    /// Builds the client and waits until a node has responded, at most for the call timeout.
+    /// Builds the client and waits until a member has responded, at most for the call timeout.
     ///
     /// # Errors
-    /// The same as for [`build`](Self::build), and also `Unavailable` or `DeadlineExceeded` if no node responds, and
+    /// The same as for [`build`](Self::build), and also `Unavailable` or `DeadlineExceeded` if no member responds, and
     /// `Unauthenticated` if the user name or the password is wrong or missing.
     pub async fn connect(self) -> Result<Client, Error> {
         let client = self.build()?;
@@ -335,11 +335,18 @@ impl ClientBuilder {
                 "the client of an embedded engine runs on the engine's runtime: remove `runtime` from the builder";
             return Err(invalid(message.to_owned()));
         }
-        let runtime = node.runtime.clone();
+        let (runtime, stopped) = (node.runtime.clone(), node.stopped.clone());
         self.settings.only_endpoints = true;
         self.settings.in_process = Some(Arc::new(node));
         let client = Client::start(Vec::new(), self.settings, None, &runtime);
-        client.ask_members(client.settings().call_timeout).await?;
+        let (shared, timeout) = (client.shared(), client.settings().call_timeout);
+        let first = shared.call_node(Address::in_process(), v1::MembersRequest {}, &client.deadline(timeout)).await;
+        match first {
+            Ok(members) => shared.learn(&members),
+            // The node has not joined its cluster yet. Requests wait for that.
+            Err(error) if error.kind() == ErrorKind::Unavailable && !stopped.is_cancelled() => {}
+            Err(_) => drop(client.ask_members(timeout).await?),
+        }
         Ok(client)
     }
 

@@ -6,7 +6,8 @@ use crate::client::Client;
 use crate::types::{Error, Members, NodeStatus};
 
 impl Client {
-    /// Returns the members and the leader, as the responding node knows them.
+    /// Returns the members and the leader, as the responding member knows them. Nodes that have not joined the cluster
+    /// are skipped.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs"));
@@ -20,7 +21,7 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// `Unavailable` or `DeadlineExceeded` if no node responds within the call timeout, `WrongCluster`, `Closed`.
+    /// `Unavailable` or `DeadlineExceeded` if no member responds within the call timeout, `WrongCluster`, `Closed`.
     pub async fn members(&self) -> Result<Members, Error> {
         self.ask_members(self.call_timeout()).await.map(Members::from)
     }

@@ -71,11 +71,8 @@ fn first_problem(consensus: &Consensus, replication_problem: Option<String>) -> 
     if let Some(failure) = &*consensus.failure().borrow() {
         return Some(failure.to_string());
     }
-    if consensus.awaits_replacement() {
-        return Some("this node has no data: waiting for the leader to replace the member with its ID".to_owned());
-    }
-    if consensus.cluster_id().is_none() {
-        return Some("the cluster is not formed yet: waiting for its initial members".to_owned());
+    if let Some(problem) = consensus.membership_problem() {
+        return Some(problem);
     }
     if replication_problem.is_some() {
         return replication_problem;

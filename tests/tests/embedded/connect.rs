@@ -254,3 +254,15 @@ async fn network_options_are_rejected_instead_of_ignored() {
     }
     engine.stop().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_connects_before_the_cluster_is_formed() {
+    let cluster = Cluster::prepare(Shape { nodes: 2, ..Shape::default() }).await;
+    let first = EmbeddedEngine::start_with(cluster.node(1).config()).await.unwrap();
+    let client = connect(&first).await;
+    let second = EmbeddedEngine::start_with(cluster.node(2).config()).await.unwrap();
+    assert_eq!(client.members().await.unwrap().members.len(), 2);
+    client.put("key", "value").await.unwrap();
+    first.stop().await.unwrap();
+    second.stop().await.unwrap();
+}

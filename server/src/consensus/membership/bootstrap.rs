@@ -21,6 +21,7 @@ use d_engine_common::text;
 use d_engine_proto::{PEER_PROTOCOL_VERSION, v1};
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::handshake::{
@@ -65,6 +66,8 @@ pub(crate) struct Bootstrap {
     /// The first message from a cluster that has another data directory as its member at this node's address.
     pub(crate) misdirected: OnceLock<v1::Route>,
     pub(crate) self_replacement: Arc<SelfReplacement>,
+    /// Why this node was not a member after the last round of hellos in which it had to wait.
+    pub(crate) waiting: Mutex<Option<String>>,
 }
 
 /// The nodes that are not there, with what was found at each of their addresses.
@@ -200,9 +203,7 @@ impl Bootstrap {
                     self.form_cluster(&raft, &log, &hellos).await;
                 }
                 Step::FormCluster | Step::Wait => {
-                    if rounds % ROUNDS_PER_REPORT == ROUNDS_PER_REPORT - 1 && self.self_replacement.replaces() == 0 {
-                        self.report_waiting(&missing, are_all_empty(&hellos));
-                    }
+                    self.report_waiting(&missing, are_all_empty(&hellos), rounds);
                 }
             }
             rounds += 1;
@@ -239,43 +240,47 @@ impl Bootstrap {
         })
     }
 
-    /// Logs what keeps this node from being a member.
-    fn report_waiting(&self, missing: &Missing, alone: bool) {
-        if !alone {
-            tracing::info!(
-                "waiting for the cluster's leader to contact this node: unless it is configured to join, add it with \
-                 `d-engine member add`"
-            );
-            return;
-        }
-        let missing = missing.iter().map(|(id, found)| format!("node {id} at {}", found.join(", at ")));
-        let missing = missing.collect::<Vec<_>>().join("; ");
-        let founder = self.founder();
-        if self.is_joining(self.local.node_id) {
-            tracing::warn!(missing, "this node has no data and is configured to join: start a member that has data");
-        } else if let Some(file) = &self.new_cluster_file {
-            tracing::warn!(
-                missing,
-                founder,
+    /// Why this node does not belong to a cluster yet, in the words of its log; `None` if it does.
+    pub(crate) fn problem(&self) -> Option<String> {
+        let waiting = || self.waiting.lock().clone().unwrap_or_else(|| "it is contacting the other members".to_owned());
+        let unjoined = || self.local.cluster_id().is_none().then(|| format!("not in a cluster yet: {}", waiting()));
+        self.self_replacement.problem().or_else(unjoined)
+    }
+
+    /// Records what keeps this node from being a member, and logs it now and then.
+    fn report_waiting(&self, missing: &Missing, alone: bool, round: u32) {
+        let founder = self.founder().unwrap_or_default();
+        let is_joining = self.is_joining(self.local.node_id);
+        let mut reason = match &self.new_cluster_file {
+            _ if !alone => "waiting for the cluster's leader to contact this node: unless it is configured to join, \
+                            add it with `d-engine member add`"
+                .to_owned(),
+            _ if is_joining => {
+                "this node has no data and is configured to join: start a member that has data".to_owned()
+            }
+            Some(file) => format!(
                 "this node has no data, but cluster.initial_cluster_state says that its cluster exists: mount the \
                  volume, and start the members that have data; to form a new cluster instead, create the file {} on \
-                 node {}",
-                text::path(file),
-                founder.unwrap_or_default()
-            );
-        } else if missing.is_empty() {
-            tracing::info!(
-                founder,
-                "all initial members respond to this node: the founder forms the cluster once they also respond to \
-                 the founder, whose log names the missing members"
-            );
-        } else {
-            tracing::info!(
-                missing,
-                "waiting for every initial member before the cluster is formed: start the missing members, and check \
-                 their addresses in cluster.initial_cluster"
-            );
+                 node {founder}",
+                text::path(file)
+            ),
+            None if missing.is_empty() => format!(
+                "all initial members respond to this node: node {founder} forms the cluster once they also respond to \
+                 that node, whose log names the missing members"
+            ),
+            None => "waiting for every initial member before the cluster is formed: start the missing members, and \
+                     check their addresses in cluster.initial_cluster"
+                .to_owned(),
+        };
+        reason.extend(missing.iter().map(|(id, found)| format!("; missing: node {id} at {}", found.join(", at "))));
+        if round % ROUNDS_PER_REPORT == ROUNDS_PER_REPORT - 1 && self.self_replacement.replaces() == 0 {
+            if alone && (is_joining || self.new_cluster_file.is_some()) {
+                tracing::warn!("{reason}");
+            } else {
+                tracing::info!("{reason}");
+            }
         }
+        *self.waiting.lock() = Some(reason);
     }
 
     /// Looks for another process that has this node's data directory: see `identity`.

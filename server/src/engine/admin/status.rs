@@ -112,7 +112,8 @@ impl Engine {
         _: v1::MembersRequest,
         _: Deadline,
     ) -> Ready<Result<v1::MembersResponse, EngineError>> {
-        ready(Ok(v1::MembersResponse { unix_time_ms: milliseconds(crate::clock::unix_time()), ..self.members() }))
+        let unix_time_ms = milliseconds(crate::clock::unix_time());
+        ready(self.check_membership().map(|()| v1::MembersResponse { unix_time_ms, ..self.members() }))
     }
 
     /// As [`status_with`](Self::status_with), on a blocking thread.

@@ -71,6 +71,19 @@ impl Engine {
         !self.inner.kv.with_store(|store| self.has_joined(store))
     }
 
+    /// Rejects a request about the cluster on a node that is not a member yet, so that the client asks another node. This
+    /// one knows no members, or only those of the cluster's past.
+    pub(crate) fn check_membership(&self) -> Result<(), EngineError> {
+        let consensus = self.consensus();
+        let members = consensus.reported_members();
+        let own = members.get(&consensus.node_id()).map(|own| own.member.incarnation);
+        // A member that has just been removed still knows the cluster.
+        if own == Some(consensus.incarnation()) || !members.is_empty() && !self.is_joining() {
+            return Ok(());
+        }
+        Err(self.problem().map_or_else(|| self.without_data(), |problem| self.unavailable(problem)))
+    }
+
     /// Returns once this member has joined.
     pub(crate) async fn until_joined(&self) {
         while self.is_joining() {

@@ -119,6 +119,7 @@ impl Cluster for Etcd {
             let Call { engine, deadline } = self.begin(&request).await?;
             engine.linearizable_members(deadline).await.map_err(to_status)?
         } else {
+            engine.check_membership().map_err(to_status)?;
             engine.consensus().reported_members()
         };
         // etcd's answers about members have no revision.

@@ -28,6 +28,16 @@ impl SelfReplacement {
         self.request.lock().was_ever_made
     }
 
+    /// Why this node is waiting for its replacement; `None` if it is not.
+    pub(crate) fn problem(&self) -> Option<String> {
+        let request = self.request.lock();
+        let reason = match request.obstacle.as_str() {
+            "" => "the leader has yet to replace the member with its ID",
+            obstacle => obstacle,
+        };
+        (request.replaces != 0).then(|| format!("this node has no data, and self-replacement is waiting: {reason}"))
+    }
+
     /// Updates the request after a round of hellos. A node that is no `candidate` requests nothing.
     pub(crate) fn update_request(&self, own_incarnation: u64, is_candidate: bool, hellos: &Hellos) {
         let of_cluster = hellos.values().filter(|hello| hello.cluster_id != 0);
