@@ -37,6 +37,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
+pub(crate) use admin::alarms::QUOTA_ALARM;
 pub(crate) use admin::check::refuse_if_marked;
 pub use admin::status::VERSION;
 pub(crate) use auth::caller::Caller;
@@ -52,6 +53,7 @@ use crate::consensus::{Consensus, LeaderInfo, Poison, StartError};
 use crate::limits::RANGES_AT_ONCE_MAX;
 use crate::metrics::Metrics;
 use crate::state_machine::kv::{KvStateMachine, Store};
+use crate::tls::OwnCertificates;
 use crate::watch::{Hub, HubSettings};
 use admin::backup::Backups;
 use admin::check;
@@ -158,6 +160,7 @@ struct Inner {
     audit: OnceLock<Audit>,
     /// Whose tokens count, too; unset: nobody's.
     issuer: OnceLock<Issuer>,
+    certificates: OnceLock<OwnCertificates>,
     /// Whether somebody has disarmed the alarm of a full store, and no write was refused since.
     alarm_disarmed: AtomicBool,
     metrics: Arc<Metrics>,
@@ -216,6 +219,7 @@ impl Engine {
                 let checking = check::check_periodically(engine.clone(), interval);
                 tasks.spawn(poison.guard("the periodic consistency check", checking));
             }
+            tasks.spawn(poison.guard("alarm monitoring", admin::alarms::publish_periodically(engine.clone())));
             let checks = Checks::new(consensus.clone(), metrics.clone());
             let backups = Backups::new(metrics.clone(), config.data_directories.first());
             tasks.spawn(watch_writing(Arc::downgrade(&kv), poison.clone()));
@@ -245,6 +249,7 @@ impl Engine {
                 rehearsal_logged: AtomicU64::new(0),
                 audit: OnceLock::new(),
                 issuer: OnceLock::new(),
+                certificates: OnceLock::new(),
                 alarm_disarmed: AtomicBool::new(false),
                 metrics,
                 stalled,
@@ -256,6 +261,7 @@ impl Engine {
         let engine = Self { inner: Arc::new_cyclic(inner), caller: None };
         engine.serve_forwarded();
         engine.keep_confirmed();
+        engine.publish_alarms();
         engine
     }
 

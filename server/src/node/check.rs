@@ -37,6 +37,7 @@ pub fn check(config: &RaftNodeConfig) -> Result<Vec<String>, NodeError> {
     audit_file(config)?;
     let root = &config.cluster.db_root_dir;
     let mut warnings = Vec::from_iter(data_directory(root)?);
+    warnings.extend(crate::tls::OwnCertificates::check_files(config));
     let remedy = "name a directory that this user can write";
     match may_use_directory(root) {
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => {

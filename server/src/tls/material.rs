@@ -70,7 +70,7 @@ impl TlsError {
 /// The contents of the files.
 #[derive(PartialEq, Eq)]
 pub(super) struct Contents {
-    certificate: Vec<u8>,
+    pub(super) certificate: Vec<u8>,
     key: Vec<u8>,
     client_ca: Option<Vec<u8>>,
     peer_ca: Option<Vec<u8>>,

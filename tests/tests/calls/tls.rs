@@ -2,6 +2,7 @@
 //! refused ones are told, and certificates that are replaced while everything runs.
 
 mod access;
+mod own_certificate;
 mod versions;
 
 use std::net::{IpAddr, SocketAddr};

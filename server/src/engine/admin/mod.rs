@@ -1,5 +1,6 @@
 //! The administration of a cluster: its members, its status, backups, compaction and consistency checks.
 
+pub(super) mod alarms;
 pub(super) mod backup;
 pub(super) mod check;
 pub(super) mod maintenance;

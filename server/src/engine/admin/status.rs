@@ -63,6 +63,9 @@ impl Engine {
         let leads = leader.as_ref().is_some_and(|leader| leader.node_id == consensus.node_id().get());
         let (reads, writes) = methods_of_keys();
         let sizes = self.inner.config.data_directories.iter().map(|directory| disk_bytes(directory));
+        let alarms = self.alarms();
+        let messages = alarms.iter().filter(|alarm| !alarm.is_warning).map(|alarm| alarm.message.as_str());
+        let alarm = messages.collect::<Vec<_>>().join("; ");
         v1::StatusResponse {
             header: self.header(store.revision()),
             role: match consensus.role() {
@@ -81,20 +84,16 @@ impl Engine {
             version: VERSION.to_owned(),
             ready: problem.is_none(),
             problem: problem.unwrap_or_default(),
-            alarm: self.alarm(),
+            alarm,
             uptime_ms: milliseconds(self.inner.started.elapsed()),
             load: Some(Box::new(v1::NodeLoad {
                 history_retention_ms: self.inner.config.history_retention.map_or(0, milliseconds),
                 store_time_ms: consensus.store_time().map(|StoreTime(now)| milliseconds(now)),
+                alarms,
+                leader_priority: Some(consensus.leader_priority()),
                 ..self.inner.metrics.load(&self.figures(), &reads, &writes)
             })),
         }
-    }
-
-    /// Diverged members and full disks; empty if there are none.
-    fn alarm(&self) -> String {
-        let alarms = [self.inner.checks.alarm(), self.inner.disks.alarm().unwrap_or_default()];
-        alarms.into_iter().filter(|alarm| !alarm.is_empty()).collect::<Vec<_>>().join("; ")
     }
 
     /// As [`status`](Self::status), with the optional parts that the request asks for.

@@ -329,15 +329,9 @@ fn device(path: &Path) -> Option<u64> {
 }
 
 fn log_change(before: Option<Space>, now: Space) {
-    let (was_low, was_full) = before.map_or((false, false), |before| (before.is_low, before.is_full()));
-    let free_bytes = now.free_bytes;
-    if now.is_low && !was_low {
+    if now.is_low && !before.is_some_and(|before| before.is_low) {
+        let free_bytes = now.free_bytes;
         tracing::info!(free_bytes, "disk space is low; purging the log and freeing compacted revisions");
-    }
-    if now.is_full() && !was_full {
-        tracing::warn!(free_bytes, "the disk is nearly full; writes that add data are rejected until there is space");
-    } else if was_full && !now.is_full() {
-        tracing::info!(free_bytes, "the disk has space again; writes are accepted");
     }
 }
 

@@ -45,14 +45,6 @@ impl Disks {
     pub(in crate::engine) fn take_report(&self, report: DiskReport) -> v1::FullDisks {
         let member = NodeId(report.node);
         if member != self.consensus.node_id() && self.consensus.replicates_to(member) {
-            let was_full = self.budget.full().iter().any(|known| known.node == report.node);
-            if is_full(&report) && !was_full {
-                tracing::warn!(
-                    node = report.node,
-                    free_bytes = report.free_bytes,
-                    "a member's disk is nearly full; writes that add data are rejected until it has space"
-                );
-            }
             self.budget.set_reported(report, self.consensus.applied_bytes(), Moment::now());
             self.note_request(report);
         }

@@ -32,7 +32,7 @@ impl Engine {
         self.is_over_quota() || self.inner.disks.is_tight()
     }
 
-    fn is_over_quota(&self) -> bool {
+    pub(in crate::engine) fn is_over_quota(&self) -> bool {
         let max = self.store_bytes_max();
         max != 0 && self.inner.kv.bytes() >= max
     }

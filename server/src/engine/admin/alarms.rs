@@ -1,0 +1,125 @@
+//! The one list of the conditions that need an operator although the node is ready. The status, and with it the CLI and
+//! the console, the log and the metric `d_engine_alarm` all follow from it. `availability` says why a node is not ready.
+//!
+//! An alarm is computed when it is asked for, so it ends with its cause.
+
+use std::sync::Weak;
+use std::time::Duration;
+
+use d_engine_proto::{limits, v1};
+
+use crate::engine::{Engine, EngineError, Inner};
+use crate::limits::WATCHES_MAX;
+use crate::state_machine::kv::{KvError, Store};
+use crate::tls::OwnCertificates;
+
+/// The name of the alarm that etcd's clients know as `NOSPACE`, and can disarm.
+pub(crate) const QUOTA_ALARM: &str = "storage_quota";
+
+/// How often the log and the metric are updated.
+const PERIOD: Duration = Duration::from_secs(1);
+/// How long a rejected connection is reported: the operator's own connection gets through only when there is room again.
+const REJECTION_MEMORY: Duration = Duration::from_secs(60);
+
+struct Condition {
+    name: &'static str,
+    is_warning: bool,
+    /// The cause and the remedy, while the condition holds. Must not block.
+    message: fn(&Engine) -> Option<String>,
+}
+
+const fn alarm(name: &'static str, message: fn(&Engine) -> Option<String>) -> Condition {
+    Condition { name, is_warning: false, message }
+}
+
+const CONDITIONS: &[Condition] = &[
+    alarm(QUOTA_ALARM, storage_quota),
+    alarm("disk_space", |engine| engine.inner.disks.alarm()),
+    alarm("session_limit", session_limit),
+    alarm("watch_limit", watch_limit),
+    alarm("connection_limit", connection_limit),
+    alarm("divergence", |engine| Some(engine.inner.checks.alarm()).filter(|found| !found.is_empty())),
+    alarm("certificate_expired", |engine| engine.inner.certificates.get()?.expired()),
+    // All clients may be configured to expect another name.
+    Condition {
+        name: "certificate_name",
+        is_warning: true,
+        message: |engine| engine.inner.certificates.get()?.missing_hosts(),
+    },
+];
+
+fn storage_quota(engine: &Engine) -> Option<String> {
+    let error = || EngineError::StoreFull { bytes: engine.inner.kv.bytes(), max: engine.store_bytes_max() };
+    engine.is_over_quota().then(|| error().to_string())
+}
+
+fn session_limit(engine: &Engine) -> Option<String> {
+    let sessions = engine.inner.kv.with_store(Store::session_count);
+    (sessions >= limits::SESSIONS_MAX).then(|| KvError::TooManySessions.to_string())
+}
+
+fn watch_limit(engine: &Engine) -> Option<String> {
+    (engine.inner.metrics.open_watches() >= WATCHES_MAX).then(|| {
+        format!("the limit of {WATCHES_MAX} watches is reached (watches_max): close unused watches, or watch prefixes")
+    })
+}
+
+fn connection_limit(engine: &Engine) -> Option<String> {
+    engine.inner.metrics.refused_connection_within(REJECTION_MEMORY).then(|| {
+        format!(
+            "connections were rejected in the last {} seconds: close unused clients, or raise network.connections_max \
+             and the open file limit",
+            REJECTION_MEMORY.as_secs()
+        )
+    })
+}
+
+impl Engine {
+    /// Includes these certificates in the alarms. Only the first call counts.
+    pub(crate) fn monitor_certificates(&self, certificates: OwnCertificates) {
+        let _ = self.inner.certificates.set(certificates);
+    }
+
+    /// The alarms and warnings that this node knows of now.
+    pub(super) fn alarms(&self) -> Vec<v1::Alarm> {
+        let raised = |&Condition { name, is_warning, message }: &Condition| {
+            Some(v1::Alarm { message: message(self)?, name: name.to_owned(), is_warning })
+        };
+        CONDITIONS.iter().filter_map(raised).collect()
+    }
+
+    /// Updates the metric, and logs each alarm that was raised or cleared since the last call.
+    pub(in crate::engine) fn publish_alarms(&self) {
+        for condition in CONDITIONS {
+            let (alarm, message) = (condition.name, (condition.message)(self));
+            match (self.inner.metrics.set_alarm(alarm, message.is_some()), message) {
+                (false, Some(message)) => tracing::warn!(alarm, "alarm raised: {message}"),
+                (true, None) => tracing::info!(alarm, "alarm cleared"),
+                (true, Some(_)) | (false, None) => {}
+            }
+        }
+    }
+}
+
+/// Never ends.
+pub(in crate::engine) async fn publish_periodically(engine: Weak<Inner>) {
+    loop {
+        tokio::time::sleep(PERIOD).await;
+        if let Some(inner) = engine.upgrade() {
+            Engine { inner, caller: None }.publish_alarms();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_monitoring_page_lists_exactly_the_alarms() {
+        let page = include_str!("../../../../docs/operating/monitoring.md");
+        let section = page.split("\n## ").find(|section| section.starts_with("Alarms")).unwrap();
+        let listed: Vec<_> = section.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next()).collect();
+        assert_eq!(listed, CONDITIONS.iter().map(|condition| condition.name).collect::<Vec<_>>());
+    }
+}

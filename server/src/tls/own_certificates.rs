@@ -1,0 +1,96 @@
+//! Finds out whether clients and peers would reject the certificates that this node presents.
+//!
+//! A certificate that lacks an advertised host is still loaded: clients may expect another name, and the previous
+//! certificate may be about to expire.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use d_engine_common::text;
+use rustls::client::verify_server_name;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+
+use super::peer_port::host_of;
+use super::{PortsTls, Tls};
+use crate::config::RaftNodeConfig;
+
+/// The certificates that a running node has in use.
+pub(crate) struct OwnCertificates(Vec<(Port, Arc<Tls>)>);
+
+impl OwnCertificates {
+    pub(crate) fn new(config: &RaftNodeConfig, tls: &PortsTls) -> Self {
+        let port = |tls: &Tls| if tls.rules.peer_port.is_some() { Port::peers(config) } else { Port::clients(config) };
+        Self(tls.distinct().map(|tls| (port(tls), Arc::clone(tls))).collect())
+    }
+
+    /// Describes the first certificate that has expired.
+    pub(crate) fn expired(&self) -> Option<String> {
+        self.0.iter().find_map(|(Port { key, callers, .. }, tls)| {
+            let material = tls.in_force.load();
+            (material.expiry_seconds() < UnixTime::now().as_secs()).then(|| {
+                format!(
+                    "the certificate from {key} expired at {}, so {callers} cannot connect: renew it",
+                    material.expiry()
+                )
+            })
+        })
+    }
+
+    /// Describes the certificates that lack a host which the node advertises.
+    pub(crate) fn missing_hosts(&self) -> Option<String> {
+        let found = self.0.iter().filter_map(|(port, tls)| port.check(&tls.in_force.load().contents.certificate));
+        found.reduce(|first, second| format!("{first}; {second}"))
+    }
+
+    /// As [`missing_hosts`](Self::missing_hosts), for the files of a node that is not running. Blocks.
+    pub(crate) fn check_files(config: &RaftNodeConfig) -> Vec<String> {
+        let ports = [(Port::clients(config), &config.tls.cert_file), (Port::peers(config), &config.peer.cert_file)];
+        let warnings = ports.into_iter().filter_map(|(port, path)| {
+            // A pipe cannot be read a second time.
+            let path = path.as_ref().filter(|path| path.is_file())?;
+            port.check(&std::fs::read(path).map(text::pem).ok()?)
+        });
+        warnings.collect()
+    }
+}
+
+/// What the certificate of a port has to be valid for.
+struct Port {
+    /// The setting that names the certificate.
+    key: &'static str,
+    callers: &'static str,
+    hosts: BTreeSet<String>,
+}
+
+impl Port {
+    fn clients(config: &RaftNodeConfig) -> Self {
+        let urls = config.member.client_urls.iter().filter_map(|url| url.strip_prefix("https://"));
+        let addresses = urls.chain(config.cluster.advertise_address.as_deref());
+        let hosts = addresses.map(|address| host_of(address).to_owned()).collect();
+        Self { key: "tls.cert_file", callers: "clients", hosts }
+    }
+
+    fn peers(config: &RaftNodeConfig) -> Self {
+        let own = config.cluster.initial_cluster.iter().filter(|member| member.id == config.cluster.node_id);
+        let hosts = own.map(|member| host_of(&member.address).to_owned()).collect();
+        Self { key: "peer.cert_file", callers: "peers", hosts }
+    }
+
+    /// Describes the hosts that the first certificate in `pem` lacks.
+    fn check(&self, pem: &[u8]) -> Option<String> {
+        let Self { key, callers, hosts } = self;
+        let leaf = CertificateDer::from_pem_slice(pem).ok()?;
+        let leaf = ParsedCertificate::try_from(&leaf).ok()?;
+        let lacks =
+            |host: &&str| ServerName::try_from(*host).is_ok_and(|name| verify_server_name(&leaf, &name).is_err());
+        let missing = hosts.iter().map(String::as_str).filter(lacks).collect::<Vec<_>>().join(", ");
+        (!missing.is_empty()).then(|| {
+            format!(
+                "the certificate from {key} is not valid for the advertised host {missing}, so {callers} that verify \
+                 that host cannot connect: add it to the certificate's subject alternative names"
+            )
+        })
+    }
+}
