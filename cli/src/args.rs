@@ -91,7 +91,7 @@ pub(crate) enum Command {
     #[command(long_about = crate::import::ABOUT)]
     Import(ImportArgs),
     /// Show the health of every member; also works without a quorum
-    Status,
+    Status(crate::status::StatusArgs),
     /// List the busiest clients of all members, with their requests and bytes per second
     Top(crate::top::TopArgs),
     /// Open the web console: members, keys and their history, locks and leases

@@ -119,7 +119,7 @@ fn run(command: Command, args: &ClientArgs) -> Result<ExitCode, Failure> {
         Command::Snapshot(command) => snapshot::run(command, args),
         Command::Import(import) => block_on(import::run(import, args)).map_err(Failure::after_write),
         Command::Console(console) => return block_on(console::run(console, args)),
-        Command::Status => block_on(status::run(args)),
+        Command::Status(status) => block_on(status::run(status, args)),
         Command::Top(top) => block_on(top::run(top, args)),
         Command::Member(command) => block_on(member::run(command, args)),
         Command::User(command) => block_on(access::user::run(command, args)),

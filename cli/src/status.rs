@@ -1,7 +1,10 @@
 //! `d-engine status`: every member at one glance, those that do not answer included.
 
+mod check;
+
 use std::time::Duration;
 
+use clap::Args;
 use d_engine_cli_common::members::{self, NoStatus, Node, node_role};
 use d_engine_cli_common::units::{format_age, format_size};
 use d_engine_client::{Client, LogIndex, NodeId, NodeRole, NodeStatus};
@@ -16,6 +19,14 @@ use crate::table;
 /// A node that is silent should not hold up the table of the others for long. But a member without a quorum waits a
 /// second for one before it checks a password.
 const TIMEOUT: Duration = Duration::from_secs(4);
+
+#[derive(Clone, Copy, Debug, Args)]
+pub(crate) struct StatusArgs {
+    /// Print one line for each finding instead of the table, and exit with 5 if there is any: no leader, an alarm, a
+    /// voter that is unreachable, not ready or lagging, or endpoints of different clusters
+    #[arg(long)]
+    check: bool,
+}
 
 #[derive(Serialize)]
 struct NodeJson {
@@ -43,22 +54,41 @@ struct StateJson {
     disk_bytes: u64,
     version: String,
     uptime_ms: u64,
+    alarms: Vec<AlarmJson>,
+    store_bytes: Option<u64>,
+    /// 0: there is no quota.
+    store_max_bytes: Option<u64>,
+    leader_priority: Option<u32>,
+    /// 0: the member does not report levels.
+    feature_level: u32,
+    supported_feature_level: u32,
 }
 
-pub(crate) async fn run(args: &ClientArgs) -> Result<(), Failure> {
+#[derive(Serialize)]
+struct AlarmJson {
+    name: String,
+    message: String,
+    warning: bool,
+}
+
+pub(crate) async fn run(status: StatusArgs, args: &ClientArgs) -> Result<(), Failure> {
     let builder = args.builder()?.call_timeout(args.timeout.unwrap_or(TIMEOUT));
     let client = builder.build()?;
+    if status.check {
+        return check::run(&client, args).await;
+    }
     let rows = ask_everybody(&client, args).await;
     match args.output {
         OutputFormat::Json => output::json(&rows.iter().map(NodeJson::from).collect::<Vec<_>>())?,
         OutputFormat::Table => {
             print_table(&rows)?;
             print_causes(&rows);
-        }
-    }
-    for (row, status) in rows.iter().filter_map(|row| Some((row, row.status.as_ref().ok()?))) {
-        if args.output == OutputFormat::Table && !status.alarm.is_empty() {
-            output::line(&format!("alarm of {}: {}", row.address, status.alarm))?;
+            print_warnings(&rows);
+            for row in &rows {
+                for alarm in row.alarms() {
+                    output::line(&visible(&format!("alarm of {}: {alarm}", row.address)))?;
+                }
+            }
         }
     }
     let Some(problem) = members::outage(&rows) else { return Ok(()) };
@@ -98,14 +128,26 @@ fn print_causes(rows: &[Node]) {
     }
 }
 
+fn print_warnings(rows: &[Node]) {
+    for row in rows {
+        for warning in row.warnings() {
+            output::message(&visible(&format!("d-engine: warning: {}: {warning}", row.address)));
+        }
+    }
+}
+
 fn print_table(rows: &[Node]) -> Result<(), Failure> {
     let names = [
-        "", "ID", "ADDRESS", "ROLE", "STATE", "TERM", "REVISION", "APPLIED", "LOG", "KEYS", "DISK", "UPTIME", "VERSION",
+        "", "ID", "ADDRESS", "ROLE", "STATE", "TERM", "REVISION", "APPLIED", "LOG", "KEYS", "DISK", "UPTIME",
+        "VERSION", "LEVEL", "QUOTA", "PRIORITY",
     ];
     table::print(
         names,
         rows.iter().map(|row| {
             let id = row.id.map_or_else(|| "?".to_owned(), |id| id.to_string());
+            let load = row.load.as_deref();
+            let with_levels = load.filter(|load| load.supported_feature_level != 0);
+            let cell = |value: Option<String>| value.unwrap_or_else(|| "-".to_owned());
             match &row.status {
                 Ok(status) => [
                     if status.role == NodeRole::Leader { "*" } else { "" }.to_owned(),
@@ -121,9 +163,12 @@ fn print_table(rows: &[Node]) -> Result<(), Failure> {
                     format_size(status.disk_bytes),
                     format_age(status.uptime),
                     status.version.clone(),
+                    cell(with_levels.map(|load| format!("{}/{}", load.feature_level, load.supported_feature_level))),
+                    cell(row.quota_percent().map(|percent| format!("{percent}%"))),
+                    cell(load.and_then(|load| load.leader_priority).map(|priority| priority.to_string())),
                 ],
                 Err(error) => {
-                    let mut cells = [const { String::new() }; 13];
+                    let mut cells = [const { String::new() }; 16];
                     cells[1] = id;
                     cells[2] = row.address.clone();
                     cells[3] = "-".to_owned();
@@ -143,6 +188,10 @@ fn applied(status: &NodeStatus) -> String {
 
 impl From<&Node> for NodeJson {
     fn from(row: &Node) -> Self {
+        let load = row.load.as_deref();
+        let alarms = load.into_iter().flat_map(|load| load.alarms.clone());
+        let alarms =
+            alarms.map(|alarm| AlarmJson { name: alarm.name, message: alarm.message, warning: alarm.is_warning });
         Self {
             id: row.id.map(NodeId::get),
             address: row.address.clone(),
@@ -162,6 +211,12 @@ impl From<&Node> for NodeJson {
                 disk_bytes: status.disk_bytes,
                 version: status.version.clone(),
                 uptime_ms: u64::try_from(status.uptime.as_millis()).unwrap_or(u64::MAX),
+                alarms: alarms.collect(),
+                store_bytes: load.map(|load| load.store_bytes),
+                store_max_bytes: load.map(|load| load.store_bytes_max),
+                leader_priority: load.and_then(|load| load.leader_priority),
+                feature_level: load.map_or(0, |load| load.feature_level),
+                supported_feature_level: load.map_or(0, |load| load.supported_feature_level),
             }),
         }
     }

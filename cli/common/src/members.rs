@@ -1,8 +1,13 @@
 //! The state of every member at one moment, those that do not answer included.
 
+use std::time::Duration;
+
 use d_engine_client::{Client, Error, ErrorKind, Member, MemberRole, NodeId, NodeRole, NodeStatus};
 use d_engine_proto::v1::{NodeLoad, StatusRequest};
 use futures_util::future::{join, join_all};
+
+/// How long the member list may take before the endpoints are asked whether they belong to a cluster at all.
+const MEMBER_LIST_DELAY: Duration = Duration::from_millis(500);
 
 /// A node and its answer.
 #[derive(Clone, Debug)]
@@ -17,13 +22,64 @@ pub struct Node {
     pub load: Option<Box<NodeLoad>>,
 }
 
-/// Asks all members; without a member list, the endpoints.
-pub async fn ask_everybody(client: &Client, endpoints: &[&str], only_endpoints: bool) -> Vec<Node> {
-    let members = client.members().await.map(|members| members.members).unwrap_or_default();
-    ask_members(client, endpoints, only_endpoints, &members).await
+impl Node {
+    /// Whether it responded for another cluster than the first node that responded.
+    #[must_use]
+    pub fn is_of_another_cluster(&self) -> bool {
+        self.status.as_ref().is_err_and(|error| error.kind() == ErrorKind::WrongCluster)
+    }
+
+    fn has_no_cluster(&self) -> bool {
+        self.status.as_ref().is_ok_and(|status| status.header.cluster_id == 0)
+    }
+
+    /// The messages of its alarms.
+    #[must_use]
+    pub fn alarms(&self) -> Vec<&str> {
+        let listed = self.messages(false);
+        // Releases up to 0.4.0 report all of them as one text.
+        let joined = self.status.iter().map(|status| status.alarm.as_str()).filter(|text| !text.is_empty());
+        if listed.is_empty() { joined.collect() } else { listed }
+    }
+
+    /// The messages of its warnings, which do not make the cluster unhealthy.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<&str> {
+        self.messages(true)
+    }
+
+    fn messages(&self, is_warning: bool) -> Vec<&str> {
+        let alarms = self.load.iter().flat_map(|load| &load.alarms);
+        alarms.filter(|alarm| alarm.is_warning == is_warning).map(|alarm| alarm.message.as_str()).collect()
+    }
+
+    /// How much of its storage quota it uses, in percent; `None` if it reports no quota.
+    #[must_use]
+    pub fn quota_percent(&self) -> Option<u64> {
+        let load = self.load.as_ref()?;
+        load.store_bytes.saturating_mul(100).checked_div(load.store_bytes_max)
+    }
 }
 
-/// The same with a member list that is known already. Takes no longer than the call timeout.
+/// The member list; empty if no member responds within the call timeout, or no endpoint belongs to a cluster.
+pub async fn list(client: &Client, endpoints: &[&str]) -> Vec<Member> {
+    let none_has_cluster = async {
+        tokio::time::sleep(MEMBER_LIST_DELAY).await;
+        ask_members(client, endpoints, true, &[]).await.iter().all(Node::has_no_cluster)
+    };
+    tokio::select! {
+        listed = client.members() => listed.map(|listed| listed.members).unwrap_or_default(),
+        true = none_has_cluster => Vec::new(),
+    }
+}
+
+/// Asks all members; without a member list, the endpoints.
+pub async fn ask_everybody(client: &Client, endpoints: &[&str], only_endpoints: bool) -> Vec<Node> {
+    ask_members(client, endpoints, only_endpoints, &list(client, endpoints).await).await
+}
+
+/// The same with a member list that is known already. Endpoints of another cluster come last. Takes no longer than the
+/// call timeout.
 pub async fn ask_members(client: &Client, endpoints: &[&str], only_endpoints: bool, members: &[Member]) -> Vec<Node> {
     let mut endpoints: Vec<_> = endpoints.iter().map(|endpoint| (None, (*endpoint).to_owned())).collect();
     if members.is_empty() || only_endpoints {
@@ -39,7 +95,9 @@ pub async fn ask_members(client: &Client, endpoints: &[&str], only_endpoints: bo
     let (mut nodes, found) = join(ask(client, members.collect()), ask(client, endpoints)).await;
     for found in found {
         // An endpoint that does not answer has no id, and matches no member.
-        if let Some(node) = nodes.iter_mut().find(|node| node.id == found.id && node.status.is_err()) {
+        if found.is_of_another_cluster() {
+            nodes.push(found);
+        } else if let Some(node) = nodes.iter_mut().find(|node| node.id == found.id && node.status.is_err()) {
             (node.status, node.load) = (found.status, found.load);
         }
     }
@@ -109,11 +167,16 @@ pub fn outage(nodes: &[Node]) -> Option<&'static str> {
     let any = |cause| nodes.iter().any(|node| node.status.as_ref().is_err_and(|error| NoStatus::of(error) == cause));
     Some(if any(NoStatus::Unauthenticated) {
         "the cluster's health is unknown: authentication is enabled, and the credentials are missing or wrong."
+    } else if nodes.iter().any(Node::is_of_another_cluster) {
+        "the endpoints do not all belong to one cluster, and the first cluster that responded has no leader."
     } else if any(NoStatus::Rejected) {
         "the cluster's health is unknown: a running member rejected the status request; see its error. A member that \
          runs 0.3.0 cannot check a password without a quorum."
     } else if answers.is_empty() {
         "no member reported its status. Check the endpoints and the TLS options, and that the members are running."
+    } else if nodes.iter().any(Node::has_no_cluster) {
+        "the cluster has no leader, and running nodes have no data: see why each of them waits. If a majority of the \
+         voters have lost their volumes, follow docs/operating/disaster-recovery.md."
     } else {
         "the cluster has no leader, and rejects writes until a quorum (a majority of the voters) is running and \
          connected. Start the members that are down, or repair the network between them."

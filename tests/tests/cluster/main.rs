@@ -14,6 +14,7 @@ mod membership;
 mod prometheus;
 mod self_replacement;
 mod snapshots;
+mod status;
 mod succession;
 mod supervised;
 

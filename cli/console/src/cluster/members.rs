@@ -50,9 +50,11 @@ pub(super) fn state(picture: &Picture) -> Markup {
     let nodes: Vec<Node> = picture.nodes.iter().map(|seen| seen.node.clone()).collect();
     let (all, serving) = (nodes.len(), picture.nodes.iter().filter(|seen| seen.serves()).count());
     let is_rejected = nodes.iter().any(|node| node.status.as_ref().is_err_and(is_rejection));
+    let alarms: Vec<&str> = nodes.iter().flat_map(Node::alarms).collect();
     let (health, title, text) = match outage(&nodes) {
         Some(text) if is_rejected => (Health::Bad, "The status request was rejected".to_owned(), sentence(text)),
         Some(text) => (Health::Bad, "The cluster is unavailable".to_owned(), sentence(text)),
+        None if !alarms.is_empty() => (Health::Bad, "An alarm is raised".to_owned(), sentence(alarms[0])),
         None if serving == all => (Health::Good, all_healthy(all), margin(picture)),
         None => (Health::Attention, format!("{serving} of {all} members are healthy"), margin(picture)),
     };
@@ -116,6 +118,7 @@ fn row(seen: &Seen) -> Markup {
     let health = problems.iter().map(|(health, _)| *health).max().unwrap_or(Health::Good);
     let status = seen.node.status.as_ref().ok();
     let load = seen.node.load.as_ref();
+    let is_healthy = health < Health::Bad;
     html! {
         tr class=(health.class()) {
             th scope="row" {
@@ -125,8 +128,8 @@ fn row(seen: &Seen) -> Markup {
             }
             td.state data-name="Health" {
                 (health.sign()) " "
-                @if seen.serves() { "healthy" }
-                @for (number, (_, problem)) in problems.iter().enumerate() { @if number > 0 || seen.serves() { br; } (problem) }
+                @if is_healthy { "healthy" }
+                @for (number, (_, problem)) in problems.iter().enumerate() { @if number > 0 || is_healthy { br; } (problem) }
             }
             td data-name="Lag" {
                 @match status {
@@ -185,16 +188,14 @@ fn problems(seen: &Seen) -> Vec<(Health, String)> {
         }
         Ok(_) => {}
     }
-    if let Some(status) = seen.node.status.as_ref().ok().filter(|status| !status.alarm.is_empty()) {
-        problems.push((Health::Bad, format!("alarm: {}", status.alarm)));
-    }
+    problems.extend(seen.node.alarms().iter().map(|alarm| (Health::Bad, format!("alarm: {alarm}"))));
+    problems.extend(seen.node.warnings().iter().map(|warning| (Health::Attention, format!("warning: {warning}"))));
     if let Some(load) = &seen.node.load {
-        let percent = |part: u64, whole: u64| (part.saturating_mul(100)).checked_div(whole);
         let data_bytes = seen.node.status.as_ref().map_or(0, |status| status.disk_bytes);
         if is_disk_low(load.disk_free_bytes, load.disk_size_bytes, data_bytes) {
             problems.push((Health::Attention, format!("low disk space: {} free", format_size(load.disk_free_bytes))));
         }
-        if let Some(full) = percent(load.store_bytes, load.store_bytes_max).filter(|full| *full >= STORE_FULL_PERCENT) {
+        if let Some(full) = seen.node.quota_percent().filter(|full| *full >= STORE_FULL_PERCENT) {
             problems.push((Health::Attention, format!("{full} % of the storage quota (store.max_bytes) is used")));
         }
     }
@@ -230,6 +231,19 @@ pub(super) fn leaders(picture: &Picture) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_ready_member_with_an_alarm_is_not_called_healthy() {
+        use d_engine_proto::v1;
+        let (role, alarm) = (v1::NodeRole::Leader.into(), "storage quota exceeded".to_owned());
+        let status = v1::StatusResponse { role, alarm, ready: true, ..Default::default() };
+        let node = Node { id: None, address: String::new(), status: Ok(status.into()), load: None };
+        let nodes = vec![Seen { node, member: None, lag: 0, silent_since: None }];
+        let picture = Picture { nodes, ..Picture::default() };
+        for shown in [state(&picture), table(&picture)].map(Markup::into_string) {
+            assert!(shown.contains("quota exceeded") && !shown.contains("healthy"), "{shown}");
+        }
+    }
 
     #[test]
     fn disk_is_low_only_if_the_member_may_run_out_of_space() {
