@@ -296,6 +296,7 @@ async fn receive(file: &Path, args: &ClientArgs) -> Result<(), Failure> {
         .map_err(failed())?;
     // Only once there is a file: the node counts a backup as saved when it has sent it, whatever happens here.
     let mut snapshot = begin(&client, args).await?;
+    check_space(directory, snapshot.total_bytes()).map_err(failed())?;
     let bar = progress(snapshot.total_bytes());
     while let Some(piece) = snapshot.next().await? {
         partial.as_file_mut().write_all(&piece).map_err(failed())?;
@@ -341,6 +342,21 @@ async fn begin(client: &Client, args: &ClientArgs) -> Result<Snapshot, Failure> 
             _ => tokio::time::sleep(READY_PACE).await,
         }
     }
+}
+
+/// Rejects a backup that would fill its volume: a node that shares the volume would stop.
+fn check_space(directory: &Path, bytes: u64) -> std::io::Result<()> {
+    const MARGIN_BYTES_MAX: u64 = 64 << 20;
+    // Some network file systems report no size.
+    let Some(volume) = rustix::fs::statvfs(directory).ok().filter(|volume| volume.f_blocks > 0) else { return Ok(()) };
+    let [size, free] = [volume.f_blocks, volume.f_bavail].map(|blocks| blocks.saturating_mul(volume.f_frsize));
+    if free.saturating_sub(MARGIN_BYTES_MAX.min(size / 16)) >= bytes {
+        return Ok(());
+    }
+    let (bytes, free) = (format_size(bytes), format_size(free));
+    Err(std::io::Error::other(format!(
+        "a backup of {bytes} would fill the volume, which has {free} free: free some space, or save it elsewhere"
+    )))
 }
 
 /// Gives a complete backup its name, unless a file of that name has appeared meanwhile.

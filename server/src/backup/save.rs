@@ -109,7 +109,8 @@ fn check_space(history: &Path, usage: HistoryUsage) -> Result<(), BackupError> {
     let full = disk.filter(|disk| !Space::of(disk, usage, false).can_flush);
     let shortage = full.map(|disk| format!("the node's disk has only {} bytes free: free some space", disk.free_bytes));
     let Some(shortage) = shortage.or_else(|| inode_shortage(history)) else { return Ok(()) };
-    let error = io::Error::other(format!("{shortage}, or take the backup from another member"));
+    let error =
+        io::Error::new(io::ErrorKind::StorageFull, format!("{shortage}, or take the backup from another member"));
     Err(io_error("back up", history)(error))
 }
 

@@ -97,8 +97,6 @@ fn a_backup_without_disk_space_fails_and_the_node_keeps_running() {
         let disk = Disk::in_memory(&cluster.node(1).data(), 64);
         cluster.start_all().await;
         cluster.node(1).direct(wait::PATIENCE).put("key", "value").await.unwrap();
-        // This flushes the history, so that no flush of the node's own meets the full disk.
-        save(&cluster, &cluster.directory().join("first")).unwrap();
         disk.fill();
         let message = save(&cluster, cluster.directory()).unwrap_err();
         assert!(message.contains("take the backup from another member"), "{message}");

@@ -89,8 +89,18 @@ impl Engine {
         });
         let pieces =
             sending.map_err(|error| self.unavailable(format!("it cannot start a thread for the backup: {error}")))?;
-        begun.await.map_err(|_| EngineError::Stopped)?.map_err(|error| EngineError::Backup(Arc::new(error)))?;
+        begun.await.map_err(|_| EngineError::Stopped)?.map_err(explain)?;
         Ok(ReceiverStream::new(pieces))
+    }
+}
+
+/// A node without disk space counts as busy, so that `snapshot save` goes on to the next member.
+fn explain(error: crate::backup::BackupError) -> EngineError {
+    match error {
+        crate::backup::BackupError::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull => {
+            EngineError::Overloaded { reason: source.to_string() }
+        }
+        error => EngineError::Backup(Arc::new(error)),
     }
 }
 
