@@ -104,6 +104,7 @@ fn the_document_lists_exactly_the_metrics_there_are() {
     metrics.serves(&["Kv/Put"]);
     metrics.compares_states();
     metrics.tls_reload_failing("certificates", false);
+    metrics.set_alarm("storage_quota", false);
     let figures = Figures { cluster_id: Some(1), lags: vec![(NodeId(2), 0)], ..Figures::default() };
     let text = metrics.encode(&figures).unwrap();
     let counters = |kind: &str| if kind == "counter" { "_total" } else { "" };

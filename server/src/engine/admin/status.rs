@@ -5,7 +5,7 @@ use std::future::{Ready, ready};
 use d_engine_proto::{Revision, v1};
 
 use crate::clock::milliseconds;
-use crate::consensus::{ReportedMember, Role};
+use crate::consensus::{FeatureLevel, ReportedMember, Role};
 use crate::engine::operation::methods_of_keys;
 use crate::engine::{Deadline, Engine, EngineError, availability, deadline_exceeded};
 use crate::metrics::Figures;
@@ -90,6 +90,8 @@ impl Engine {
                 history_retention_ms: self.inner.config.history_retention.map_or(0, milliseconds),
                 store_time_ms: consensus.store_time().map(|StoreTime(now)| milliseconds(now)),
                 alarms,
+                feature_level: self.feature_level().number(),
+                supported_feature_level: FeatureLevel::LATEST.number(),
                 leader_priority: Some(consensus.leader_priority()),
                 ..self.inner.metrics.load(&self.figures(), &reads, &writes)
             })),
