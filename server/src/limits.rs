@@ -181,8 +181,9 @@ pub const READS_WAITING_MAX: usize = 65_536;
 /// between nearby regions.
 pub const READ_ROUNDS_MAX: usize = 32;
 
-/// How long a round of read confirmation runs before the next may start beside it. On a fast network a round ends
-/// sooner, so its reads share the next one and no further messages are sent. Timers round this up to a full millisecond.
+/// How long a round of read confirmation runs before the next may start beside it, if rounds are fast or many. On a fast
+/// network a round ends sooner, so its reads share the next one and no further messages are sent. Timers round this up to
+/// a full millisecond.
 pub const READ_ROUND_SPACING: Duration = Duration::from_micros(400);
 
 /// Store time that a leader change may lose at most while something is to expire: an idle leader writes its store time

@@ -4,11 +4,19 @@
 //! read must see. Rounds overlap if they take long, so that a read does not first wait for the running one to end. No
 //! round starts unless a read is waiting.
 
-use futures_util::{StreamExt, stream};
+use std::time::Duration;
+
+use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 
 use crate::consensus::failure::Poison;
 use crate::limits::{READ_ROUND_SPACING, READ_ROUNDS_MAX, READS_WAITING_MAX};
+
+/// After a round that took this long, members are far apart, and reads do not wait for [`READ_ROUND_SPACING`].
+const SLOW_ROUND: Duration = Duration::from_millis(1);
+/// With this many rounds running, they wait for it again, so that a heavy load still shares its rounds.
+const UNSPACED_ROUNDS_MAX: usize = 8;
 
 /// Why a read got no result.
 #[derive(Debug, PartialEq, Eq)]
@@ -29,27 +37,7 @@ impl<T: Clone + Send + 'static> Rounds<T> {
         F: Future<Output = T> + Send + 'static,
     {
         let (waiting, arrivals) = mpsc::channel::<oneshot::Sender<T>>(READS_WAITING_MAX);
-        let rounds = stream::unfold((arrivals, None::<oneshot::Receiver<()>>), |(mut arrivals, previous)| async move {
-            if let Some(previous_ended) = previous {
-                let _ = tokio::time::timeout(READ_ROUND_SPACING, previous_ended).await;
-            }
-            let mut readers = Vec::new();
-            let is_open = arrivals.recv_many(&mut readers, READS_WAITING_MAX).await > 0;
-            let (running, ended) = oneshot::channel();
-            is_open.then_some(((readers, running), (arrivals, Some(ended))))
-        });
-        let serving = rounds.for_each_concurrent(READ_ROUNDS_MAX, move |(readers, running)| {
-            let round = run();
-            async move {
-                let result = round.await;
-                for reader in readers {
-                    // It may have given up.
-                    let _ = reader.send(result.clone());
-                }
-                drop(running);
-            }
-        });
-        tokio::spawn(poison.guard("read confirmation", serving));
+        tokio::spawn(poison.guard("read confirmation", serve(arrivals, run)));
         Self { waiting }
     }
 
@@ -63,12 +51,45 @@ impl<T: Clone + Send + 'static> Rounds<T> {
     }
 }
 
+async fn serve<T: Clone, F: Future<Output = T>>(mut arrivals: mpsc::Receiver<oneshot::Sender<T>>, run: impl Fn() -> F) {
+    let mut running = FuturesUnordered::new();
+    // When the newest round began, until it ends or the spacing has passed.
+    let mut newest: Option<Instant> = None;
+    let mut is_slow = false;
+    loop {
+        let spaced_from = newest.filter(|_| !is_slow || running.len() >= UNSPACED_ROUNDS_MAX);
+        let may_start = spaced_from.is_none() && running.len() < READ_ROUNDS_MAX;
+        let spacing = async move {
+            tokio::time::sleep_until(spaced_from? + READ_ROUND_SPACING).await;
+            Some(())
+        };
+        let mut readers = Vec::new();
+        tokio::select! {
+            biased;
+            Some(began) = running.next() => {
+                is_slow = Instant::now().duration_since(began) >= SLOW_ROUND;
+                newest.take_if(|newest| *newest == began);
+            }
+            Some(()) = spacing => newest = None,
+            arrived = arrivals.recv_many(&mut readers, READS_WAITING_MAX), if may_start => {
+                if arrived == 0 {
+                    return;
+                }
+                let began = *newest.insert(Instant::now());
+                running.push(run().map(move |result| {
+                    for reader in readers {
+                        // It may have given up.
+                        let _ = reader.send(result.clone());
+                    }
+                    began
+                }));
+            }
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
-    use futures_util::FutureExt;
-
     use super::*;
 
     /// Rounds whose results the test sends. Each announces itself when it begins.
@@ -107,6 +128,20 @@ mod tests {
         first.send(1).unwrap();
         assert_eq!(early.await, Ok(1));
         assert!(next(&mut begun).await.is_none(), "no read is waiting");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_rounds_start_at_once_while_they_are_few() {
+        let (rounds, mut begun) = rounds();
+        let (read, slow) = (join(&rounds), next(&mut begun).await.unwrap());
+        tokio::time::advance(4 * SLOW_ROUND).await;
+        slow.send(1).unwrap();
+        assert_eq!(read.await, Ok(1));
+        let (start, mut running) = (Instant::now(), Vec::new());
+        for _ in 0..=UNSPACED_ROUNDS_MAX {
+            running.push((join(&rounds), next(&mut begun).await.unwrap()));
+            assert_eq!(Instant::now() == start, running.len() <= UNSPACED_ROUNDS_MAX);
+        }
     }
 
     #[tokio::test(start_paused = true)]
