@@ -40,24 +40,27 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// Longest payload that is accepted: a manifest lists files, of which there are hundreds at most.
 const PAYLOAD_BYTES_MAX: usize = 4 << 20;
 
-/// Writes the archive of the manifest's files, which lie in `directory`.
+/// Writes the archive of the manifest's files, which lie in `directory`. `check` gets the name, the length and the
+/// CRC-32C of each file that was read; its error leaves the archive without an end.
 pub(super) fn write(
     manifest: &v1::ArchiveManifest,
     directory: &Path,
     out: &mut impl Write,
-) -> Result<(), (PathBuf, io::Error)> {
-    let failed = |error| (PathBuf::from("the archive"), error);
+    check: impl Fn(&str, &File, (u64, u32)) -> Result<(), BackupError>,
+) -> Result<(), BackupError> {
+    let failed = |error| io_error("save", Path::new("the archive"))(error);
     let mut writer = Frames { out, bytes: 0, checksum: 0 };
     writer.plain(MAGIC).and_then(|()| writer.plain(&FORMAT_VERSION.to_be_bytes())).map_err(failed)?;
     writer.frame(KIND_MANIFEST, &manifest.encode_to_vec()).map_err(failed)?;
     let mut chunk = Vec::with_capacity(CHUNK_BYTES);
     for v1::ArchiveFile { name, bytes } in &manifest.files {
         let path = directory.join(name);
-        let mut file = File::open(&path).map_err(|error| (path.clone(), error))?.take(*bytes);
+        let mut file = File::open(&path).map_err(io_error("save", &path))?.take(*bytes);
+        let mut checksum = 0;
         loop {
             let room = CHUNK_BYTES - chunk.len();
-            let read =
-                file.by_ref().take(room as u64).read_to_end(&mut chunk).map_err(|error| (path.clone(), error))?;
+            let read = file.by_ref().take(room as u64).read_to_end(&mut chunk).map_err(io_error("save", &path))?;
+            checksum = crc32c::crc32c_append(checksum, &chunk[chunk.len() - read..]);
             if chunk.len() == CHUNK_BYTES {
                 writer.frame(KIND_CHUNK, &chunk).map_err(failed)?;
                 chunk.clear();
@@ -67,11 +70,10 @@ pub(super) fn write(
             }
         }
         if file.limit() != 0 {
-            return Err((
-                path,
-                io::Error::new(ErrorKind::UnexpectedEof, "the file was truncated while it was being read"),
-            ));
+            let error = io::Error::new(ErrorKind::UnexpectedEof, "the file was truncated while it was being read");
+            return Err(io_error("save", &path)(error));
         }
+        check(name, file.get_ref(), (*bytes, checksum))?;
     }
     if !chunk.is_empty() {
         writer.frame(KIND_CHUNK, &chunk).map_err(failed)?;

@@ -15,6 +15,7 @@ use crate::state_machine::kv::KvStateMachine;
 use crate::storage::disk_space;
 use crate::storage::space::{HistoryUsage, Space};
 use crate::storage::versions::verify_copy;
+use crate::storage::{StorageError, file_checksum};
 
 /// Where a backup comes from.
 #[derive(Clone, Copy, Debug)]
@@ -76,16 +77,27 @@ impl Backup {
         archive::length(&self.manifest)
     }
 
-    /// Checks all of the copy, then writes the archive. Ends early with the first error of `out`.
+    /// Writes the archive, and checks all of the copy. After an error, what was written is no complete archive.
     ///
     /// # Errors
     /// [`BackupError::Io`], or [`BackupError::Storage`] if the store is damaged.
     pub fn write(&self, out: &mut impl Write) -> Result<(), BackupError> {
-        verify_copy(&self.directory, &self.source)?;
-        archive::write(&self.manifest, &self.directory, out).map_err(|(path, source)| BackupError::Io {
-            action: "save",
-            path,
-            source,
+        let is_table = |name: &str| Path::new(name).extension().is_some_and(|extension| extension == "sst");
+        let saved = |name: &str| file_checksum::saved(&self.directory.join(name));
+        // Only RocksDB can check a table that it wrote in a merge, and only by reading all tables.
+        if self.manifest.files.iter().any(|file| is_table(&file.name) && saved(&file.name).is_none()) {
+            verify_copy(&self.directory, &self.source)?;
+        }
+        archive::write(&self.manifest, &self.directory, out, |name, file, read| match saved(name) {
+            Some(written) if written != read => {
+                let (what, message) = ("history".to_owned(), format!("checksum mismatch in {name}"));
+                Err(StorageError::Corrupt { what, path: self.source.clone(), message }.into())
+            }
+            None if is_table(name) => {
+                file_checksum::save(file, read);
+                Ok(())
+            }
+            _ => Ok(()),
         })
     }
 }

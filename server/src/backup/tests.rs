@@ -237,12 +237,17 @@ fn a_store_with_a_damaged_file_makes_no_archive() {
 
     let origin = Origin { cluster_id: 1, node_id: NodeId(1), unix_ms: 1 };
     let backup = Backup::begin(&kv, &directory.path().join("copy"), origin).unwrap();
-    let mut sent = Vec::new();
-    let refused = backup.write(&mut sent).unwrap_err();
-    assert!(matches!(refused, BackupError::Storage(StorageError::Corrupt { .. })), "{refused}");
-    let name = table.file_name().unwrap().to_str().unwrap();
-    assert!(refused.to_string().contains(name), "{refused}");
-    assert!(sent.is_empty());
+    for has_saved_checksum in [true, false] {
+        if !has_saved_checksum {
+            let _ = rustix::fs::removexattr(&table, "user.d-engine.crc32c");
+        }
+        let mut sent = Vec::new();
+        let refused = backup.write(&mut sent).unwrap_err();
+        assert!(matches!(refused, BackupError::Storage(StorageError::Corrupt { .. })), "{refused}");
+        let name = table.file_name().unwrap().to_str().unwrap();
+        assert!(refused.to_string().contains(name), "{refused}");
+        assert!(Archive::receive(std::io::Cursor::new(sent), &table).and_then(Archive::verify).is_err());
+    }
 }
 
 #[test]

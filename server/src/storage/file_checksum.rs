@@ -39,6 +39,17 @@ pub(crate) fn save(file: &File, (length, crc32c): (u64, u32)) {
     let _ = fsetxattr(file, ATTRIBUTE, &value, XattrFlags::empty());
 }
 
+/// Reads a file that was just written, and saves its length and checksum. A failure costs only time later.
+pub(crate) fn compute_and_save(path: &Path) {
+    let mut read = (0, 0);
+    if saved(path).is_none()
+        && let Ok(mut file) = File::open(path)
+        && extend(&mut file, &mut read).is_ok()
+    {
+        save(&file, read);
+    }
+}
+
 /// What was saved with the file at `path`. `None` if there is nothing, or if the file has another length.
 pub(crate) fn saved(path: &Path) -> Option<(u64, u32)> {
     let mut value = [0_u8; ATTRIBUTE_BYTES];

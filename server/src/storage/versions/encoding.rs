@@ -230,13 +230,13 @@ pub(super) fn decode_index_run<'a>(
 
 /// What the index says of one change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct IndexEntry<'a> {
+pub(crate) struct IndexEntry<'a> {
     pub(super) revision: Revision,
-    pub(super) key: &'a [u8],
+    pub(crate) key: &'a [u8],
     /// Whether the revision deleted the key; its version says so too.
-    pub(super) deletes: bool,
+    pub(crate) deletes: bool,
     /// The revision of the version that the change replaced; `None` if the key did not exist.
-    pub(super) before: Option<Revision>,
+    pub(crate) before: Option<Revision>,
     /// Bytes of the value that the change replaced.
     pub(super) before_bytes: u32,
 }

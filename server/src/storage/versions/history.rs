@@ -11,11 +11,11 @@ use rocksdb::{DBRawIterator, ReadOptions};
 
 use super::database::Database;
 use super::encoding::{self, AFTER_INDEX, IndexEntry, RECORD_INTERVALS};
-use super::{Change, RecordKey};
+use super::{Change, KeyVersion, RecordKey};
 use crate::storage::StorageError;
 
 /// What looking at an index entry costs besides its key.
-const ENTRY_OVERHEAD_BYTES: usize = 64;
+pub(super) const ENTRY_OVERHEAD_BYTES: usize = 64;
 
 /// The changes that a reader wants.
 pub(super) struct ChangesQuery<'a> {
@@ -31,15 +31,9 @@ impl ChangesQuery<'_> {
     /// The changes, and the last revision that they cover.
     pub(super) fn run(&self, database: &Database) -> Result<(Vec<Change>, Revision), StorageError> {
         let snapshot = database.rocks().snapshot();
-        let version = |key: &[u8], revision| {
-            let mut version_key = Vec::with_capacity(key.len() + 16);
-            encoding::put_version_key(&mut version_key, key, revision);
-            let record = snapshot.get_pinned(&version_key).map_err(|error| read_failed(database, &error))?;
-            let record = record.ok_or_else(|| missing(database, &version_key))?;
-            let version = encoding::decode_version(&version_key, &record)
-                .map_err(|malformed| database.corrupt_version(&version_key, &malformed))?;
-            version.ok_or_else(|| missing(database, &version_key))
-        };
+        let mut in_snapshot = ReadOptions::default();
+        in_snapshot.set_snapshot(&snapshot);
+        let version = |key: &[u8], revision| version(database, key, revision, &in_snapshot);
 
         let (first, last) = (*self.revisions.start(), *self.revisions.end());
         let options = index_options(encoding::index_bound(first));
@@ -75,6 +69,62 @@ impl ChangesQuery<'_> {
         }
         Ok((changes, last))
     }
+}
+
+/// The version that `revision` put under `key`. It has to exist.
+pub(super) fn version(
+    database: &Database,
+    key: &[u8],
+    revision: Revision,
+    options: &ReadOptions,
+) -> Result<KeyVersion, StorageError> {
+    let version_key = version_key(key, revision);
+    let record =
+        database.rocks().get_pinned_opt(&version_key, options).map_err(|error| read_failed(database, &error))?;
+    let record = record.ok_or_else(|| missing(database, &version_key))?;
+    let version = encoding::decode_version(&version_key, &record)
+        .map_err(|malformed| database.corrupt_version(&version_key, &malformed))?;
+    version.ok_or_else(|| missing(database, &version_key))
+}
+
+/// What `key` held at `revision`, found with a single seek.
+pub(super) fn version_at(
+    database: &Database,
+    key: &[u8],
+    revision: Revision,
+) -> Result<Option<KeyVersion>, StorageError> {
+    let mut options = ReadOptions::default();
+    options.set_iterate_lower_bound(version_key(key, Revision(0)));
+    let mut iterator = database.rocks().raw_iterator_opt(options);
+    iterator.seek_for_prev(version_key(key, revision));
+    let Some((found, record)) = iterator.item() else {
+        return iterator.status().map(|()| None).map_err(|error| read_failed(database, &error));
+    };
+    encoding::decode_version(found, record).map_err(|malformed| database.corrupt_version(found, &malformed))
+}
+
+fn version_key(key: &[u8], revision: Revision) -> Vec<u8> {
+    let mut version_key = Vec::with_capacity(key.len() + encoding::VERSION_KEY_OVERHEAD_BYTES);
+    encoding::put_version_key(&mut version_key, key, revision);
+    version_key
+}
+
+/// Visits the entries of the index for these revisions, in their order.
+pub(super) fn for_each_indexed<E: From<StorageError>>(
+    database: &Database,
+    revisions: RangeInclusive<Revision>,
+    mut visit: impl FnMut(&IndexEntry<'_>) -> Result<(), E>,
+) -> Result<(), E> {
+    let mut iterator = database.rocks().raw_iterator_opt(index_options(encoding::index_bound(*revisions.start())));
+    iterator.seek_to_first();
+    while let Some(run) = index_run(database, &iterator)? {
+        run.iter().filter(|entry| revisions.contains(&entry.revision)).try_for_each(&mut visit)?;
+        if run.last().is_some_and(|entry| entry.revision > *revisions.end()) {
+            break;
+        }
+        iterator.next();
+    }
+    Ok(())
 }
 
 /// All records, leases first, each kind in the order of ids.
@@ -119,7 +169,7 @@ pub(super) fn index_run<'a>(
     })
 }
 
-fn read_failed(database: &Database, error: &rocksdb::Error) -> StorageError {
+pub(super) fn read_failed(database: &Database, error: &rocksdb::Error) -> StorageError {
     database.failed("read history in", error)
 }
 

@@ -68,6 +68,11 @@ impl KeyVersion {
         &self.0.slice[self.0.header.header.key_bytes..]
     }
 
+    /// A copy with an empty value.
+    pub(crate) fn without_value(&self) -> Self {
+        Self::new(self.key(), &[], **self)
+    }
+
     /// Bytes of its allocation, roughly.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.0.slice.len() + size_of::<Head>() + 2 * size_of::<usize>()

@@ -6,12 +6,10 @@
 use std::{iter, panic, thread};
 
 use d_engine_proto::Revision;
-use rocksdb::Range;
 
 use super::KeyVersion;
 use super::cursor::Cursor;
 use super::database::Database;
-use super::encoding;
 use crate::storage::StorageError;
 
 /// A smaller interval is not worth a thread.
@@ -24,7 +22,7 @@ const BOUNDARY_BYTES_MAX: usize = 256;
 /// Calls `take` with the newest version of every key that exists, in ascending order.
 pub(super) fn load(database: &Database, take: impl FnMut(KeyVersion)) -> Result<(), StorageError> {
     let cores = thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
-    let intervals = (bytes_before(database, None) / INTERVAL_BYTES_MIN).min(cores).clamp(1, THREADS_MAX);
+    let intervals = (database.version_bytes(&[], None) / INTERVAL_BYTES_MIN).min(cores).clamp(1, THREADS_MAX);
     load_divided(database, &boundaries(database, intervals), take)
 }
 
@@ -61,7 +59,7 @@ pub(super) fn load_divided(
 
 /// Ascending keys that divide the versions into at most `intervals` parts. A wrong estimate costs only time.
 pub(super) fn boundaries(database: &Database, intervals: u64) -> Vec<Vec<u8>> {
-    let bytes = bytes_before(database, None) / intervals;
+    let bytes = database.version_bytes(&[], None) / intervals;
     let mut keys: Vec<_> = (1..intervals).map(|number| key_after(database, number * bytes, bytes / 32)).collect();
     keys.sort_unstable();
     keys.dedup();
@@ -71,15 +69,9 @@ pub(super) fn boundaries(database: &Database, intervals: u64) -> Vec<Vec<u8>> {
 /// Finds a key that has `bytes` before it, or up to `tolerance` less, by bisecting one byte after the other.
 fn key_after(database: &Database, bytes: u64, tolerance: u64) -> Vec<u8> {
     let mut key = Vec::new();
-    while key.len() < BOUNDARY_BYTES_MAX && bytes_before(database, Some(&key)) + tolerance < bytes {
-        let fits = |byte: &u8| bytes_before(database, Some(&[&key[..], &[*byte]].concat())) <= bytes;
+    while key.len() < BOUNDARY_BYTES_MAX && database.version_bytes(&[], Some(&key)) + tolerance < bytes {
+        let fits = |byte: &u8| database.version_bytes(&[], Some(&[&key[..], &[*byte]].concat())) <= bytes;
         key.push((0..u8::BITS).rev().fold(0, |byte, bit| Some(byte | 1 << bit).filter(fits).unwrap_or(byte)));
     }
     key
-}
-
-/// Estimates the bytes of the versions before a key, or of all. Reads only the tables' indexes, which are in memory.
-fn bytes_before(database: &Database, key: Option<&[u8]>) -> u64 {
-    let (start, end) = encoding::version_bounds(&[], key);
-    database.rocks().get_approximate_sizes(&[Range::new(&start, &end)]).into_iter().sum()
 }

@@ -15,6 +15,7 @@ mod generations;
 mod history;
 mod key_version;
 mod loader;
+mod narrow;
 mod store;
 mod submission;
 mod table;

@@ -1,15 +1,18 @@
 //! The history as its users see it: what it takes, and how it is read.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use d_engine_proto::Revision;
+use rocksdb::ReadOptions;
 use tokio::sync::{oneshot, watch};
 
 use super::database::Database;
+use super::encoding::IndexEntry;
 use super::history::{self, ChangesQuery};
 use super::write_behind::{Bounds, WriteBehind};
 use super::{Change, Cursor, KeyVersion, RecordKey, ScanOrder, StoreState, Submission, generations, loader};
@@ -176,7 +179,10 @@ impl VersionStore {
         let Open { write_behind, database } = self.parts()?;
         // Before the database is read: what is written later must not count as covered.
         let last = last.min(write_behind.written());
-        ChangesQuery { start, end, revisions: first..=last, before, bytes_max }.run(database)
+        let query = ChangesQuery { start, end, revisions: first..=last, before, bytes_max };
+        let is_everything = start.is_empty() && end.is_none();
+        let by_key = if is_everything { None } else { query.run_by_key(database)? };
+        by_key.map_or_else(|| query.run(database), Ok)
     }
 
     /// The last log entry whose submission is durable.
@@ -277,10 +283,31 @@ impl VersionStore {
     /// # Errors
     /// [`StorageError::Corrupt`] or [`StorageError::Io`].
     pub fn get(&self, key: &[u8], revision: Revision) -> Result<Option<KeyVersion>, StorageError> {
-        let mut following = Vec::with_capacity(key.len() + 1);
-        following.extend_from_slice(key);
-        following.push(0);
-        // Descending, because mostly the newest versions are asked for.
-        self.scan(key, Some(&following), revision, ScanOrder::Descending).advance()
+        history::version_at(&self.parts()?.database, key, revision)
+    }
+
+    /// The version that `revision` put under `key`, which must be written and not compacted. Blocks on the disk.
+    pub(crate) fn version(&self, key: &[u8], revision: Revision) -> Result<KeyVersion, StorageError> {
+        history::version(&self.parts()?.database, key, revision, &ReadOptions::default())
+    }
+
+    /// Visits the changes of these revisions, which must be written and not compacted, without reading any value. Blocks
+    /// on the disk.
+    pub(crate) fn for_each_indexed<E: From<StorageError>>(
+        &self,
+        revisions: RangeInclusive<Revision>,
+        visit: impl FnMut(&IndexEntry<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        history::for_each_indexed(&self.parts()?.database, revisions, visit)
+    }
+
+    /// Estimates the flushed bytes that a [`scan`](Self::scan) of this interval reads.
+    pub(crate) fn version_bytes(&self, start: &[u8], end: Option<&[u8]>) -> u64 {
+        self.open.as_ref().map_or(0, |open| open.database.version_bytes(start, end))
+    }
+
+    /// Estimates the flushed bytes that [`for_each_indexed`](Self::for_each_indexed) reads from `first` on.
+    pub(crate) fn index_bytes(&self, first: Revision) -> u64 {
+        self.open.as_ref().map_or(0, |open| open.database.index_bytes(first))
     }
 }

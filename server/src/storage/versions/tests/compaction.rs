@@ -92,10 +92,8 @@ fn a_page_of_changes_ends_with_a_whole_revision_and_at_what_is_written() {
     assert_eq!(read(11, 20, usize::MAX), (0, 0, 10), "nothing is covered");
     let (_, _, covered) = read(1, 10, 2000);
     assert!((2..9).contains(&covered), "{covered}");
-    // Keys that nobody asked for were looked through too.
     let (changes, covered) = store.changes(b"b", Some(b"c"), Revision(1), Revision(10), false, 2000).unwrap();
-    assert!((2..9).contains(&covered.get()), "{covered}");
-    assert_eq!(changes.len() as u64, covered.get());
+    assert_eq!((changes.len(), covered), (10, Revision(10)), "the changes of other keys are not looked through");
 }
 
 /// A few keys put again and again. Without cleaning this takes some 40 MB.

@@ -26,7 +26,7 @@ const GARBAGE_SHARE: u64 = 4;
 pub(super) struct Merging {
     /// Bytes removed since the last merge began. RocksDB's own merges may have freed some of them.
     pub(super) garbage_bytes: u64,
-    /// Whether an earlier process may have left garbage, which `garbage_bytes` does not count.
+    /// Whether an earlier process may have left garbage, which `garbage_bytes` only estimates.
     has_old_garbage: bool,
     /// Live bytes that the tables had at least, and `garbage_bytes` at that time. Saves counting them again.
     counted: Option<(u64, u64)>,
@@ -41,9 +41,11 @@ pub(super) struct Merging {
 }
 
 impl Merging {
-    /// `is_compacted`: whether the history was ever compacted.
-    pub(super) fn new(is_compacted: bool) -> Self {
-        Self { is_cleaning: is_compacted, has_old_garbage: is_compacted, ..Self::default() }
+    /// `is_compacted`: whether the history was ever compacted. `deleted_bytes`: the garbage that an earlier process seems
+    /// to have left. Unless that is merged away, every start reads it again.
+    pub(super) fn new(is_compacted: bool, deleted_bytes: u64) -> Self {
+        let garbage_bytes = if is_compacted { deleted_bytes } else { 0 };
+        Self { garbage_bytes, is_cleaning: is_compacted, has_old_garbage: is_compacted, ..Self::default() }
     }
 }
 
@@ -215,6 +217,32 @@ mod tests {
     }
 
     #[test]
+    fn garbage_from_before_a_restart_is_merged_away_without_a_request() {
+        let directory = tempfile::tempdir().unwrap();
+        let (database, _) = Database::open(directory.path()).unwrap();
+        let (mut puts, mut removals) = (WriteBatch::default(), WriteBatch::default());
+        for key in 0..100_u8 {
+            puts.put([0xff, key], vec![1; 10_000]);
+            removals.delete([0xff, key]);
+            // RocksDB merges a table by itself if it has little else than deletions.
+            removals.put([0xfe, key], b"");
+        }
+        for batch in [puts, removals] {
+            database.write(batch).unwrap();
+            database.flush().unwrap();
+        }
+        drop(database);
+        let (database, mut state) = Database::open(directory.path()).unwrap();
+        state.compacted = state.compacted.next();
+        let bounds = Bounds { table_bytes: 1 << 20, ..Bounds::default() };
+        let history = WriteBehind::start(Arc::new(database), &state, bounds).unwrap();
+        let mut progress = history.shared.progress.lock();
+        history.shared.progressed.wait_while(&mut progress, |progress| progress.merging.is_cleaning);
+        let has_begun = !progress.merging.has_old_garbage;
+        assert!(has_begun || history.shared.is_worth_merging(&mut progress));
+    }
+
+    #[test]
     fn the_first_reclaim_after_a_restart_frees_the_garbage_of_earlier_compactions() {
         let directory = tempfile::tempdir().unwrap();
         let history = with_garbage(&directory);
@@ -223,7 +251,7 @@ mod tests {
             history.usage().table_bytes / MIB
         };
         assert_eq!(reclaim(), 4, "nothing was compacted");
-        history.shared.progress.lock().merging = Merging { is_cleaning: false, ..Merging::new(true) };
+        history.shared.progress.lock().merging = Merging { is_cleaning: false, ..Merging::new(true, 0) };
         assert_eq!(reclaim(), 1);
     }
 }

@@ -1,0 +1,74 @@
+//! Finds the changes of a narrow interval among its own versions, which are adjacent on disk. The index would cost as
+//! much as all keys have changed, and would cost that again for each watch.
+
+use std::collections::BTreeMap;
+
+use d_engine_proto::Revision;
+use rocksdb::ReadOptions;
+
+use super::database::Database;
+use super::history::{ChangesQuery, ENTRY_OVERHEAD_BYTES, read_failed};
+use super::{Change, KeyVersion, encoding};
+use crate::storage::StorageError;
+
+impl ChangesQuery<'_> {
+    /// As [`run`](Self::run), but only the changes returned count towards `bytes_max`. `None` if the interval is so large
+    /// that the index is cheaper.
+    pub(super) fn run_by_key(&self, database: &Database) -> Result<Option<(Vec<Change>, Revision)>, StorageError> {
+        let (first, mut covered) = (*self.revisions.start(), *self.revisions.end());
+        let (estimate, step_bytes) = (database.version_bytes(self.start, self.end), self.bytes_max.max(1) as u64);
+        // Each step reads the whole interval, and at worst all of it is to be returned.
+        if estimate.saturating_mul(estimate.div_ceil(step_bytes)) > database.index_bytes(first) {
+            return Ok(None);
+        }
+        // The estimate misses what is not flushed.
+        let mut scan_bytes_left = step_bytes.saturating_add(2 * estimate);
+
+        let (lower, upper) = encoding::version_bounds(self.start, self.end);
+        let mut options = ReadOptions::default();
+        options.set_iterate_lower_bound(lower);
+        options.set_iterate_upper_bound(upper);
+        let mut iterator = database.rocks().raw_iterator_opt(options);
+        iterator.seek_to_first();
+        let (mut found, mut bytes) = (BTreeMap::<Revision, Vec<Change>>::new(), 0);
+        let mut previous: Option<KeyVersion> = None;
+        while let Some((version_key, record)) = iterator.item() {
+            let Some(left) = scan_bytes_left.checked_sub((version_key.len() + record.len()) as u64) else {
+                return Ok(None);
+            };
+            scan_bytes_left = left;
+            let mut change =
+                decode(version_key, record).map_err(|malformed| database.corrupt_version(version_key, &malformed))?;
+            change.before = previous.filter(|previous| self.before && previous.key() == change.key());
+            previous = change.after().cloned();
+            if (first..=covered).contains(&change.revision()) {
+                bytes += bytes_of(&change);
+                found.entry(change.revision()).or_default().push(change);
+            }
+            // The first revision is returned whole, however large it is.
+            while bytes > self.bytes_max
+                && found.len() > 1
+                && let Some((revision, changes)) = found.pop_last()
+            {
+                bytes -= changes.iter().map(bytes_of).sum::<usize>();
+                covered = Revision(revision.get() - 1);
+            }
+            iterator.next();
+        }
+        iterator.status().map_err(|error| read_failed(database, &error))?;
+        Ok(Some((found.into_values().flatten().collect(), covered)))
+    }
+}
+
+fn decode(version_key: &[u8], record: &[u8]) -> Result<Change, encoding::Malformed> {
+    if let Some(version) = encoding::decode_version(version_key, record)? {
+        return Ok(Change::put(version, None));
+    }
+    let ((escaped, revision), mut key) = (encoding::split_version_key(version_key)?, Vec::new());
+    encoding::unescape_key(&mut key, escaped)?;
+    Ok(Change::deletion(&key, revision, None))
+}
+
+fn bytes_of(change: &Change) -> usize {
+    ENTRY_OVERHEAD_BYTES + change.key().len() + change.value_bytes()
+}
