@@ -7,16 +7,23 @@ use std::sync::Arc;
 use d_engine_proto::v1::plan_result::Result as Outcome;
 use d_engine_proto::v1::{self, command::Command, command_reply::Reply, plan_step::Step};
 use d_engine_proto::{ErrorCode, LeaseId, Revision};
+use tokio::sync::SemaphorePermit;
 
 use super::auth::audit::is_denial;
+use super::read::responses::Allowance;
 use super::read::{Reading, read_barrier};
 use super::write::OnFollower;
-use super::{Deadline, Engine, EngineError};
+use super::{Deadline, Engine, EngineError, TURN, deadline_exceeded};
 use crate::config::Profile;
 use crate::consensus::Member;
 use crate::limits::{ACCEPT_PLANS_PAUSE, CALL_TIMEOUT_DEFAULT, REQUEST_BYTES_MAX};
-use crate::state_machine::kv::{self, KvError, Need, PastStore, ReadPoint, Store};
-use crate::storage::versions::KeyVersion;
+use crate::state_machine::kv::{self, KvError, Need, Picked, ReadPoint, Room};
+
+/// Bytes that a range at a past revision holds before it leaves further values on disk until they are sent.
+const DEFER_AFTER_BYTES: usize = 16 << 20;
+/// Bytes of all selections at past revisions in one plan, which are held whole. That is about what a plan takes at
+/// both `PLAN_ANSWER_BYTES_MAX` and `PLAN_KEYS_MAX`.
+const PLAN_PAST_BYTES_MAX: usize = 64 << 20;
 
 impl Engine {
     /// Makes sure that the store has a revision. If it has none yet, an empty plan uses up the first one, unless the
@@ -70,21 +77,37 @@ impl Engine {
     ) -> Result<T, EngineError> {
         let options = v1::ReadOptions { revision: selection.revision, ..v1::ReadOptions::default() };
         let is_small = kv::names_one_key(&selection);
-        let read = Reading { current: Store::select, past: PastStore::select, range: range_of, finish, is_small };
+        let read = Reading::<v1::Selection, _, _> {
+            current: |store, selection, _| store.select(selection),
+            past: |store, selection, _| store.select(selection),
+            finish,
+            is_small,
+            allowance: Allowance::UNLIMITED,
+        };
         self.read_with_retry(self.policy_of(linearizable), options, deadline, selection, read).await
     }
 
-    /// As [`select`](Self::select), but gives `finish` the keys separately, as references into the store.
+    /// As [`select`](Self::select), but gives `finish` references into the store, and may defer values: see
+    /// [`read_deferred`](Self::read_deferred).
     pub(crate) async fn pick<T: Send + 'static>(
         &self,
         selection: v1::Selection,
         linearizable: bool,
         deadline: Deadline,
-        finish: fn(Option<v1::ResponseHeader>, (Vec<KeyVersion>, v1::Selected)) -> T,
+        allowance: Allowance,
+        finish: fn(Option<v1::ResponseHeader>, Picked) -> T,
     ) -> Result<T, EngineError> {
         let options = v1::ReadOptions { revision: selection.revision, ..v1::ReadOptions::default() };
         let is_small = kv::names_one_key(&selection);
-        let read = Reading { current: Store::pick, past: PastStore::pick, range: range_of, finish, is_small };
+        let read = Reading::<v1::Selection, _, _> {
+            current: |store, selection, allowance| store.pick(selection, Room::of(allowance.bytes_max)),
+            past: |store, selection, allowance| {
+                store.pick(selection, Room { bytes_max: allowance.bytes_max, defer_after_bytes: DEFER_AFTER_BYTES })
+            },
+            finish,
+            is_small,
+            allowance,
+        };
         self.read_with_retry(self.policy_of(linearizable), options, deadline, selection, read).await
     }
 
@@ -100,10 +123,10 @@ impl Engine {
     ) -> Result<(Option<v1::ResponseHeader>, u32), EngineError> {
         self.permit_admin()?;
         let options = v1::ReadOptions { revision: revision.get(), ..v1::ReadOptions::default() };
-        let read = Reading {
-            current: |store: &Store, (): &()| Ok(store.hash_keys()),
-            past: |store: &PastStore, (): &()| store.hash_keys(),
-            range: |_| None,
+        let read = Reading::<(), _, _> {
+            current: |store, (), _| Ok(store.hash_keys()),
+            past: |store, (), _| store.hash_keys(),
+            allowance: Allowance::UNLIMITED,
             finish: |header, hash| (header, hash),
             is_small: false,
         };
@@ -124,11 +147,20 @@ impl Engine {
         let (header, reply) = self.propose(Command::Plan(plan), OnFollower::ForwardAndRetry, deadline).await?;
         let Reply::Plan(mut reply) = reply else { return Err(EngineError::unexpected_reply()) };
         if let Some(plan) = kept {
-            self.read_the_past(&plan, &mut reply, deadline).await.map_err(|error| {
-                // What it wrote stays, and only its answer is missing.
-                let detail = v1::ErrorDetail::of(ErrorCode::Unavailable, v1::Outcome::Applied);
-                EngineError::rejected(detail, error.to_string())
-            })?;
+            let (selections, places) = past_selections(&plan, &mut reply);
+            let selections = &selections;
+            let read = |allowance| async move {
+                let _slot = self.past_plan_slot(deadline).await?;
+                self.read_the_past(selections, allowance, deadline).await
+            };
+            // The caller charges the whole response.
+            let (selected, _) =
+                Box::pin(self.responses().read_any_size(deadline, read, |_| None)).await.map_err(|error| {
+                    // What it wrote stays, and only its answer is missing.
+                    let detail = v1::ErrorDetail::of(ErrorCode::Unavailable, v1::Outcome::Applied);
+                    EngineError::rejected(detail, error.to_string())
+                })?;
+            places.into_iter().zip(selected).for_each(|(place, selected)| *place = selected);
         }
         Ok((header, reply))
     }
@@ -150,7 +182,7 @@ impl Engine {
         linearizable: bool,
         deadline: Deadline,
     ) -> Result<(Option<v1::ResponseHeader>, v1::PlanReply), EngineError> {
-        self.read_shared_plan(Arc::new(plan), linearizable, deadline).await
+        self.read_shared_plan(Arc::new(plan), linearizable, deadline, Allowance::UNLIMITED).await
     }
 
     /// As [`read_plan`](Self::read_plan), for a caller that may read again: no attempt copies the plan.
@@ -159,21 +191,25 @@ impl Engine {
         plan: Arc<v1::Plan>,
         linearizable: bool,
         deadline: Deadline,
+        allowance: Allowance,
     ) -> Result<(Option<v1::ResponseHeader>, v1::PlanReply), EngineError> {
         self.check_request_size(prost::Message::encoded_len(&*plan))?;
         let kept = reads_the_past(&plan).then(|| Arc::clone(&plan));
         let read = Reading::<Arc<v1::Plan>, _, _> {
-            current: |store, plan| store.read_plan(plan),
-            past: |_, _| Err(KvError::NotReadOnly.into()),
-            range: |_| None,
+            current: |store, plan, allowance| store.read_plan_within(plan, allowance.bytes_max),
+            past: |_, _, _| Err(KvError::NotReadOnly.into()),
+            allowance: allowance.clone(),
             finish: |header, reply| (header, reply),
             is_small: false,
         };
+        let _slot = if kept.is_some() { Some(self.past_plan_slot(deadline).await?) } else { None };
         let options = v1::ReadOptions::default();
         let policy = self.policy_of(linearizable);
         let (header, mut reply) = self.read_with_retry(policy, options, deadline, plan, read).await?;
         if let Some(plan) = kept {
-            self.read_the_past(&plan, &mut reply, deadline).await?;
+            let (selections, places) = past_selections(&plan, &mut reply);
+            let selected = self.read_the_past(&selections, allowance, deadline).await?;
+            places.into_iter().zip(selected).for_each(|(place, selected)| *place = selected);
         }
         Ok((header, reply))
     }
@@ -244,33 +280,45 @@ impl Engine {
         if bytes > max { Err(EngineError::TooLarge { bytes, max: max as u64 }) } else { Ok(()) }
     }
 
-    /// Answers the selections of past revisions, which the plan left out.
+    async fn past_plan_slot(&self, deadline: Deadline) -> Result<SemaphorePermit<'_>, EngineError> {
+        let slot = tokio::time::timeout_at(deadline, self.inner.past_plans.acquire()).await;
+        slot.ok().and_then(Result::ok).ok_or_else(|| deadline_exceeded(TURN))
+    }
+
+    /// Answers the selections of past revisions that a plan left out. They share the allowance.
     async fn read_the_past(
         &self,
-        plan: &v1::Plan,
-        reply: &mut v1::PlanReply,
+        selections: &[v1::Selection],
+        mut allowance: Allowance,
         deadline: Deadline,
-    ) -> Result<(), EngineError> {
-        let mut left_out = Vec::new();
-        past_selections(plan, reply, &mut left_out);
-        for (selection, selected) in left_out {
+    ) -> Result<Vec<v1::Selected>, EngineError> {
+        let is_last_attempt = allowance.bytes_max >= PLAN_PAST_BYTES_MAX;
+        allowance.bytes_max = allowance.bytes_max.min(PLAN_PAST_BYTES_MAX);
+        let mut all = Vec::with_capacity(selections.len());
+        for selection in selections {
             let revision = selection.revision;
             let options = v1::ReadOptions { revision, min_revision: revision, ..v1::ReadOptions::default() };
-            let read = Reading {
-                current: Store::select,
-                past: PastStore::select,
-                range: range_of,
+            let read = Reading::<v1::Selection, (v1::Selected, usize), _> {
+                current: |store, selection, &Allowance { bytes_max, .. }| {
+                    store.pick(selection, Room::of(bytes_max))?.into_selected(selection.keys_only, bytes_max)
+                },
+                past: |store, selection, &Allowance { bytes_max, .. }| {
+                    Ok(store.pick(selection, Room::of(bytes_max))?.into_selected(selection.keys_only, bytes_max)?)
+                },
                 finish: |_, selected| selected,
-                is_small: false,
+                is_small: kv::names_one_key(selection),
+                allowance: allowance.clone(),
             };
-            *selected = self.read_with_retry(policy(false), options, deadline, selection.clone(), read).await?;
+            let read = self.read_with_retry(policy(false), options, deadline, selection.clone(), read).await;
+            let (selected, bytes) = read.map_err(|error| match error {
+                EngineError::Refused(KvError::AnswerTooLarge) if is_last_attempt => KvError::PlanTooLarge.into(),
+                error => error,
+            })?;
+            allowance.bytes_max -= bytes;
+            all.push(selected);
         }
-        Ok(())
+        Ok(all)
     }
-}
-
-fn range_of(selection: &v1::Selection) -> Option<&v1::KeyRange> {
-    selection.range.as_ref()
 }
 
 fn policy(linearizable: bool) -> v1::Consistency {
@@ -287,24 +335,28 @@ fn reads_the_past(plan: &v1::Plan) -> bool {
 
 /// The selections of past revisions among the steps that were applied, with the places of their answers.
 fn past_selections<'a>(
-    plan: &'a v1::Plan,
+    plan: &v1::Plan,
     reply: &'a mut v1::PlanReply,
-    found: &mut Vec<(&'a v1::Selection, &'a mut v1::Selected)>,
-) {
+) -> (Vec<v1::Selection>, Vec<&'a mut v1::Selected>) {
+    let (mut selections, mut places) = (Vec::new(), Vec::new());
     let steps = if reply.succeeded { &plan.then } else { &plan.otherwise };
     for (step, result) in steps.iter().zip(&mut reply.results) {
         match &step.step {
             Some(Step::Select(selection)) if selection.revision != 0 => {
                 if let Some(Outcome::Select(selected)) = &mut result.result {
-                    found.push((selection, selected));
+                    selections.push(selection.clone());
+                    places.push(selected);
                 }
             }
             Some(Step::Plan(nested)) => {
                 if let Some(Outcome::Plan(reply)) = &mut result.result {
-                    past_selections(nested, reply, found);
+                    let (nested_selections, nested_places) = past_selections(nested, reply);
+                    selections.extend(nested_selections);
+                    places.extend(nested_places);
                 }
             }
             _ => {}
         }
     }
+    (selections, places)
 }

@@ -147,6 +147,8 @@ struct Inner {
     ranges: Arc<Semaphore>,
     /// The same for reads of past revisions, which may wait for the disk.
     past_ranges: Arc<Semaphore>,
+    /// The same for plans that read past revisions: they hold a part of their response between two reads.
+    past_plans: Semaphore,
     responses: Responses,
     pacing: Pacing,
     disks: Arc<Disks>,
@@ -238,6 +240,7 @@ impl Engine {
                 lease_keeper,
                 renewals,
                 ranges: Arc::new(Semaphore::new(RANGES_AT_ONCE_MAX)),
+                past_plans: Semaphore::new(RANGES_AT_ONCE_MAX),
                 past_ranges: Arc::new(Semaphore::new(RANGES_AT_ONCE_MAX)),
                 pacing: Pacing::default(),
                 responses,

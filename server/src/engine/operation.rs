@@ -37,6 +37,7 @@ pub(super) enum Work {
 }
 
 /// A read of keys. Large requests are boxed, since thousands of gets may wait.
+#[derive(Clone)]
 pub(super) enum Query {
     Get(v1::GetRequest),
     GetMany(v1::GetManyRequest),
@@ -348,8 +349,8 @@ impl Engine {
         done
     }
 
-    /// Reads keys. The current state is read on this thread, since the size of the answer is bounded; a past revision is
-    /// read from disk, on another thread.
+    /// Reads keys. The current state is read on this thread, since the size of the answer is bounded; a past revision may
+    /// need the disk, and another thread.
     pub(super) async fn read(&self, query: Query, deadline: Deadline) -> Result<Reply, EngineError> {
         let event = self.audited(query.method(), Some(query.keys()));
         let read = self.read_unaudited(query, deadline).await;
@@ -368,8 +369,9 @@ impl Engine {
             ReadPoint::Past(revision) => {
                 self.inner.kv.with_store(|store| self.permit_touches(store, query.keys()))?;
                 let header = self.header(options.revision.into());
-                let read = move |patience, asked| query.answer_past(&revision.wait(patience)?.while_asked(asked));
-                Ok(with_header(self.read_blocking(deadline, read).await?, header))
+                let is_one_key = matches!(query, Query::Get(_));
+                let read = move |store: &PastStore| query.answer_past(store);
+                Ok(with_header(self.read_past(revision, is_one_key, deadline, read).await?, header))
             }
         }
     }

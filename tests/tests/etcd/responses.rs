@@ -27,6 +27,14 @@ async fn large_store() -> (Cluster, i64) {
     (cluster, revision)
 }
 
+fn list_large(revision: i64) -> etcd::RangeRequest {
+    etcd::RangeRequest { key: "a".into(), range_end: "b".into(), revision, ..Default::default() }
+}
+
+fn delete_large() -> etcd::DeleteRangeRequest {
+    etcd::DeleteRangeRequest { key: "a".into(), range_end: "b".into(), ..Default::default() }
+}
+
 /// Lists the large keys through the gateway, and reads no more than the status line.
 fn begin_list(address: SocketAddr, revision: i64) -> TcpStream {
     let body = format!(r#"{{"key":"YQ==","range_end":"Yg==","revision":{revision}}}"#);
@@ -57,14 +65,50 @@ async fn a_client_that_does_not_read_loses_its_response_to_one_that_waits() {
     let node = cluster.node(1);
     let mut stalled = begin_list(node.address, revision);
     let mut kv = Client::new(node.address).kv.max_decoding_message_size(usize::MAX);
+    // Now only the stalled response keeps the values in memory.
+    kv.delete_range(delete_large()).await.unwrap();
     kv.range(etcd::RangeRequest { key: "small".into(), ..Default::default() }).await.unwrap();
     assert_eq!(node.metric("d_engine_responses_delayed_total").await, Some(0.0));
 
-    let list = etcd::RangeRequest { key: "a".into(), range_end: "b".into(), revision, ..Default::default() };
-    assert_eq!(kv.range(list).await.unwrap().into_inner().kvs.len(), KEYS);
+    let kvs = kv.range(list_large(revision)).await.unwrap().into_inner().kvs;
+    assert!(kvs.len() == KEYS && kvs.iter().all(|kv| kv.value.len() == VALUE_BYTES));
     assert_eq!(node.metric("d_engine_responses_aborted_total").await, Some(1.0));
     let mut rest = Vec::new();
     // The connection may be reset.
     let _ = stalled.read_to_end(&mut rest);
     assert!(rest.len() < KEYS * VALUE_BYTES && !rest.ends_with(b"\r\n0\r\n\r\n"), "it must not look complete");
+}
+
+#[tokio::test]
+async fn deleted_values_are_read_while_they_are_sent_and_a_compaction_ends_that() {
+    let (cluster, revision) = large_store().await;
+    let node = cluster.node(1);
+    let mut kv = Client::new(node.address).kv;
+    let deleted = kv.delete_range(delete_large()).await.unwrap().into_inner().header.unwrap().revision;
+    let mut lists = [(); 2].map(|()| begin_list(node.address, revision));
+    assert_eq!(node.metric("d_engine_responses_delayed_total").await, Some(0.0));
+
+    kv.compact(etcd::CompactionRequest { revision: deleted, physical: false }).await.unwrap();
+    let mut rest = Vec::new();
+    // The connection may be reset.
+    let _ = lists[0].read_to_end(&mut rest);
+    assert!(rest.len() < KEYS * VALUE_BYTES && !rest.ends_with(b"\r\n0\r\n\r\n"), "it must not look complete");
+}
+
+#[tokio::test]
+async fn past_ranges_of_a_transaction_share_one_limit() {
+    let cluster = Cluster::start_with(Shape { nodes: 1, ..Shape::default() }).await;
+    let mut kv = Client::new(cluster.node(1).address).kv.max_decoding_message_size(usize::MAX);
+    let put = etcd::PutRequest { key: "a".into(), value: vec![1; VALUE_BYTES].into(), ..Default::default() };
+    let revision = kv.put(put.clone()).await.unwrap().into_inner().header.unwrap().revision;
+    kv.put(put).await.unwrap();
+    let txn = |revision, ranges| {
+        let request = Some(etcd::request_op::Request::RequestRange(list_large(revision)));
+        etcd::TxnRequest { success: vec![etcd::RequestOp { request }; ranges], ..Default::default() }
+    };
+    for revision in [0, revision] {
+        assert_eq!(kv.txn(txn(revision, 6)).await.unwrap().into_inner().responses.len(), 6);
+        let error = kv.txn(txn(revision, 70)).await.map(drop).unwrap_err();
+        assert!(error.message().contains("split it into smaller transactions"), "{error}");
+    }
 }

@@ -53,7 +53,7 @@ impl Call {
     /// Makes the call, which ends at the deadline.
     pub(super) async fn run(self, engine: Engine, deadline: Deadline) -> Result<Reply, EngineError> {
         match self {
-            Self::Past(query) => engine.read_unaudited(query, deadline).await,
+            Self::Past(query) => engine.read_for_pipeline(query, deadline).await,
             Self::Write(command) => engine.write(command, OnFollower::Redirect, deadline).await,
             Self::Rare(request) => engine.run(request, deadline).await,
             Self::Forwarded(request) => forward(&engine, request, deadline).await,

@@ -362,6 +362,10 @@ impl Pipeline {
                 Poll::Ready(Some(Ok((ticket, result)))) => self.finish(ticket, result),
                 Poll::Ready(None) | Poll::Pending => return,
             }
+            // Answers that wait here are not charged. The owner polls again once it has sent them.
+            if self.is_full() {
+                return;
+            }
         }
     }
 

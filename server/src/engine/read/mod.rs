@@ -10,13 +10,23 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use d_engine_proto::v1::answer::Reply;
 use d_engine_proto::{Revision, v1};
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tracing::Instrument;
 
 use crate::consensus::{Consensus, Role};
+use crate::engine::operation::Query;
+use crate::engine::read::responses::{Allowance, Cost};
 use crate::engine::read::rule::{Lack, Next, ReadTime, next};
 use crate::engine::{CONFIRMATION, Deadline, Engine, EngineError, TURN, availability, deadline_exceeded};
-use crate::state_machine::kv::{KvError, PastStore, ReadError, ReadPoint, Store, Touches};
+use crate::limits::CALL_TIMEOUT_DEFAULT;
+use crate::state_machine::kv::{KvError, PastRevision, PastStore, ReadError, ReadPoint, Store, Touches};
+use crate::storage::versions::KeyVersion;
 
+const ABORTED: &str = "the read was aborted";
 const HISTORY: &str = "the history to be read";
 
 impl Engine {
@@ -35,7 +45,7 @@ impl Engine {
         T: Send + 'static,
     {
         self.check_running()?;
-        self.retry(deadline, || self.read_range(policy, options, deadline, request.clone(), read)).await
+        self.retry(deadline, || self.read_range(policy, options, deadline, request.clone(), read.clone())).await
     }
 
     /// Reads on a blocking thread, unless the answer is small: whatever else this thread runs, heartbeats included,
@@ -60,48 +70,93 @@ impl Engine {
         };
         self.write_event(self.audited("Kv/Range", Some(&request)), permitted.as_ref().map(|_| self.revision()));
         permitted?;
-        let header = match &point {
-            ReadPoint::Current(store) if read.is_small => {
-                return Ok((read.finish)(self.header(store.revision()), (read.current)(store, &request)?));
+        let Reading { current, past, finish, is_small, allowance } = read;
+        match point {
+            ReadPoint::Current(store) => {
+                let header = self.header(store.revision());
+                let read = move || current(&store, &request, &allowance).map(|response| finish(header, response));
+                if is_small {
+                    return Ok(read()?);
+                }
+                self.read_blocking(&self.inner.ranges, deadline, move |_, _| Ok(read()?)).await
             }
-            ReadPoint::Current(store) => self.header(store.revision()),
-            ReadPoint::Past(_) => self.header(self.revision()),
-        };
-        let slots = match &point {
-            ReadPoint::Current(_) => &self.inner.ranges,
-            ReadPoint::Past(_) => &self.inner.past_ranges,
-        };
-        let Ok(Ok(slot)) = tokio::time::timeout_at(deadline, slots.clone().acquire_owned()).await else {
-            return Err(deadline_exceeded(TURN));
-        };
-        let kv = self.inner.kv.clone();
-        let read = move |patience, asked| {
-            let _slot = slot;
-            let response = match point {
-                ReadPoint::Current(store) => (read.current)(&store, &request)?,
-                ReadPoint::Past(revision) => match kv.rewound(Revision(options.revision), (read.range)(&request)) {
-                    Some(store) => (read.current)(&store, &request)?,
-                    None => (read.past)(&revision.wait(patience)?.while_asked(asked), &request)?,
-                },
-            };
-            Ok((read.finish)(header, response))
-        };
-        self.read_blocking(deadline, read).await
+            ReadPoint::Past(revision) => {
+                let header = self.header(self.revision());
+                let read =
+                    move |store: &PastStore| past(store, &request, &allowance).map(|response| finish(header, response));
+                self.read_past(revision, is_small, deadline, read).await
+            }
+        }
     }
 
-    /// Reads on a blocking thread. `read` is given the time that the caller will wait, and a reference that is dead
-    /// once it has stopped waiting.
-    pub(super) async fn read_blocking<T: Send + 'static>(
+    /// Reads at a past revision: on this thread if it is of one key and needs no disk, otherwise on a blocking thread.
+    pub(super) async fn read_past<T: Send + 'static>(
         &self,
+        revision: PastRevision,
+        is_one_key: bool,
+        deadline: Deadline,
+        read: impl Fn(&PastStore) -> Result<T, ReadError> + Send + 'static,
+    ) -> Result<T, EngineError> {
+        let store = revision.in_memory();
+        if is_one_key {
+            match read(&store) {
+                Err(ReadError::GivenUp) => {}
+                done => return done.map_err(explain_past),
+            }
+        }
+        let read = move |timeout, asked| read(&store.with_disk(timeout, Some(asked)));
+        self.read_blocking(&self.inner.past_ranges, deadline, read).await
+    }
+
+    /// Reads at a past revision for a pipeline, which is not polled while its client reads nothing. So the read has a task
+    /// of its own, which blocks no queue, and leaves a large response where the pool can drop it.
+    pub(super) async fn read_for_pipeline(&self, query: Query, deadline: Deadline) -> Result<Reply, EngineError> {
+        let engine = self.clone();
+        let reading = async move {
+            let read = || engine.read_unaudited(query.clone(), deadline);
+            let cost_of = |reply: &Reply| Cost::of(reply.encoded_len());
+            let (reply, permit) = engine.responses().read(deadline, read, cost_of).await?;
+            let reply = Arc::new(Mutex::new(Some(reply)));
+            if let Some(permit) = &permit {
+                let reply = Arc::clone(&reply);
+                permit.begin_sending(move || *reply.lock() = None);
+            }
+            Ok::<_, EngineError>((reply, permit))
+        };
+        // Dropping it cancels the read.
+        let mut task = JoinSet::new();
+        task.spawn(reading.in_current_span());
+        let (reply, _permit) =
+            task.join_next().await.and_then(Result::ok).ok_or_else(|| self.unavailable(ABORTED))??;
+        let reply = reply.lock().take();
+        reply.ok_or_else(|| self.unavailable("the client read too slowly while other requests needed the memory"))
+    }
+
+    /// Reads a value that a range at `revision` has deferred. Blocks on the disk.
+    pub(crate) fn read_deferred(&self, revision: Revision, version: &KeyVersion) -> Result<KeyVersion, EngineError> {
+        let ReadPoint::Past(past) = self.inner.kv.at(revision)? else { return Err(self.unavailable(ABORTED)) };
+        past.in_memory().with_disk(CALL_TIMEOUT_DEFAULT, None).read_deferred(version).map_err(explain_past)
+    }
+
+    /// Reads on a blocking thread, once one of the `slots` is free. `read` is given the time that the caller will wait,
+    /// and a reference that is dead once it has stopped waiting.
+    async fn read_blocking<T: Send + 'static>(
+        &self,
+        slots: &Arc<Semaphore>,
         deadline: Deadline,
         read: impl FnOnce(Duration, Weak<()>) -> Result<T, ReadError> + Send + 'static,
     ) -> Result<T, EngineError> {
+        let Ok(Ok(slot)) = tokio::time::timeout_at(deadline, Arc::clone(slots).acquire_owned()).await else {
+            return Err(deadline_exceeded(TURN));
+        };
         let patience = deadline.saturating_duration_since(Deadline::now());
         let asking = Arc::new(());
         let asked = Arc::downgrade(&asking);
-        match tokio::time::timeout_at(deadline, crate::work::spawn_blocking(move || read(patience, asked))).await {
-            Ok(Ok(read)) => read.map_err(explain_past),
-            Ok(Err(_)) => Err(self.unavailable("the read was aborted")),
+        // The slot comes back with the result, so that results cannot pile up before they are charged.
+        let reading = crate::work::spawn_blocking(move || (read(patience, asked), slot));
+        match tokio::time::timeout_at(deadline, reading).await {
+            Ok(Ok((read, _slot))) => read.map_err(explain_past),
+            Ok(Err(_)) => Err(self.unavailable(ABORTED)),
             Err(_) => Err(deadline_exceeded(HISTORY)),
         }
     }
@@ -173,21 +228,18 @@ impl Engine {
 
 /// How to answer a request from the current or a past state, and what to make of the answer.
 pub(super) struct Reading<Request, Response, T> {
-    pub(super) current: fn(&Store, &Request) -> Result<Response, KvError>,
-    pub(super) past: fn(&PastStore, &Request) -> Result<Response, ReadError>,
-    /// The keys that the request is about; `None`: all.
-    pub(super) range: fn(&Request) -> Option<&v1::KeyRange>,
+    pub(super) current: fn(&Store, &Request, &Allowance) -> Result<Response, KvError>,
+    pub(super) past: fn(&PastStore, &Request, &Allowance) -> Result<Response, ReadError>,
     pub(super) finish: fn(Option<v1::ResponseHeader>, Response) -> T,
     pub(super) is_small: bool,
+    pub(super) allowance: Allowance,
 }
 
 impl<Request, Response, T> Clone for Reading<Request, Response, T> {
     fn clone(&self) -> Self {
-        *self
+        Self { allowance: self.allowance.clone(), ..*self }
     }
 }
-
-impl<Request, Response, T> Copy for Reading<Request, Response, T> {}
 
 /// Returns the store time of the reads that have arrived, once a read of this policy may look at the store.
 pub(super) async fn read_barrier(

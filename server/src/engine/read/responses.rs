@@ -7,6 +7,9 @@
 //! a permit counts them only as far as anything was replaced since it was granted. Many clients can therefore list a
 //! quiet store at once, and all of them together keep at most one copy of it alive.
 //!
+//! Memory is charged before it is taken. A read begins with a small [`Allowance`], and only a few run at once. One that
+//! outgrows it stops, waits until it can reserve the whole pool for ranges, and runs again.
+//!
 //! A client that does not read its response would keep its permit for ever. While other requests wait for a pool,
 //! responses that are read too slowly are therefore aborted, oldest first, until it has room. Responses to writes never
 //! wait, so the same happens once they have overfilled a pool.
@@ -20,11 +23,13 @@ use tokio::sync::{Notify, oneshot};
 
 use crate::engine::{Deadline, Engine, EngineError, deadline_exceeded};
 use crate::metrics::Metrics;
+use crate::state_machine::kv::KvError;
 
 /// Bytes of a response that needs no permit.
 pub(crate) const SMALL_RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// Bytes of each pool. A pool grants permits while it has any bytes left, so it may exceed this by one response.
-const POOL_BYTES: u64 = 64 << 20;
+const POOL_BYTES: u64 = WHOLE_POOL.own_bytes as u64;
+const WHOLE_POOL: Cost = Cost { own_bytes: 64 << 20, shared_bytes: 0 };
 /// Bytes beside the largest response at which a pool aborts stalled responses although no request waits.
 const OVERFULL_BYTES: u64 = 2 * POOL_BYTES;
 /// Bytes of the largest response in the pool for pages. No response of d-engine's own API is larger.
@@ -50,6 +55,19 @@ impl Cost {
     pub(crate) fn of(bytes: usize) -> Option<Self> {
         (bytes > SMALL_RESPONSE_BYTES_MAX).then_some(Self { own_bytes: bytes, shared_bytes: 0 })
     }
+}
+
+/// The memory that a read may take before its response has a permit.
+#[derive(Clone)]
+pub(crate) struct Allowance {
+    pub(in crate::engine) bytes_max: usize,
+    /// The thread that reads holds it, so that it lasts even if the client gives up.
+    _reserved: Option<Arc<Permit>>,
+}
+
+impl Allowance {
+    /// For callers in this process, which bound their reads themselves.
+    pub(in crate::engine) const UNLIMITED: Self = Self { bytes_max: usize::MAX, _reserved: None };
 }
 
 /// The responses in flight on one node. Clones share it.
@@ -142,15 +160,42 @@ impl Responses {
         };
         // Boxed, so that the many small reads do not carry its size.
         Box::pin(async move {
-            let Ok(Ok(_turn)) = tokio::time::timeout_at(deadline, self.enqueue(cost, None)).await else {
-                return Err(deadline_exceeded("other clients to read their large responses"));
-            };
+            let _turn = self.wait_for_turn(cost, deadline).await?;
             let response = read().await?;
             // The store may have changed meanwhile.
             let permit = cost_of(&response).map(|cost| self.charge(cost));
             Ok((response, permit))
         })
         .await
+    }
+
+    /// As [`read`](Self::read), for a response that may be larger than a page. `read` fails with
+    /// [`KvError::AnswerTooLarge`] if its allowance is too small, and then runs again with the pool for ranges reserved.
+    pub(crate) async fn read_any_size<T, F: Future<Output = Result<T, EngineError>>>(
+        &self,
+        deadline: Deadline,
+        read: impl Fn(Allowance) -> F,
+        cost_of: impl Fn(&T) -> Option<Cost>,
+    ) -> Result<(T, Option<Permit>), EngineError> {
+        match self.read(deadline, || read(Allowance { bytes_max: PAGE_BYTES_MAX, _reserved: None }), &cost_of).await {
+            Err(EngineError::Refused(KvError::AnswerTooLarge)) => {}
+            done => return done,
+        }
+        Box::pin(async move {
+            let reserved = Arc::new(match self.try_acquire(WHOLE_POOL) {
+                Some(permit) => permit,
+                None => self.wait_for_turn(WHOLE_POOL, deadline).await?,
+            });
+            let response = read(Allowance { bytes_max: usize::MAX, _reserved: Some(Arc::clone(&reserved)) }).await?;
+            let permit = cost_of(&response).map(|cost| self.charge(cost));
+            Ok((response, permit))
+        })
+        .await
+    }
+
+    async fn wait_for_turn(&self, cost: Cost, deadline: Deadline) -> Result<Permit, EngineError> {
+        let turn = tokio::time::timeout_at(deadline, self.enqueue(cost, None)).await;
+        turn.ok().and_then(Result::ok).ok_or_else(|| deadline_exceeded("other clients to read their large responses"))
     }
 
     /// A permit without waiting, for a response that exists already, such as that to a write.
@@ -335,8 +380,6 @@ mod tests {
 
     use super::*;
 
-    const WHOLE_POOL: Cost = Cost { own_bytes: 64 << 20, shared_bytes: 0 };
-
     /// Also returns the count of replaced bytes.
     fn start() -> (Responses, Arc<AtomicU64>) {
         let replaced = Arc::new(AtomicU64::new(0));
@@ -364,6 +407,23 @@ mod tests {
         assert!(second.try_recv().is_err());
         drop(first);
         assert!(second.await.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_one_read_at_a_time_exceeds_the_first_allowance() {
+        let (responses, _) = start();
+        let large = |allowance: Allowance| {
+            ready(if allowance.bytes_max > PAGE_BYTES_MAX {
+                Ok(allowance)
+            } else {
+                Err(KvError::AnswerTooLarge.into())
+            })
+        };
+        let read = || responses.read_any_size(Deadline::now() + Duration::from_secs(60), large, |_| None);
+        let still_reading = read().await.unwrap();
+        assert!(matches!(read().await, Err(EngineError::DeadlineExceeded { .. })));
+        drop(still_reading);
+        assert!(read().await.is_ok());
     }
 
     #[tokio::test(start_paused = true)]

@@ -140,3 +140,22 @@ async fn the_quota_of_the_leader_applies_to_forwarded_writes() {
     let error = followers[0].engine.put_anywhere(put("second"), soon()).await.unwrap_err();
     assert!(error.is_quota_exceeded() && error.detail().backoff_ms == 0, "{error}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_past_reads_of_a_pipeline_wait_for_memory() {
+    let cluster = Cluster::start(1).await;
+    let (leader, _) = cluster.roles().await;
+    let engine = &leader.engine;
+    let written = engine.put(v1::PutRequest { value: vec![7; 500 << 10].into(), ..put("large") }, soon()).await;
+    let read = Some(v1::ReadOptions { revision: written.unwrap().header.unwrap().revision, ..Default::default() });
+    leader.put("large").await;
+    let page = crate::engine::Cost::of(1 << 20).unwrap();
+    let held: Vec<_> = std::iter::from_fn(|| engine.responses().try_acquire(page)).collect();
+
+    let mut pipeline = Pipeline::new(engine.clone());
+    let mut large =
+        std::pin::pin!(ask(&mut pipeline, vec![Asked::Get(v1::GetRequest { key: "large".into(), read }); 9]));
+    assert!(tokio::time::timeout(Duration::from_millis(100), &mut large).await.is_err());
+    drop(held);
+    assert!(large.await.iter().all(|reply| matches!(reply, Reply::Get(_)) && reply.encoded_len() > 500 << 10));
+}

@@ -8,7 +8,7 @@ use d_engine_proto::etcd::kv_server::Kv;
 use d_engine_proto::etcd::range_request::{SortOrder, SortTarget};
 use d_engine_proto::etcd::request_op::Request as Op;
 use d_engine_proto::v1::{self, plan_result::Result as Outcome, plan_step::Step};
-use futures_util::{Stream, stream};
+use futures_util::Stream;
 use prost::Message;
 use tonic::{Request, Response, Status};
 
@@ -44,7 +44,7 @@ impl Kv for Etcd {
             return Err(Status::unimplemented("RangeStream does not support revision filters"));
         }
         let (listing, permit) = self.list(request).await?;
-        Ok(permitted(Box::pin(stream::iter(listing.into_messages().map(Ok))), permit))
+        Ok(permitted(listing.into_messages(), permit))
     }
 
     async fn put(&self, request: Request<etcd::PutRequest>) -> Result<Response<etcd::PutResponse>, Status> {
@@ -98,9 +98,10 @@ impl Kv for Etcd {
             return Ok(written(&engine, translate::txn_response(header(head), reply), copies));
         }
         let plan = Arc::new(plan);
-        let read = || engine.read_shared_plan(Arc::clone(&plan), linearizable, deadline);
+        let read = |allowance| engine.read_shared_plan(Arc::clone(&plan), linearizable, deadline, allowance);
         let cost = |(_, reply): &(_, v1::PlanReply)| cost_of(reply, copies);
-        let ((head, reply), permit) = engine.responses().read(deadline, read, cost).await.map_err(to_status)?;
+        let ((head, reply), permit) =
+            engine.responses().read_any_size(deadline, read, cost).await.map_err(to_status)?;
         Ok(permitted(translate::txn_response(header(head), reply), permit))
     }
 

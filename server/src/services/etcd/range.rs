@@ -3,14 +3,14 @@
 
 mod listing;
 
-use std::iter;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use axum::routing::{MethodRouter, any};
 use bytes::Bytes;
-use d_engine_proto::{EncodedCodec, etcd};
+use d_engine_proto::{EncodedCodec, Revision, etcd};
+use futures_util::{Stream, StreamExt, stream};
 use http_body::{Body, Frame};
 use parking_lot::Mutex;
 use prost::Message;
@@ -47,12 +47,12 @@ async fn read(etcd: &Etcd, request: axum::extract::Request) -> Result<http::Resp
     let mut response = match gateway {
         _ if listing.is_small() => {
             // Encoded at once: the keys of a few bytes may belong to large values.
-            let message = listing.into_protobuf()?.next();
-            response(Pieces { pieces: message.into_iter(), ended: false })
+            let message = listing.into_protobuf()?.next().await;
+            response(Pieces { pieces: stream::iter(message), ended: false })
         }
         Some(ForGateway(slot)) => {
             *slot.lock() = Some(listing);
-            response(Pieces { pieces: iter::empty(), ended: false })
+            response(Pieces { pieces: stream::empty::<Result<Bytes, Status>>(), ended: false })
         }
         None => response(Pieces { pieces: listing.into_protobuf()?, ended: false }),
     };
@@ -70,32 +70,37 @@ impl Etcd {
             true => |header, picked| Listing::new(header, picked, false),
             false => |header, picked| Listing::new(header, picked, true),
         };
-        let read = || engine.pick(translate::selection(&request), !request.serializable, deadline, finish);
-        let cost =
-            |listing: &Listing| listing.cost(request.revision > 0 && request.revision < listing.header().revision);
-        engine.responses().read(deadline, read, cost).await.map_err(to_status)
+        let read =
+            |allowance| engine.pick(translate::selection(&request), !request.serializable, deadline, allowance, finish);
+        let (listing, permit) =
+            engine.responses().read_any_size(deadline, read, Listing::cost).await.map_err(to_status)?;
+        let revision = Revision(request.revision.cast_unsigned());
+        Ok((listing.with_reader(move |version| engine.read_deferred(revision, version).map_err(to_status)), permit))
     }
 }
 
-/// A message in pieces, followed by the status `Ok`.
+/// A message in pieces, followed by the status: `Ok`, or the error that cut it short.
 struct Pieces<I> {
     pieces: I,
     ended: bool,
 }
 
-impl<I: Iterator<Item = Bytes> + Unpin> Body for Pieces<I> {
+impl<I: Stream<Item = Result<Bytes, Status>> + Unpin> Body for Pieces<I> {
     type Data = Bytes;
     type Error = Status;
 
-    fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        if let Some(piece) = self.pieces.next() {
-            return Poll::Ready(Some(Ok(Frame::data(piece))));
-        }
-        if std::mem::replace(&mut self.ended, true) {
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if self.ended {
             return Poll::Ready(None);
         }
+        let status = match ready!(self.pieces.poll_next_unpin(context)) {
+            Some(Ok(piece)) => return Poll::Ready(Some(Ok(Frame::data(piece)))),
+            Some(Err(status)) => status,
+            None => Status::new(Code::Ok, ""),
+        };
+        self.ended = true;
         let mut trailers = http::HeaderMap::new();
-        let told = Status::new(Code::Ok, "").add_header(&mut trailers);
+        let told = status.add_header(&mut trailers);
         Poll::Ready(Some(told.map(|()| Frame::trailers(trailers))))
     }
 }

@@ -89,6 +89,11 @@ impl EntryBudget {
     /// For selections that belong to no plan.
     pub(super) const UNLIMITED: Self = Self { bytes: u64::MAX, keys: u64::MAX, is_first: true };
 
+    /// For a plan that only reads, and may return at most `bytes`.
+    pub(super) fn of_read(bytes: u64) -> Self {
+        Self { bytes: bytes.min(PLAN_ANSWER_BYTES_MAX), ..Self::default() }
+    }
+
     /// What a refused plan leaves: the keys that it read count, its answer does not.
     pub(super) fn without_answer(self, before: Self) -> Self {
         Self { bytes: before.bytes, ..self }
@@ -100,8 +105,14 @@ impl EntryBudget {
     }
 
     pub(super) fn take_key(&mut self) -> Result<(), KvError> {
-        self.keys = self.keys.checked_sub(1).ok_or_else(|| self.exceeded())?;
-        Ok(())
+        self.take_keys(1)
+    }
+
+    /// If there are too few, none is left for the next plan, as if they had been taken one by one.
+    pub(super) fn take_keys(&mut self, keys: u64) -> Result<(), KvError> {
+        let left = self.keys.checked_sub(keys);
+        self.keys = left.unwrap_or(0);
+        left.map(drop).ok_or_else(|| self.exceeded())
     }
 
     pub(super) fn take(&mut self, version: &KeyVersion, with_value: bool) -> Result<(), KvError> {

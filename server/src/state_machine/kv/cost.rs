@@ -62,7 +62,7 @@ impl Store {
     fn plan_cost(&self, plan: &[u8], depth: u32) -> u64 {
         let step_cost = |kind, step| match kind {
             2 => DELETED_KEY_COST * self.keys_in(step),
-            // It counts the whole range, whatever its limit.
+            // With a filter or a sort order, it looks at the whole range, whatever its limit.
             3 => SCANNED_KEY_COST * self.keys_in(step),
             4 if depth > 0 => self.plan_cost(step, depth - 1),
             _ => 0,

@@ -16,6 +16,7 @@ use super::read::relates;
 use super::revision_writer::RevisionWriter;
 use super::rules::{required, validate_enum, validate_key};
 use super::store::Store;
+use crate::limits::PLAN_ANSWER_BYTES_MAX;
 use crate::storage::versions::{Change, KeyVersion};
 
 /// The branch of a plan that is applied, and those of the plans nested in it, in their order.
@@ -31,14 +32,25 @@ impl Store {
     /// # Errors
     /// The first rule broken; [`KvError::NotReadOnly`].
     pub fn read_plan(&self, plan: &v1::Plan) -> Result<v1::PlanReply, KvError> {
+        self.read_plan_within(plan, usize::MAX)
+    }
+
+    /// As [`read_plan`](Self::read_plan). Fails with [`KvError::AnswerTooLarge`] if it may need more than `bytes_max` of
+    /// memory.
+    pub(crate) fn read_plan_within(&self, plan: &v1::Plan, bytes_max: usize) -> Result<v1::PlanReply, KvError> {
         validate(plan)?;
         if writes(plan) {
             return Err(KvError::NotReadOnly);
         }
         // The writer needs a mutable store, and a copy costs nothing. The plan leaves it as it is.
         let (revision, mut changes) = (self.revision().next(), Vec::new());
-        RevisionWriter { store: &mut self.clone(), revision, changes: &mut changes }
-            .plan(plan, &mut EntryBudget::default())
+        // Small keys take several times their encoded size.
+        let encoded_bytes = bytes_max as u64 / 4;
+        let mut writer = RevisionWriter { store: &mut self.clone(), revision, changes: &mut changes };
+        match writer.plan(plan, &mut EntryBudget::of_read(encoded_bytes)) {
+            Err(KvError::PlanTooLarge) if encoded_bytes < PLAN_ANSWER_BYTES_MAX => Err(KvError::AnswerTooLarge),
+            reply => reply,
+        }
     }
 
     /// Applies a plan that is valid. On an error no key changed.

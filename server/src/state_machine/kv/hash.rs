@@ -82,7 +82,7 @@ impl PastStore {
     /// As [`select`](Self::select).
     pub fn hash_keys(&self) -> Result<u32, ReadError> {
         self.unless_compacted((|| {
-            let mut cursor = self.scan(&Interval { start: Bytes::new(), end: None }, ScanOrder::Ascending);
+            let mut cursor = self.scan(&Interval { start: Bytes::new(), end: None }, ScanOrder::Ascending)?;
             let mut hash = 0;
             while let Some(version) = self.advance(&mut cursor)? {
                 hash = with_key(hash, &version);

@@ -6,6 +6,7 @@
 //! are the same wherever keys are paths. Here it is one search, which compares what the keys of a node do not share. A
 //! put took 790 instructions less of 2522, or 2000 less with keys such as `/registry/pods/default/web-00000001`.
 
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::{iter, mem};
 
 use triomphe::{Arc, ThinArc};
@@ -39,10 +40,38 @@ enum Node {
 
 /// The keys from `start` to the start of the next child; the first child also has the keys before its start. The starts
 /// ascend.
-#[derive(Clone)]
 struct Child {
     start: ThinArc<(), u8>,
+    /// Changed only through [`node_mut`](Self::node_mut).
     node: Node,
+    /// The number of keys below it; 0: not counted since it changed. Readers count, so that a put need not go back up
+    /// the tree once it knows that its key is new.
+    counted: AtomicUsize,
+}
+
+impl Clone for Child {
+    fn clone(&self) -> Self {
+        Self { start: self.start.clone(), node: self.node.clone(), counted: self.counted.load(Relaxed).into() }
+    }
+}
+
+impl Child {
+    fn node_mut(&mut self) -> &mut Node {
+        *self.counted.get_mut() = 0;
+        &mut self.node
+    }
+
+    fn count(&self) -> usize {
+        let mut count = self.counted.load(Relaxed);
+        if count == 0 {
+            count = match &self.node {
+                Node::Leaf(versions) => versions.len(),
+                Node::Branch(children) => children.iter().map(Self::count).sum(),
+            };
+            self.counted.store(count, Relaxed);
+        }
+        count
+    }
 }
 
 impl Keyed for KeyVersion {
@@ -84,7 +113,7 @@ impl Keys {
             match node {
                 Node::Branch(children) => {
                     let at = child_of(children, key);
-                    node = &mut Arc::make_mut(children)[at].node;
+                    node = Arc::make_mut(children)[at].node_mut();
                 }
                 Node::Leaf(versions) => break Arc::make_mut(versions),
             }
@@ -163,18 +192,18 @@ impl Keys {
         self.root.leaves(&interval.start, interval.end.as_deref())
     }
 
-    /// Number of keys in an interval. Costs nothing for the whole store, otherwise a step for each leaf.
+    /// Number of keys in an interval. Visits the paths to both ends, and the nodes changed since they were counted.
     pub(super) fn count(&self, interval: &Interval) -> usize {
         if interval.start.is_empty() && interval.end.is_none() {
             return self.len();
         }
-        self.leaves(interval).map(<[_]>::len).sum()
+        self.root.count(&interval.start, interval.end.as_deref(), Child::count)
     }
 
     /// About how many keys there are from `start` (inclusive) to `end` (exclusive; `None`: to the last). Exact for a
     /// few keys. Visits only the nodes near the paths to both ends.
     pub(super) fn estimate(&self, start: &[u8], end: Option<&[u8]>) -> usize {
-        self.root.estimate(start, end).min(self.len)
+        self.root.count(start, end, |child| child.node.typical_len()).min(self.len)
     }
 }
 
@@ -184,7 +213,7 @@ impl From<Node> for Child {
             Node::Leaf(versions) => ThinArc::from_header_and_slice((), versions[0].key()),
             Node::Branch(children) => children[0].start.clone(),
         };
-        Self { start, node }
+        Self { start, node, counted: AtomicUsize::new(0) }
     }
 }
 
@@ -213,7 +242,7 @@ impl Node {
             Self::Branch(children) => {
                 let at = child_of(children, version.key());
                 let children = Arc::make_mut(children);
-                let right = Child::from(children[at].node.insert(version)?);
+                let right = Child::from(children[at].node_mut().insert(version)?);
                 if right.key() <= children[0].key() {
                     // The first child was split among the keys before its start, so it gets a new start.
                     let first = children.remove(0);
@@ -238,7 +267,7 @@ impl Node {
             Self::Branch(children) => {
                 let at = child_of(children, key);
                 let children = Arc::make_mut(children);
-                let removed = children[at].node.remove(key)?;
+                let removed = children[at].node_mut().remove(key)?;
                 if children[at].node.len() < MERGE_BELOW {
                     merge(children, at.saturating_sub(1));
                 }
@@ -254,23 +283,24 @@ impl Node {
         let (first, last) = children_between(children, start, end);
         let children = Arc::make_mut(children);
         if first < last {
-            children[last].node.remove_inner(start, end);
+            children[last].node_mut().remove_inner(start, end);
             children.remove_all(first + 1..last);
         }
-        children[first].node.remove_inner(start, end);
+        children[first].node_mut().remove_inner(start, end);
     }
 
-    fn estimate(&self, start: &[u8], end: Option<&[u8]>) -> usize {
+    /// `whole` counts a child that lies between the paths to `start` and to `end`.
+    fn count(&self, start: &[u8], end: Option<&[u8]>, whole: fn(&Child) -> usize) -> usize {
         match self {
             Self::Leaf(versions) => versions_between(versions, start, end).len(),
             Self::Branch(children) => {
                 let (first, last) = children_between(children, start, end);
                 match children.get(first..=last).unwrap_or_default() {
                     [] => 0,
-                    [only] => only.node.estimate(start, end),
+                    [only] => only.node.count(start, end, whole),
                     [first, inner @ .., last] => {
-                        let inner: usize = inner.iter().map(|child| child.node.typical_len()).sum();
-                        first.node.estimate(start, None) + inner + last.node.estimate(&[], end)
+                        let inner: usize = inner.iter().map(whole).sum();
+                        first.node.count(start, None, whole) + inner + last.node.count(&[], end, whole)
                     }
                 }
             }
@@ -331,7 +361,7 @@ fn merge(children: &mut Run<Child>, at: usize) {
     if left.node.len() + right.node.len() > ITEMS_MAX {
         return;
     }
-    match (&mut left.node, mem::take(&mut right.node)) {
+    match (left.node_mut(), mem::take(right.node_mut())) {
         (Node::Leaf(left), Node::Leaf(right)) => Arc::make_mut(left).append(Arc::unwrap_or_clone(right)),
         (Node::Branch(left), Node::Branch(right)) => Arc::make_mut(left).append(Arc::unwrap_or_clone(right)),
         _ => debug_assert!(false, "all leaves are equally deep"),
@@ -468,6 +498,7 @@ mod tests {
             let within: Vec<_> = expected.values().filter(|held| interval.contains(held.key())).cloned().collect();
             let estimate = keys.estimate(&interval.start, interval.end.as_deref());
             assert!(round > 0 || (within.len() / 8..=within.len() * 8).contains(&estimate), "{estimate}");
+            assert_eq!(keys.count(&interval), within.len());
             let copy = keys.clone();
             assert!(keys.remove_interval(&interval) == within);
             assert!(copy.iter().eq(expected.values()));

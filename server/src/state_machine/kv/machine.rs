@@ -27,7 +27,6 @@ use tokio::sync::{Notify, watch};
 use super::apply::Effects;
 use super::cost::may_cost_extra;
 use super::error::KvError;
-use super::etcd_range;
 use super::past::PastRevision;
 use super::recent::Recent;
 use super::store::Store;
@@ -38,8 +37,6 @@ use crate::trace;
 
 /// Name of the history in the directory of a snapshot.
 pub(crate) const VERSIONS: &str = "versions";
-/// Bytes of recent changes that are taken at once to undo them: no entry is applied meanwhile.
-const REWOUND_STEP_BYTES: usize = 256 << 10;
 /// Pause between two checks whether the history is still being read.
 const CLOSING_PAUSE: Duration = Duration::from_millis(1);
 
@@ -57,7 +54,7 @@ pub struct KvStateMachine {
     /// installed.
     path: PathBuf,
     /// The last changes of `current`.
-    recent: Recent,
+    recent: Arc<Recent>,
     /// The revision of `current`, for those who wait for it.
     revision: watch::Sender<Revision>,
     /// The next deadline in `current`, likewise.
@@ -79,7 +76,7 @@ pub struct KvStateMachine {
 pub enum ReadPoint {
     /// Memory.
     Current(Arc<Store>),
-    /// The history on disk.
+    /// Memory, and the history on disk.
     Past(PastRevision),
 }
 
@@ -110,7 +107,7 @@ impl KvStateMachine {
         let (due, _) = watch::channel(store.due());
         let (access, _) = watch::channel(store.access().state());
         let has_users = AtomicBool::new(store.access().mode() != AccessMode::Off);
-        let recent = Recent::after(store.revision());
+        let recent = Arc::new(Recent::after(store.revision()));
         let bytes = AtomicU64::new(store.bytes());
         let current = Arc::new(RwLock::new(store));
         let (applying, expired) = (Mutex::new(()), AtomicU64::new(0));
@@ -172,7 +169,8 @@ impl KvStateMachine {
             Err(KvError::Compacted { requested: revision, minimum })
         } else {
             // Taken after the store, so that the history is not older than that.
-            Ok(ReadPoint::Past(PastRevision::new(self.history(), Arc::clone(&self.current), revision)))
+            let (versions, recent, current) = (self.history(), Arc::clone(&self.recent), Arc::clone(&self.current));
+            Ok(ReadPoint::Past(PastRevision { revision, later: store, recent, versions, current }))
         }
     }
 
@@ -190,36 +188,10 @@ impl KvStateMachine {
         self.recent.after_revision_within(revision, bytes_max.max(1))
     }
 
-    /// The store with its keys as of a past revision, if memory still holds every change since. With a `range`, only
-    /// the keys in it. Everything else is current, leases and sessions included.
-    pub(crate) fn rewound(&self, revision: Revision, range: Option<&v1::KeyRange>) -> Option<Store> {
-        let mut store = self.current.read().clone();
-        let current = store.revision();
-        let (mut entries, mut last) = (Vec::new(), revision);
-        while last < current {
-            let next = self.recent.after_revision_within(last, REWOUND_STEP_BYTES)?;
-            // The changes of the last entry may not be published yet.
-            last = next.last()?.last()?.revision();
-            entries.extend(next);
-        }
-        let interval = etcd_range::interval(range);
-        let undone = |change: &&Change| {
-            let is_asked_for = interval.as_ref().is_none_or(|interval| interval.contains(change.key()));
-            is_asked_for && change.revision() > revision && change.revision() <= current
-        };
-        for change in entries.iter().rev().flat_map(|changes| changes.iter().rev()).filter(undone) {
-            match &change.before {
-                Some(before) => drop(store.keys.insert(before.clone())),
-                None => drop(store.keys.remove(change.key())),
-            }
-        }
-        Some(store)
-    }
-
     /// Keeps fewer changes in memory, so that a short test exceeds the bound many times.
     #[cfg(test)]
     pub(crate) fn with_recent_bytes(self, bytes_max: usize) -> Self {
-        Self { recent: self.recent.bounded(bytes_max), ..self }
+        Self { recent: Arc::new(Recent::after(self.with_store(Store::revision)).bounded(bytes_max)), ..self }
     }
 
     /// The history on disk, which lags behind. Do not keep it: a snapshot that is installed replaces it.

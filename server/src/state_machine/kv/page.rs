@@ -76,14 +76,12 @@ pub(super) fn fill<E: From<KvError>>(
     let with_values = query.part == RangePart::KeysAndValues;
     let (mut versions, mut count) = (Vec::new(), 0);
     while let Some(version) = next()? {
-        if query.part != RangePart::Count {
-            if query.limit == Some(count) || !budget.take_on_page(&version, with_values)? {
-                let next = bound_of_next_page(query, versions.last(), &version);
-                budget.take(next.len() as u64)?;
-                return Ok(Page { versions, with_values, count: None, next: Some(next) });
-            }
-            versions.push(version);
+        if query.limit == Some(count) || !budget.take_on_page(&version, with_values)? {
+            let next = bound_of_next_page(query, versions.last(), &version);
+            budget.take(next.len() as u64)?;
+            return Ok(Page { versions, with_values, count: None, next: Some(next) });
         }
+        versions.push(version);
         count += 1;
     }
     Ok(Page { versions, with_values, count: Some(count), next: None })

@@ -1,4 +1,4 @@
-//! The last changes, in memory, where watches read them, each at its own pace.
+//! The last changes, in memory, for watches and for reads at a past revision.
 //!
 //! Bounded in bytes. A reader that is too slow finds the changes in the history instead.
 
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use d_engine_proto::Revision;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::storage::versions::Change;
+use crate::storage::versions::{Change, KeyVersion};
 
 /// Bytes of keys and values that are kept. Values that are current are in memory anyway.
 const RECENT_BYTES_MAX: usize = 32 << 20;
@@ -91,6 +91,19 @@ impl Recent {
             more
         };
         Some(state.entries.range(first..).take_while(enough).map(|entry| Arc::clone(&entry.changes)).collect())
+    }
+
+    /// The revision after which every change is here.
+    pub(super) fn start(&self) -> Revision {
+        self.state.lock().after
+    }
+
+    /// The version that the put of `version` replaced, if that put is here and replaced one.
+    pub(super) fn replaced_by(&self, version: &KeyVersion) -> Option<KeyVersion> {
+        let (state, put) = (self.state.lock(), (version.mod_revision, version.key()));
+        let entry = state.entries.get(state.entries.partition_point(|entry| entry.last < version.mod_revision))?;
+        let place = entry.changes.binary_search_by(|change| (change.revision(), change.key()).cmp(&put)).ok()?;
+        entry.changes[place].before.clone()
     }
 
     /// With another bound.

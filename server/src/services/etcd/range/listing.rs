@@ -1,6 +1,8 @@
 //! The response to a range, encoded piece by piece as the client reads it. Until then it holds one reference for each
-//! key, and shares the keys and values with the store.
+//! key, and shares the keys and values with the store. Of the values that the store has replaced since a past revision,
+//! it holds only some, and reads the others from disk when their turn comes.
 
+use std::collections::VecDeque;
 use std::io::Write;
 use std::{iter, mem};
 
@@ -9,13 +11,14 @@ use base64::write::EncoderWriter;
 use bytes::{BufMut, Bytes};
 use d_engine_proto::fields::{bytes_len, number_len, put_bytes, put_number};
 use d_engine_proto::{etcd, v1};
+use futures_util::stream::{self, BoxStream, StreamExt};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use tonic::Status;
 
 use super::super::{header, translate};
 use crate::engine::{Cost, ENVELOPE_BYTES, SMALL_RESPONSE_BYTES_MAX};
-use crate::state_machine::kv::{answered, key_only, key_value};
+use crate::state_machine::kv::{Picked, answered, key_only, key_value};
 use crate::storage::versions::KeyVersion;
 
 /// A piece ends with the first key that brings it to this many bytes.
@@ -27,45 +30,107 @@ const MESSAGE_BYTES: usize = 3 << 19;
 /// The field of `RangeResponse` that holds the keys.
 const KVS: u32 = 2;
 
+/// Reads the whole version of a key whose value was deferred. Blocks.
+type Reader = Box<dyn Fn(&KeyVersion) -> Result<KeyVersion, Status> + Send>;
+/// The parts of a response. An error is the last one.
+type Parts<T> = BoxStream<'static, Result<T, Status>>;
+
 /// A range that has been read.
 pub(in super::super) struct Listing {
     /// The response without its keys.
     summary: etcd::RangeResponse,
     versions: std::vec::IntoIter<KeyVersion>,
+    /// How many versions were taken.
+    taken: usize,
+    /// See [`Picked::deferred`].
+    deferred: VecDeque<(usize, usize)>,
+    reader: Option<Reader>,
     with_values: bool,
     /// Bytes of the keys in the encoded response.
     kvs_bytes: usize,
-    /// Bytes of the versions in memory, and of the largest of them.
+    /// Bytes of the versions in memory, of those that are not shared with the store, and of the largest one.
     held_bytes: usize,
+    own_bytes: usize,
     largest_bytes: usize,
 }
 
 impl Listing {
-    /// `selected` has everything but the keys, which are in `versions`. Takes time in proportion to their number.
-    pub(super) fn new(
-        head: Option<v1::ResponseHeader>,
-        (versions, selected): (Vec<KeyVersion>, v1::Selected),
-        with_values: bool,
-    ) -> Self {
+    /// Takes time in proportion to the number of keys.
+    pub(super) fn new(head: Option<v1::ResponseHeader>, picked: Picked, with_values: bool) -> Self {
+        let Picked { versions, deferred, own_bytes, count, more } = picked;
         let (mut kvs_bytes, mut held_bytes, mut largest_bytes) = (0, 0, 0);
-        for version in &versions {
-            // Both APIs have the same fields under other numbers.
-            kvs_bytes += answered(version, with_values).len_in_response();
-            let bytes = version.memory_bytes();
-            held_bytes += bytes;
-            largest_bytes = bytes.max(largest_bytes);
+        let mut missing = deferred.iter().peekable();
+        for (place, version) in versions.iter().enumerate() {
+            let missing_bytes = missing.next_if(|(at, _)| *at == place).map_or(0, |(_, bytes)| *bytes);
+            kvs_bytes += bytes_len(protobuf_len(version, with_values) + bytes_len(missing_bytes));
+            held_bytes += version.memory_bytes();
+            largest_bytes = (version.memory_bytes() + missing_bytes).max(largest_bytes);
         }
-        let summary = translate::range_response(header(head), selected);
-        Self { summary, versions: versions.into_iter(), with_values, kvs_bytes, held_bytes, largest_bytes }
+        let summary = translate::range_response(header(head), v1::Selected { kvs: Vec::new(), more, count });
+        let (versions, taken, reader) = (versions.into_iter(), 0, None);
+        Self {
+            summary,
+            versions,
+            taken,
+            deferred,
+            reader,
+            with_values,
+            kvs_bytes,
+            held_bytes,
+            own_bytes,
+            largest_bytes,
+        }
     }
 
-    /// What it holds until it is sent; `None` if it is small enough to be encoded at once. The versions of a past
-    /// revision may have been read from disk, so they count as its own.
-    pub(super) fn cost(&self, is_past: bool) -> Option<Cost> {
-        let buffers =
-            self.versions.len() * size_of::<KeyVersion>() + self.kvs_bytes.min(SEND_BUFFER_BYTES + self.largest_bytes);
-        let shared_bytes = if is_past { 0 } else { self.held_bytes };
-        (!self.is_small()).then_some(Cost { own_bytes: buffers + self.held_bytes - shared_bytes, shared_bytes })
+    /// Has `reader` read the deferred values, if there are any.
+    pub(super) fn with_reader(
+        mut self,
+        reader: impl Fn(&KeyVersion) -> Result<KeyVersion, Status> + Send + 'static,
+    ) -> Self {
+        if !self.deferred.is_empty() {
+            self.reader = Some(Box::new(reader));
+        }
+        self
+    }
+
+    /// What it holds until it is sent; `None` if it is small enough to be encoded at once.
+    pub(super) fn cost(&self) -> Option<Cost> {
+        let lists = self.versions.len() * size_of::<KeyVersion>() + self.deferred.len() * size_of::<(usize, usize)>();
+        let buffers = self.kvs_bytes.min(SEND_BUFFER_BYTES + self.largest_bytes);
+        // Without any shared bytes, sending a deferred value would count as freeing memory.
+        let shared_bytes = (self.held_bytes - self.own_bytes).max(self.deferred.len().min(1));
+        (!self.is_small()).then_some(Cost { own_bytes: lists + buffers + self.own_bytes, shared_bytes })
+    }
+
+    /// Blocks if the value was deferred.
+    fn next_version(&mut self) -> Result<Option<KeyVersion>, Status> {
+        let is_deferred = self.deferred.front().is_some_and(|(place, _)| *place == self.taken);
+        let Some(version) = self.versions.next() else { return Ok(None) };
+        self.taken += 1;
+        if !is_deferred {
+            return Ok(Some(version));
+        }
+        self.deferred.pop_front();
+        let reader = self.reader.as_ref().ok_or_else(|| Status::internal("the range has no reader for its values"))?;
+        reader(&version).map(Some)
+    }
+
+    /// Calls `next` for each part, on a blocking thread if it may need the disk.
+    fn into_parts<T: Send + 'static>(
+        mut self,
+        mut next: impl FnMut(&mut Self) -> Result<Option<T>, Status> + Send + 'static,
+    ) -> Parts<T> {
+        let is_in_memory = self.deferred.is_empty();
+        let parts = iter::from_fn(move || next(&mut self).transpose());
+        if is_in_memory {
+            return stream::iter(parts).boxed();
+        }
+        let parts = stream::try_unfold(parts, |mut parts| async move {
+            let read = crate::work::spawn_blocking(move || (parts.next(), parts)).await;
+            let (part, parts) = read.map_err(|_| Status::unavailable("the read was aborted"))?;
+            Ok::<_, Status>(part.transpose()?.map(|part| (part, parts)))
+        });
+        parts.boxed()
     }
 
     pub(super) fn is_small(&self) -> bool {
@@ -76,7 +141,7 @@ impl Listing {
     ///
     /// # Errors
     /// If the message is larger than gRPC allows.
-    pub(super) fn into_protobuf(mut self) -> Result<impl Iterator<Item = Bytes> + Send + Unpin, Status> {
+    pub(super) fn into_protobuf(mut self) -> Result<Parts<Bytes>, Status> {
         let length = self.summary.encoded_len() + self.kvs_bytes;
         let too_large = |_| Status::resource_exhausted("the response exceeds 4 GiB: request the range in pages");
         let envelope = u32::try_from(length).map_err(too_large)?;
@@ -87,45 +152,45 @@ impl Listing {
         // The fields are written in the order of their numbers, as etcd does.
         etcd::RangeResponse { header: self.summary.header.take(), ..Default::default() }.encode_raw(&mut piece);
         let mut is_done = false;
-        Ok(iter::from_fn(move || {
+        Ok(self.into_parts(move |listing| {
             if is_done {
-                return None;
+                return Ok(None);
             }
             piece.reserve(capacity.saturating_sub(piece.len()));
             let end = piece.len() + PIECE_BYTES;
             while piece.len() < end
-                && let Some(version) = self.versions.next()
+                && let Some(version) = listing.next_version()?
             {
-                put_protobuf(&mut piece, &version, self.with_values);
+                put_protobuf(&mut piece, &version, listing.with_values);
             }
-            is_done = self.versions.len() == 0;
+            is_done = listing.versions.len() == 0;
             if is_done {
-                self.summary.encode_raw(&mut piece);
+                listing.summary.encode_raw(&mut piece);
             }
-            Some(mem::take(&mut piece).into())
+            Ok(Some(mem::take(&mut piece).into()))
         }))
     }
 
     /// The pieces of the gateway's JSON, which omits fields that are 0, false or empty. There must be a key.
-    pub(in super::super) fn into_json(mut self, header_json: &[u8]) -> impl Iterator<Item = Bytes> + Send + use<> {
+    pub(in super::super) fn into_json(self, header_json: &[u8]) -> Parts<Bytes> {
         let mut piece = [br#"{"header":"#, header_json, br#","kvs":["#].concat();
-        iter::from_fn(move || {
-            if self.versions.len() == 0 {
-                return None;
+        self.into_parts(move |listing| {
+            if listing.versions.len() == 0 {
+                return Ok(None);
             }
             piece.reserve(2 * PIECE_BYTES);
             while piece.len() < PIECE_BYTES
-                && let Some(version) = self.versions.next()
+                && let Some(version) = listing.next_version()?
             {
-                put_json(&mut piece, &version, self.with_values);
-                piece.push(if self.versions.len() == 0 { b']' } else { b',' });
+                put_json(&mut piece, &version, listing.with_values);
+                piece.push(if listing.versions.len() == 0 { b']' } else { b',' });
             }
-            if self.versions.len() == 0 {
-                piece.extend_from_slice(if self.summary.more { br#","more":true"# } else { b"" });
-                put_json_number(&mut piece, "count", self.summary.count);
+            if listing.versions.len() == 0 {
+                piece.extend_from_slice(if listing.summary.more { br#","more":true"# } else { b"" });
+                put_json_number(&mut piece, "count", listing.summary.count);
                 piece.push(b'}');
             }
-            Some(mem::take(&mut piece).into())
+            Ok(Some(mem::take(&mut piece).into()))
         })
     }
 
@@ -134,30 +199,42 @@ impl Listing {
     }
 
     /// The messages of `RangeStream`. Everything but the keys is in the last one.
-    pub(in super::super) fn into_messages(self) -> impl Iterator<Item = etcd::RangeStreamResponse> + Send {
-        let Self { summary, versions, with_values, .. } = self;
-        let (mut summary, mut versions) = (Some(summary), versions.peekable());
+    pub(in super::super) fn into_messages(mut self) -> Parts<etcd::RangeStreamResponse> {
+        let (mut summary, with_values) = (Some(mem::take(&mut self.summary)), self.with_values);
         let to_message = if with_values { key_value } else { key_only };
-        iter::from_fn(move || {
-            summary.as_ref()?;
+        // The version that did not fit into the last message.
+        let mut left_out: Option<KeyVersion> = None;
+        self.into_parts(move |listing| {
+            if summary.is_none() {
+                return Ok(None);
+            }
             let (mut kvs, mut bytes) = (Vec::new(), 0);
-            let size = |version: &KeyVersion| version.key().len() + answered(version, with_values).value.len();
-            while let Some(version) = versions.next_if(|next| bytes == 0 || bytes + size(next) <= MESSAGE_BYTES) {
-                bytes += size(&version);
+            while let Some(version) = if left_out.is_some() { left_out.take() } else { listing.next_version()? } {
+                bytes += version.key().len() + answered(&version, with_values).value.len();
+                if bytes > MESSAGE_BYTES && !kvs.is_empty() {
+                    left_out = Some(version);
+                    break;
+                }
                 kvs.push(translate::key_value(to_message(&version)));
             }
-            let rest = summary.take_if(|_| versions.peek().is_none()).unwrap_or_default();
-            Some(etcd::RangeStreamResponse { range_response: Some(etcd::RangeResponse { kvs, ..rest }) })
+            let rest = summary.take_if(|_| left_out.is_none()).unwrap_or_default();
+            Ok(Some(etcd::RangeStreamResponse { range_response: Some(etcd::RangeResponse { kvs, ..rest }) }))
         })
     }
+}
+
+/// Bytes of an encoded `KeyValue`.
+fn protobuf_len(version: &KeyVersion, with_value: bool) -> usize {
+    let kv = answered(version, with_value);
+    let numbers: usize = [kv.create_revision, kv.mod_revision, kv.version, kv.lease].into_iter().map(number_len).sum();
+    bytes_len(kv.key.len()) + bytes_len(kv.value.len()) + numbers
 }
 
 /// Appends a key as a field of `RangeResponse`.
 fn put_protobuf(out: &mut Vec<u8>, version: &KeyVersion, with_value: bool) {
     let kv = answered(version, with_value);
-    let numbers: usize = [kv.create_revision, kv.mod_revision, kv.version, kv.lease].into_iter().map(number_len).sum();
     encode_key(KVS, WireType::LengthDelimited, out);
-    encode_varint((bytes_len(kv.key.len()) + bytes_len(kv.value.len()) + numbers) as u64, out);
+    encode_varint(protobuf_len(version, with_value) as u64, out);
     put_bytes(out, 1, kv.key);
     put_number(out, 2, kv.create_revision);
     put_number(out, 3, kv.mod_revision);
@@ -209,8 +286,12 @@ mod tests {
         json
     }
 
-    #[test]
-    fn pieces_add_up_to_what_the_generated_code_encodes() {
+    async fn all<T>(parts: Parts<T>) -> Vec<T> {
+        parts.map(Result::unwrap).collect().await
+    }
+
+    #[tokio::test]
+    async fn pieces_add_up_to_what_the_generated_code_encodes() {
         let head = Some(v1::ResponseHeader { cluster_id: u64::MAX, revision: 9, node_id: 2, term: 3, epoch: 0 });
         let version = |number: u64| {
             let (create_revision, mod_revision) = (Revision(number + 1), Revision(number << 20));
@@ -222,21 +303,32 @@ mod tests {
         for (keys, with_values, more) in [(0, true, false), (1, true, true), (150, true, false), (150, false, true)] {
             let versions: Vec<_> = (0..keys).map(version).collect();
             let selected = v1::Selected { kvs: Vec::new(), more, count: keys };
-            let listing = || Listing::new(head, (versions.clone(), selected.clone()), with_values);
+            let mut picked = Picked { versions: versions.clone(), more, count: keys, ..Picked::default() };
+            for (place, version) in picked.versions.iter_mut().enumerate().skip(1).step_by(5).filter(|_| with_values) {
+                picked.deferred.push_back((place, version.value().len()));
+                *version = version.without_value();
+            }
+            let listing = || {
+                Listing::new(head, picked.clone(), with_values)
+                    .with_reader(move |deferred| Ok(version(deferred.create_revision.get() - 1)))
+            };
             let kvs = versions.iter().map(if with_values { key_value } else { key_only }).collect();
             let expected = translate::range_response(header(head), v1::Selected { kvs, ..selected.clone() });
 
-            let message = listing().into_protobuf().unwrap().collect::<Vec<_>>().concat();
+            let message = all(listing().into_protobuf().unwrap()).await.concat();
             let length = u32::try_from(expected.encoded_len()).unwrap().to_be_bytes();
             assert!(message == [&[0][..], &length, &expected.encode_to_vec()].concat());
 
             let mut merged = etcd::RangeStreamResponse::default();
-            listing().into_messages().for_each(|message| merged.merge(&message.encode_to_vec()[..]).unwrap());
+            all(listing().into_messages())
+                .await
+                .iter()
+                .for_each(|message| merged.merge(&message.encode_to_vec()[..]).unwrap());
             assert!(merged.range_response.as_ref() == Some(&expected));
 
             if keys > 0 {
                 let header = json("etcdserverpb.ResponseHeader", &listing().header());
-                let pieces = listing().into_json(&header).collect::<Vec<_>>().concat();
+                let pieces = all(listing().into_json(&header)).await.concat();
                 assert!(pieces == json("etcdserverpb.RangeResponse", &expected));
             }
         }

@@ -8,8 +8,8 @@ use d_engine_proto::v1::{
 };
 use d_engine_proto::{ErrorCode, Revision};
 
-use super::{apply, contents, key_range};
-use crate::limits::PLAN_ANSWER_BYTES_MAX;
+use super::{apply, apply_at, contents, decode, key_range};
+use crate::limits::{PLAN_ANSWER_BYTES_MAX, PLAN_KEYS_MAX};
 use crate::state_machine::kv::Store;
 
 fn put(key: &'static str, value: impl Into<Bytes>) -> Step {
@@ -93,4 +93,21 @@ fn a_store_goes_on_from_a_greater_revision_without_a_history() {
     assert!(matches!(raise(u64::MAX).reply, Some(Reply::Error(_))), "no revision would be left");
     assert_eq!(apply(&mut store, Command::Plan(plan(vec![put("l", "2")]))).revision, 1001);
     assert_eq!((contents(&store).len(), store.state().newer_commands), (2, true));
+}
+
+/// Members of older versions look at each key, and all members must refuse the same plans.
+#[test]
+fn keys_that_are_only_counted_use_up_the_budget_of_their_entry() {
+    let mut store = Store::default();
+    let put = |key: u32| Step::Put(v1::PlanPut { key: key.to_string().into(), ..Default::default() });
+    apply(&mut store, Command::Plan(plan((0..3000).map(put).collect())));
+    let first =
+        |end: &[u8]| Step::Select(v1::Selection { range: Some(key_range(b"0", end)), limit: 1, ..Default::default() });
+    let fitting = usize::try_from(PLAN_KEYS_MAX / 3000).unwrap();
+    for (ranges, is_refused) in [(fitting, false), (fitting + 1, true)] {
+        let plans = [vec![first(b""); ranges], vec![first(b"1")]].map(|steps| Command::Plan(plan(steps)).into());
+        for reply in decode(&apply_at(&mut store, 10, &plans).answers) {
+            assert_eq!(matches!(reply.reply, Some(Reply::Error(_))), is_refused);
+        }
+    }
 }

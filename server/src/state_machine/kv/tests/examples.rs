@@ -5,7 +5,7 @@ use d_engine_proto::v1::{self, command::Command, command_reply::Reply};
 use d_engine_proto::{ErrorCode, Revision};
 use prost::Message;
 
-use super::{apply, decode, delete, delete_range, entry, get, key_range, position, put};
+use super::{apply, decode, delete, delete_range, entry, get, position, put};
 use crate::state_machine::kv::{KvError, KvStateMachine, ReadError, ReadPoint, Store};
 use crate::state_machine::{CommittedEntry, EntryContent, StateMachine};
 
@@ -70,26 +70,6 @@ fn the_state_that_a_reader_holds_does_not_change() {
     machine.apply(&entry(2, &[put_one(b"2")])).unwrap();
     assert_eq!(held(&before, b"k").unwrap().value, "1");
     assert_eq!(held(&machine.current(), b"k").unwrap().value, "2");
-}
-
-#[test]
-fn a_past_revision_is_rebuilt_in_memory_for_the_keys_asked_for() {
-    let directory = tempfile::tempdir().unwrap();
-    let machine = KvStateMachine::open(directory.path()).unwrap();
-    let put = |key: &[u8], value: &[u8]| Command::Put(put(key, value));
-    let mut commands = vec![put(b"a", b"1"), put(b"b", b"1"), put(b"a", b"2"), Command::Delete(delete(b"b"))];
-    // More than is taken at once.
-    commands.extend((0..3000).map(|_| put(b"c", b"")));
-    for (index, command) in (1..).zip(commands) {
-        machine.apply(&entry(index, &[v1::Command::from(command)])).unwrap();
-    }
-    let values = |range: Option<v1::KeyRange>| {
-        let store = machine.rewound(Revision(2), range.as_ref()).unwrap();
-        [b"a", b"b", b"c"].map(|key| held(&store, key).map(|held| held.value))
-    };
-    let value = |value: &'static str| Some(Bytes::from(value));
-    assert_eq!(values(None), [value("1"), value("1"), None]);
-    assert_eq!(values(Some(key_range(b"b", b"c"))), [value("2"), value("1"), value("")]);
 }
 
 #[test]

@@ -11,6 +11,7 @@ mod formats;
 mod leases;
 mod long;
 mod model;
+mod past;
 mod random;
 mod ranges;
 mod refusals;
