@@ -4,9 +4,10 @@ mod etcd;
 mod members;
 mod survivor;
 
+use std::ffi::OsStr;
 use std::fmt::Display;
 use std::fs::{self, File};
-use std::io::{ErrorKind, IsTerminal, Write};
+use std::io::{BufWriter, ErrorKind, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +22,7 @@ use d_engine_server::backup::{
 };
 use d_engine_server::clock::unix_time;
 use d_engine_server::config::LogEngine;
-use d_engine_server::migration::etcd_member_directory;
+use d_engine_server::migration::{backup_manifest, convert_to_etcd, etcd_member_directory};
 use d_engine_server::state_machine::kv::revision_at;
 use d_engine_server::storage::has_log;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -63,6 +64,10 @@ pub(crate) enum SnapshotCommand {
         #[arg(long, value_name = "NUMBER", requires = "keep", default_value = "7")]
         #[arg(value_parser = trimmed(value_parser!(u32).range(1..)))]
         keep_at_least: u32,
+        /// File format; both etcd and d-engine restore `etcd`, which needs free disk space of three times its size
+        #[arg(long, value_name = "FORMAT", default_value = "d-engine", ignore_case = true)]
+        #[arg(value_parser = trimmed(value_parser!(Format)))]
+        format: Format,
     },
     /// Show the metadata of a backup and verify its checksums, or show where a stopped member's log ends
     Inspect {
@@ -96,7 +101,10 @@ would serve the same clients (split brain).
 
 The command also reads the snapshot files of etcd 3.4 to 3.7, and a stopped etcd member's directory as \
 --from-data-dir. It keeps etcd's revisions, history, leases, users and passwords, and revisions continue where etcd's \
-ended. For a cluster of several members, run it on each member with the same data and the same --initial-cluster.";
+ended. For a cluster of several members, run it on each member with the same data and the same --initial-cluster.
+
+A backup that d-engine has written in etcd's format is restored like any backup. With several members or \
+--bump-revision, its revisions continue as those of etcd's files do.";
 
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("source").required(true).args(["file", "from_data_dir"]))]
@@ -129,6 +137,12 @@ pub(crate) struct RestoreArgs {
     etcd: EtcdArgs,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Format {
+    DEngine,
+    Etcd,
+}
+
 /// As the configuration names them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Engine {
@@ -141,10 +155,12 @@ enum Engine {
 pub(crate) fn run(command: SnapshotCommand, args: &ClientArgs) -> Result<(), Failure> {
     keep_others_out();
     match command {
-        SnapshotCommand::Save { target, keep: None, .. } if is_standard(&target) => block_on(save_to_output(args)),
-        SnapshotCommand::Save { target, keep, keep_at_least } => {
+        SnapshotCommand::Save { target, keep: None, format, .. } if is_standard(&target) => {
+            block_on(save_to_output(format, args))
+        }
+        SnapshotCommand::Save { target, keep, keep_at_least, format } => {
             let keep = keep.map(|time| Keep { time, number: keep_at_least as usize });
-            block_on(save(&target, keep, args)).map_err(Failure::after_write)
+            block_on(save(&target, keep, format, args)).map_err(Failure::after_write)
         }
         SnapshotCommand::Inspect { file, .. } if has_log(&file) && etcd_member_directory(&file).is_none() => {
             survivor::inspect(&file, args.output)
@@ -170,7 +186,7 @@ struct Keep {
     number: usize,
 }
 
-async fn save(target: &Path, keep: Option<Keep>, args: &ClientArgs) -> Result<(), Failure> {
+async fn save(target: &Path, keep: Option<Keep>, format: Format, args: &ClientArgs) -> Result<(), Failure> {
     let begun = unix_time();
     if keep.is_some() && !target.is_dir() {
         return Err(Failure::Usage(format!("--keep needs a directory, but {} is not one", target.display())));
@@ -183,47 +199,84 @@ async fn save(target: &Path, keep: Option<Keep>, args: &ClientArgs) -> Result<()
     if file.exists() {
         return Err(exists(file));
     }
-    EndSignals::listen()?.unless_ended(receive(file, args)).await?;
-    let archive = Archive::open(file).map_err(backup_failure)?;
+    let (manifest, bytes) = EndSignals::listen()?.unless_ended(receive(file, format, args)).await?;
     match args.output {
-        OutputFormat::Json => output::json(&described(file, &archive))?,
-        OutputFormat::Table => output::line(&saved(archive.manifest(), length(file, &archive), &file.display()))?,
+        OutputFormat::Json => output::json(&described(file, &manifest, bytes))?,
+        OutputFormat::Table => output::line(&saved(&manifest, bytes, &file.display()))?,
     }
     match keep {
-        Some(keep) => delete_older(target, begun, keep, archive.manifest().cluster_id),
+        Some(keep) => delete_older(target, begun, keep, manifest.cluster_id),
         None => Ok(()),
     }
 }
 
 /// Sends the backup to standard output, for a program that encrypts it or stores it elsewhere, and verifies it on the
 /// way.
-async fn save_to_output(args: &ClientArgs) -> Result<(), Failure> {
+async fn save_to_output(format: Format, args: &ClientArgs) -> Result<(), Failure> {
     if std::io::stdout().is_terminal() {
         return Err(Failure::Usage(
             "a backup is binary and is not written to a terminal: pass a file name, or pipe the output to a command"
                 .to_owned(),
         ));
     }
-    let (manifest, bytes) = EndSignals::listen()?.unless_ended(send(args)).await?;
+    let sending = async {
+        match format {
+            Format::DEngine => stream(args, output::bytes, verify).await,
+            Format::Etcd => convert(args, &std::env::temp_dir(), "d-engine.".as_ref(), std::io::stdout()).await,
+        }
+    };
+    let (manifest, bytes) = EndSignals::listen()?.unless_ended(sending).await?;
     output::message(&saved(&manifest, bytes, &"standard output"));
     Ok(())
 }
 
-async fn send(args: &ClientArgs) -> Result<(ArchiveManifest, u64), Failure> {
+/// The description of a backup, and the size of its file.
+type Saved = (ArchiveManifest, u64);
+
+fn verify(archive: Archive) -> Result<Saved, BackupError> {
+    let saved = (archive.manifest().clone(), archive.total_bytes());
+    archive.verify().map(|()| saved)
+}
+
+/// Writes a backup to `out` in etcd's format, by way of a temporary directory in `parent`. It is converted here, so that
+/// the cluster may run any version.
+async fn convert(
+    args: &ClientArgs,
+    parent: &Path,
+    prefix: &OsStr,
+    out: impl Write + Send + 'static,
+) -> Result<Saved, Failure> {
+    let scratch = tempfile::Builder::new().prefix(prefix).suffix(".partial").tempdir_in(parent);
+    let scratch = scratch.map_err(Failure::io(format!("cannot create a directory in {}", text::path(parent))))?;
+    let path = scratch.path().to_owned();
+    let read = move |archive: Archive| {
+        let manifest = archive.manifest().clone();
+        // The unpacked backup, its sorted keys, and the file.
+        let space = check_space(&path, archive.total_bytes().saturating_mul(3));
+        space.map_err(|source| BackupError::Io { action: "convert the backup in", path: path.clone(), source })?;
+        let converted = convert_to_etcd(archive, &path, BufWriter::new(out))?;
+        converted.warnings.iter().for_each(|warning| output::message(&format!("d-engine: warning: {warning}")));
+        Ok((manifest, converted.bytes))
+    };
+    stream(args, |_| Ok(()), read).await
+}
+
+/// Receives a backup, and passes each piece to `copy` while `read` reads all of it on another thread.
+async fn stream(
+    args: &ClientArgs,
+    copy: fn(&[u8]) -> Result<(), Failure>,
+    read: impl FnOnce(Archive) -> Result<Saved, BackupError> + Send + 'static,
+) -> Result<Saved, Failure> {
     let client = args.client()?;
     let mut snapshot = begin(&client, args).await?;
     let (received, check) = std::io::pipe().map_err(Failure::io("cannot create a pipe"))?;
-    let verifying = spawn_blocking(move || {
-        let archive = Archive::receive(received, Path::new("the backup"))?;
-        let (manifest, bytes) = (archive.manifest().clone(), archive.total_bytes());
-        archive.verify().map(|()| (manifest, bytes))
-    });
+    let verifying = spawn_blocking(move || Archive::receive(received, Path::new("the backup")).and_then(read));
     let (check, bar) = (Arc::new(check), progress(snapshot.total_bytes()));
     while let Some(piece) = snapshot.next().await? {
         let (check, bytes) = (Arc::clone(&check), piece.len() as u64);
         // On another thread, because a signal must end this program while the reader takes its time.
         let sent = spawn_blocking(move || {
-            output::bytes(&piece)?;
+            copy(&piece)?;
             Ok::<_, Failure>((&*check).write_all(&piece).is_ok())
         });
         // Otherwise the check has ended early, and says why.
@@ -269,12 +322,14 @@ fn delete_older(directory: &Path, begun: Duration, keep: Keep, cluster_id: u64) 
             _ => {}
         }
     }
-    backups.retain(|name| Archive::open(&directory.join(name)).is_ok_and(|it| it.manifest().cluster_id == cluster_id));
+    let manifest = |path: &Path| backup_manifest(path).or_else(|| Some(Archive::open(path).ok()?.manifest().clone()));
+    backups.retain(|name| manifest(&directory.join(name)).is_some_and(|it| it.cluster_id == cluster_id));
     backups.sort_unstable();
     backups.truncate(backups.len().saturating_sub(keep.number));
     for name in backups.iter().chain(&left).filter(|name| **name < oldest_kept) {
         let path = directory.join(name);
-        fs::remove_file(&path).map_err(Failure::io(format!("cannot delete {}", path.display())))?;
+        let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
+        removed.map_err(Failure::io(format!("cannot delete {}", path.display())))?;
         output::message(&format!("deleted {}", text::path(&path)));
     }
     Ok(())
@@ -282,8 +337,7 @@ fn delete_older(directory: &Path, begun: Duration, keep: Keep, cluster_id: u64) 
 
 /// Writes the backup under a temporary name until it is complete and durable. No other run uses that name, and the file
 /// is deleted if this fails or is dropped.
-async fn receive(file: &Path, args: &ClientArgs) -> Result<(), Failure> {
-    let client = args.client()?;
+async fn receive(file: &Path, format: Format, args: &ClientArgs) -> Result<Saved, Failure> {
     let failed = || Failure::io(format!("cannot write {}", file.display()));
     let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut name = file.file_name().unwrap_or_default().to_owned();
@@ -295,21 +349,26 @@ async fn receive(file: &Path, args: &ClientArgs) -> Result<(), Failure> {
         .make_in(directory, |path| File::options().write(true).create_new(true).open(path))
         .map_err(failed())?;
     // Only once there is a file: the node counts a backup as saved when it has sent it, whatever happens here.
-    let mut snapshot = begin(&client, args).await?;
-    check_space(directory, snapshot.total_bytes()).map_err(failed())?;
-    let bar = progress(snapshot.total_bytes());
-    while let Some(piece) = snapshot.next().await? {
-        partial.as_file_mut().write_all(&piece).map_err(failed())?;
-        bar.inc(piece.len() as u64);
-    }
-    bar.finish_and_clear();
+    let saved = if format == Format::Etcd {
+        convert(args, directory, &name, partial.as_file().try_clone().map_err(failed())?).await?
+    } else {
+        let client = args.client()?;
+        let mut snapshot = begin(&client, args).await?;
+        check_space(directory, snapshot.total_bytes()).map_err(failed())?;
+        let bar = progress(snapshot.total_bytes());
+        while let Some(piece) = snapshot.next().await? {
+            partial.as_file_mut().write_all(&piece).map_err(failed())?;
+            bar.inc(piece.len() as u64);
+        }
+        bar.finish_and_clear();
+        let path = partial.path().to_owned();
+        // On another thread: it may take long, and a signal must end this program meanwhile.
+        joined(spawn_blocking(move || Archive::open(&path).and_then(verify))).await?.map_err(backup_failure)?
+    };
     partial.as_file().sync_all().map_err(failed())?;
-    let path = partial.path().to_owned();
-    // On another thread: it may take long, and a signal must end this program meanwhile.
-    let verified = spawn_blocking(move || Archive::open(&path).and_then(Archive::verify));
-    joined(verified).await?.map_err(backup_failure)?;
     give_name(partial, file)?;
-    File::open(directory).and_then(|directory| directory.sync_all()).map_err(failed())
+    File::open(directory).and_then(|directory| directory.sync_all()).map_err(failed())?;
+    Ok(saved)
 }
 
 /// Begins a backup of the first endpoint that is ready. The state of another member may be old, and nothing in the
@@ -381,11 +440,10 @@ fn progress(total_bytes: u64) -> ProgressBar {
 }
 
 fn inspect(file: &Path, archive: Archive, format: OutputFormat) -> Result<(), Failure> {
-    let description = described(file, &archive);
     let (manifest, bytes) = (archive.manifest().clone(), length(file, &archive));
     archive.verify().map_err(backup_failure)?;
     if format == OutputFormat::Json {
-        return output::json(&description);
+        return output::json(&described(file, &manifest, bytes));
     }
     let content: u64 = manifest.files.iter().map(|file| file.bytes).sum();
     let age = unix_time().saturating_sub(Duration::from_millis(manifest.created_unix_ms));
@@ -409,8 +467,7 @@ fn inspect(file: &Path, archive: Archive, format: OutputFormat) -> Result<(), Fa
 }
 
 /// Describes a file as JSON, to be printed once it is verified.
-fn described(file: &Path, archive: &Archive) -> serde_json::Value {
-    let manifest = archive.manifest();
+fn described(file: &Path, manifest: &ArchiveManifest, bytes: u64) -> serde_json::Value {
     json!({
         // JSON is text; a path need not be.
         "file": file.to_string_lossy(),
@@ -426,7 +483,7 @@ fn described(file: &Path, archive: &Archive) -> serde_json::Value {
         "node_id": manifest.node_id,
         "version": manifest.version,
         "created_unix_ms": manifest.created_unix_ms,
-        "bytes": length(file, archive),
+        "bytes": bytes,
         "verified": true,
     })
 }
@@ -445,7 +502,15 @@ fn make_node(args: RestoreArgs, format: OutputFormat) -> Result<(), Failure> {
             Engine::Segments => LogEngine::Segments,
         },
     };
-    let from_etcd = |source| etcd::restore(source, &node, &members, &args.etcd, args.without_users, format);
+    let hint = match args.members.etcd_flags(&members) {
+        Some(mut flags) => {
+            flags.push(format!("--data-dir={}", node.data_directory.display()));
+            let flags: Vec<_> = flags.iter().map(|flag| quoted(flag)).collect();
+            format!("start it, adding your flags for clients and TLS: d-engine etcd {}", flags.join(" "))
+        }
+        None => format!("start it: {}", start_command(&node, &members)),
+    };
+    let from_etcd = |source| etcd::restore(source, &node, &members, &args.etcd, args.without_users, &hint, format);
     let restored = match (&args.file, &args.from_data_dir) {
         (Some(directory), _) if directory.is_dir() && etcd_member_directory(directory).is_none() => {
             return Err(Failure::Usage(format!(
@@ -504,7 +569,7 @@ fn make_node(args: RestoreArgs, format: OutputFormat) -> Result<(), Failure> {
                 node.node_id,
                 units::keys(keys),
             ))?;
-            output::line(&format!("start it: {}", start_command(&node, &members)))?;
+            output::line(&hint)?;
             // With etcd, every machine restores the backup.
             output::line("do not restore other nodes, as each would form its own cluster: add empty nodes instead")
         }

@@ -24,12 +24,13 @@ pub(super) struct Flag {
     pub(super) treatment: Treatment,
 }
 
-/// Names, separated by spaces. A `?` marks a boolean. `allow-tokens-without-ttl` is d-engine's own, for generated command
-/// lines from which the TTL cannot be removed.
-const FLAGS: [(Treatment, &str); 7] = [
+/// Names, separated by spaces. A `?` marks a boolean. `allow-tokens-without-ttl` is d-engine's own, and cancels a TTL for as
+/// long as the cluster has members whose tokens cannot expire.
+const FLAGS: [(Treatment, &str); 6] = [
     (
         Translated,
-        "name data-dir config-file listen-client-urls listen-client-http-urls advertise-client-urls listen-peer-urls \
+        "force-new-cluster? wal-dir \
+         name data-dir config-file listen-client-urls listen-client-http-urls advertise-client-urls listen-peer-urls \
          initial-advertise-peer-urls initial-cluster initial-cluster-state listen-metrics-urls discovery discovery-srv \
          discovery-endpoints strict-reconfig-check? heartbeat-interval election-timeout snapshot-count \
          snapshot-catchup-entries quota-backend-bytes max-txn-ops max-request-bytes max-concurrent-streams \
@@ -42,7 +43,7 @@ const FLAGS: [(Treatment, &str); 7] = [
     ),
     (
         Ignored,
-        "initial-cluster-token wal-dir max-snapshots max-wals memory-mlock? initial-election-tick-advance? pre-vote? \
+        "initial-cluster-token max-snapshots max-wals memory-mlock? initial-election-tick-advance? pre-vote? \
          backend-bbolt-freelist-type backend-batch-interval backend-batch-limit bootstrap-defrag-threshold-megabytes \
          grpc-keepalive-min-time grpc-keepalive-interval grpc-keepalive-timeout socket-reuse-port? \
          socket-reuse-address? raft-read-timeout raft-write-timeout feature-gates max-learners unsafe-no-fsync? \
@@ -57,13 +58,6 @@ const FLAGS: [(Treatment, &str); 7] = [
          downgrade-check-time enable-lease-checkpoint? enable-lease-checkpoint-persist? \
          txn-mode-write-with-shared-buffer? stop-grpc-service-on-defrag? wait-cluster-ready-timeout proxy-failure-wait \
          proxy-refresh-interval proxy-dial-timeout proxy-write-timeout proxy-read-timeout",
-    ),
-    (
-        Unsupported(
-            "a running member is never turned into a new cluster; stop all members, run `d-engine snapshot restore \
-             --from-data-dir`, and remove this setting",
-        ),
-        "force-new-cluster?",
     ),
     (
         Unsupported(

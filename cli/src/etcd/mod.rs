@@ -9,6 +9,7 @@ mod flags;
 mod sources;
 #[cfg(test)]
 mod tests;
+mod tokens;
 mod translate;
 
 use std::ffi::OsString;
@@ -32,7 +33,8 @@ The binary also runs this command when it is called `etcd`. The settings are tra
 add --check-config to print the result and exit. A flag that has no meaning in d-engine is ignored with a warning. A \
 flag that affects safety or security and cannot be honoured stops the start.
 
-d-engine does not open etcd's data directory: convert it with `d-engine snapshot restore` first.";
+The server converts a data directory that `etcdutl snapshot restore` has written. It rejects one on which etcd has run: \
+restore a snapshot instead.";
 
 #[derive(Debug, Args)]
 pub(crate) struct EtcdArgs {

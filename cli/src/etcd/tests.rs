@@ -98,6 +98,9 @@ fn values_keep_their_meaning_in_etcd() {
             "1000",
         ),
         ("--auth-token=jwt,pub-key=a.pem,ttl=5m --allow-tokens-without-ttl", "access.jwt_key_file", r#""a.pem""#),
+        ("--auth-token=jwt,priv-key=a.pem,sign-method=RS256,ttl=10m", "access.token_ttl_ms", "600000"),
+        ("--auth-token=jwt,ttl=10m --allow-tokens-without-ttl", "access.token_ttl_ms", "0"),
+        ("--auth-token-ttl=60", "access.token_idle_timeout_ms", "60000"),
         ("--quota-backend-bytes=-1", "store.max_bytes", "0"),
         ("ETCD_QUOTA_BACKEND_BYTES=0", "store.max_bytes", "2147483648"),
         ("ETCD_MAX_REQUEST_BYTES=10485760", "etcd.request_bytes_max", "10485760"),
@@ -125,11 +128,10 @@ fn values_keep_their_meaning_in_etcd() {
 #[test]
 fn what_cannot_be_honoured_stops_the_start_and_is_named() {
     for (line, named) in [
-        ("--force-new-cluster", "--force-new-cluster"),
         ("ETCD_CLIENT_CRL_FILE=crl.pem", "ETCD_CLIENT_CRL_FILE"),
         ("--discovery-srv=example.org", "--discovery-srv"),
-        ("--auth-token-ttl=60", "--auth-token-ttl"),
-        ("--auth-token=jwt,pub-key=a.pem,ttl=5m", "--auth-token"),
+        ("--auth-token-ttl=1m", "--auth-token-ttl"),
+        ("--auth-token=jwt,pub-key=a.pem,ttl=300", "--auth-token"),
         ("--bcrypt-cost=12", "--bcrypt-cost"),
         ("--host-whitelist=a.example.org", "--host-whitelist"),
         ("--tls-max-version=TLS1.2", "--tls-max-version"),

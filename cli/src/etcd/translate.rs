@@ -10,7 +10,7 @@ use d_engine_server::config::{
     ConfigError, ETCD_PEER_ADDRESS_DEFAULT, MemberUrl, RaftNodeConfig, Setting, TLS12_CIPHER_SUITES,
 };
 use d_engine_server::limits::{self, HEARTBEAT_MS_MIN, HEARTBEATS_PER_ELECTION_MIN, LEASE_MS_MIN};
-use d_engine_server::storage::has_log;
+use d_engine_server::storage::has_member_data;
 use d_engine_server::tls::peer_port_trusts_client_ca;
 use serde_json::{Value, json};
 
@@ -55,6 +55,9 @@ pub(super) fn translate(settings: &Settings, base: RaftNodeConfig) -> Result<Raf
         }
     }
     let mut config = config.validate().map_err(invalid)?;
+    let mode = config.etcd.mode.get_or_insert_default();
+    mode.force_new_cluster = settings.switched_on("force-new-cluster")?.is_some();
+    mode.wal_directory = settings.get("wal-dir").map(|given| given.value.as_str().into());
     if peer_port_trusts_client_ca(&config) {
         warnings.push(
             "clients and peers have the same CA, so a client certificate that is also a server certificate for its \
@@ -137,7 +140,7 @@ impl<'a> Translation<'a> {
         let name = self.get("name").map_or("default", |name| &name.value);
         let directory = self.get("data-dir").map_or_else(|| format!("{name}.etcd"), |given| given.value.clone());
         // As in etcd, the flags for bootstrapping may be outdated once a member has data.
-        let has_data = has_log(Path::new(&directory));
+        let has_data = has_member_data(Path::new(&directory));
         self.set("name", "cluster.name", name);
         self.set("data-dir", "cluster.db_root_dir", directory);
         self.set("name", "cluster.auto_node_id", true);
@@ -385,14 +388,13 @@ impl<'a> Translation<'a> {
         if let Some(given) = token.filter(|given| !matches!(given.list().next(), Some("simple" | "jwt"))) {
             return Err(given.invalid("simple or jwt"));
         }
-        for given in self.get("auth-token-ttl").into_iter().chain(token.filter(|_| option("ttl").is_some())) {
-            let problem = "d-engine's tokens do not expire, and are valid until the user's password changes";
-            if self.settings.switched_on("allow-tokens-without-ttl")?.is_none() {
-                return Err(given.error(format!("{problem}; remove the TTL, or add --allow-tokens-without-ttl")));
+        if let Some((given, key, time)) = super::tokens::lifetime(self.settings)? {
+            match self.settings.switched_on("allow-tokens-without-ttl")? {
+                Some(off) => self.warnings.push(format!("{}: the TTL has no effect with {}", given.origin, off.origin)),
+                None => self.set(given.flag.name, key, milliseconds(time)),
             }
-            self.warnings.push(format!("{}: the TTL has no effect: {problem}", given.origin));
         }
-        match (option("pub-key"), token) {
+        match (option("pub-key"), token.filter(|_| option("ttl").is_none())) {
             (Some(file), _) => self.set("auth-token", "access.jwt_key_file", file),
             (None, Some(given)) => self.ignored.push(given.origin.clone()),
             (None, None) => {}

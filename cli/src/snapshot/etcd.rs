@@ -9,14 +9,15 @@ use clap::{Args, value_parser};
 use d_engine_cli_common::units::{self, format_size};
 use d_engine_common::text;
 use d_engine_server::backup::{Archive, BackupError, NewNode};
+use d_engine_server::clock::unix_time;
 use d_engine_server::migration::{
     Checksum, EtcdData, MigrationError, Pass, RestoreOptions, SIGNATURE_BYTES, etcd_member_directory, is_etcd_snapshot,
 };
 use indicatif::{ProgressBar, ProgressStyle};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::members::Members;
-use super::{backup_failure, is_standard, start_command};
+use super::{backup_failure, described, is_standard};
 use crate::args::{OutputFormat, path, trimmed};
 use crate::failure::Failure;
 use crate::{output, table};
@@ -157,7 +158,7 @@ pub(super) fn inspect(source: Source, args: &ReadArgs, format: OutputFormat) -> 
     let (data, unapplied) = source.read(args, &mut Progress::new())?;
     let summary = data.summary();
     if format == OutputFormat::Json {
-        return output::json(&json!({
+        let mut description = json!({
             "file": path.to_string_lossy(),
             "format": "etcd",
             "version": summary.version,
@@ -174,18 +175,31 @@ pub(super) fn inspect(source: Source, args: &ReadArgs, format: OutputFormat) -> 
             "writes_only_in_wal": unapplied,
             "bytes": summary.bytes,
             "verified": summary.checksum == Checksum::Verified,
-        }));
+        });
+        if let Some(Value::Object(mut backup)) = data.manifest().map(|it| described(&path, it, summary.bytes)) {
+            // The file itself says more about these than its manifest.
+            backup.retain(|field, _| {
+                !["keys", "leases", "revision", "compacted_revision", "verified"].contains(&&**field)
+            });
+            backup.into_iter().for_each(|(field, value)| description[field] = value);
+        }
+        return output::json(&description);
     }
     let checksum = match summary.checksum {
         Checksum::Verified => "verified",
         Checksum::Skipped => "not verified",
         Checksum::Missing => "none",
     };
+    let origin = match (data.manifest(), &summary.version) {
+        (Some(manifest), _) => format!("node {}, d-engine {}, in etcd's format", manifest.node_id, manifest.version),
+        (None, Some(version)) => format!("etcd {version}"),
+        (None, None) => "etcd".to_owned(),
+    };
     let mut rows = vec![
-        ("saved from", summary.version.as_ref().map_or_else(|| "etcd".to_owned(), |version| format!("etcd {version}"))),
+        ("saved from", origin),
         ("revision", summary.revision.to_string()),
         ("oldest revision", summary.compacted.to_string()),
-        ("log entry", summary.index.to_string()),
+        ("log entry", data.manifest().map_or(summary.index, |manifest| manifest.index).to_string()),
         ("keys", summary.keys.to_string()),
         ("changes in the history", summary.changes.to_string()),
         ("leases", summary.leases.to_string()),
@@ -195,6 +209,10 @@ pub(super) fn inspect(source: Source, args: &ReadArgs, format: OutputFormat) -> 
         ("size", format_size(summary.bytes)),
         ("checksum", checksum.to_owned()),
     ];
+    if let Some(manifest) = data.manifest() {
+        let age = unix_time().saturating_sub(Duration::from_millis(manifest.created_unix_ms));
+        rows.extend([("cluster", format!("{:016x}", manifest.cluster_id)), ("age", units::format_age(age))]);
+    }
     rows.extend(unapplied.map(|writes| ("writes only in the WAL", writes.to_string())));
     rows.extend(summary.corruption_alarm.then(|| ("alarm", "CORRUPT".to_owned())));
     table::print(["FIELD", "VALUE"], rows.into_iter().map(|(what, value)| [what.to_owned(), value]))
@@ -206,6 +224,7 @@ pub(super) fn restore(
     members: &Members,
     args: &EtcdArgs,
     without_users: bool,
+    start_hint: &str,
     format: OutputFormat,
 ) -> Result<(), Failure> {
     let token = args.initial_cluster_token.as_deref().map(text::trim).unwrap_or_default();
@@ -273,7 +292,7 @@ pub(super) fn restore(
         }));
     }
     output::line(&format!(
-        "created {}: node {} of the new cluster {cluster_id}, with {} of etcd's revision {}; revisions continue from {}",
+        "created {}: node {} of the new cluster {cluster_id}, with {} of revision {}; revisions continue from {}",
         text::path(&node.data_directory),
         members.own,
         units::keys(summary.keys),
@@ -282,7 +301,7 @@ pub(super) fn restore(
     ))?;
     let auth = if summary.auth_enabled && !without_users { "enabled" } else { "disabled" };
     output::line(&format!("leases: {}, users: {users}, roles: {roles}; authentication is {auth}", summary.leases))?;
-    output::line(&format!("start it with `d-engine etcd` and etcd's flags, or: {}", start_command(node, members)))?;
+    output::line(start_hint)?;
     output::line(match members.addresses.len() {
         1 => "to restore a cluster of several members, list them all in --initial-cluster",
         _ => {

@@ -52,6 +52,21 @@ impl Members {
 }
 
 impl MemberArgs {
+    /// The flags of etcd that start the member, if it was described with those of `etcdutl`.
+    pub(super) fn etcd_flags(&self, members: &Members) -> Option<Vec<String>> {
+        let urls = self.initial_advertise_peer_urls.as_ref().or(self.initial_cluster.as_ref());
+        let scheme =
+            if urls.is_some_and(|urls| urls.to_ascii_lowercase().contains("https:")) { "https" } else { "http" };
+        let (name, url) = (self.name.as_ref()?, format!("{scheme}://{}", members.own_address()));
+        let list = self.initial_cluster.clone().unwrap_or_else(|| format!("{name}={url}"));
+        Some(vec![
+            format!("--name={name}"),
+            format!("--initial-cluster={list}"),
+            format!("--initial-advertise-peer-urls={url}"),
+            format!("--listen-peer-urls={url}"),
+        ])
+    }
+
     pub(super) fn resolve(&self) -> Result<Members, Failure> {
         let advertised = self.initial_advertise_peer_urls.as_deref().and_then(|urls| text::list(urls).min());
         let advertised = advertised.map(address_of);

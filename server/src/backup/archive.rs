@@ -215,7 +215,7 @@ impl Archive {
     ///
     /// # Errors
     /// [`BackupError`].
-    pub(super) fn unpack(self, directory: &Path) -> Result<(), BackupError> {
+    pub(crate) fn unpack(self, directory: &Path) -> Result<(), BackupError> {
         let names: Vec<_> = self.manifest.files.iter().map(|file| directory.join(&file.name)).collect();
         self.read(|name| Ok(Box::new(BufWriter::new(File::create_new(directory.join(name))?))))?;
         for path in &names {

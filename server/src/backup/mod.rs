@@ -23,8 +23,8 @@ pub(crate) use archive::padding;
 pub use archive::{Archive, FORMAT_VERSION};
 pub use restore::{NewNode, Restored, force_recover, forget_users, recover, restore, restore_archive};
 pub(crate) use restore::{create_node, refuse_unfinished};
-pub(crate) use save::remove_left;
 pub use save::{Backup, Origin};
+pub(crate) use save::{Format, Output, remove_left};
 pub use survivor::Survivor;
 
 use crate::consensus::ReplayError;

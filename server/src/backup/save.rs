@@ -14,8 +14,20 @@ use crate::state_machine::StoreTime;
 use crate::state_machine::kv::KvStateMachine;
 use crate::storage::disk_space;
 use crate::storage::space::{HistoryUsage, Space};
-use crate::storage::versions::verify_copy;
+use crate::storage::versions::{OrderedCheckpoint, verify_copy};
 use crate::storage::{StorageError, file_checksum};
+
+/// Writes a backup in one file format. Blocks.
+pub(crate) type Format = fn(&Backup, &mut dyn Output) -> Result<(), BackupError>;
+
+/// Receives a backup.
+pub(crate) trait Output: Write {
+    /// Takes the size of the file, before its first byte.
+    fn announce(&mut self, bytes: u64);
+
+    /// Fails if the backup is no longer wanted.
+    fn check_open(&self) -> io::Result<()>;
+}
 
 /// Where a backup comes from.
 #[derive(Clone, Copy, Debug)]
@@ -69,6 +81,21 @@ impl Backup {
             files,
         };
         Ok(backup)
+    }
+
+    pub(crate) fn manifest(&self) -> &v1::ArchiveManifest {
+        &self.manifest
+    }
+
+    /// Opens the copy, to write it in another format. Blocks.
+    pub(crate) fn open_ordered(&self) -> Result<OrderedCheckpoint, BackupError> {
+        Ok(OrderedCheckpoint::open(&self.directory, &self.source)?)
+    }
+
+    /// d-engine's own [`Format`].
+    pub(crate) fn write_archive(&self, mut out: &mut dyn Output) -> Result<(), BackupError> {
+        out.announce(self.archive_bytes());
+        self.write(&mut out)
     }
 
     /// Bytes of the archive.

@@ -1,6 +1,7 @@
 //! Settings that etcd's clients and tools see: the member's name and URLs, and the limits of etcd's API.
 
 use std::fmt;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use super::address::Address;
@@ -39,6 +40,23 @@ pub struct EtcdConfig {
     pub progress_interval: Duration,
     /// For this long after its start, a member of a cluster with several voters rejects `MemberAdd` and `MemberRemove`.
     pub member_change_delay: Duration,
+    /// `access.token_ttl_ms`: a token expires this long after its login. Zero: never.
+    pub token_ttl: Duration,
+    /// `access.token_idle_timeout_ms`: a token expires on a member that has not seen it for this long. Zero: never.
+    pub token_idle_timeout: Duration,
+    /// Set by `d-engine etcd`, and by no key.
+    pub mode: Option<EtcdMode>,
+}
+
+/// A node in etcd mode sends etcd's clients snapshots in etcd's format, and converts a data directory that `etcdutl
+/// snapshot restore` has written. It needs `cluster.auto_node_id`, and the built-in log and store.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct EtcdMode {
+    /// Whether the node becomes the only member of a new cluster with its data, unless its previous start had this too.
+    pub force_new_cluster: bool,
+    /// Where `etcdutl` has written the WAL, if not into the data directory.
+    pub wal_directory: Option<PathBuf>,
 }
 
 impl Default for EtcdConfig {
@@ -48,6 +66,9 @@ impl Default for EtcdConfig {
             txn_operations_max: limits::ETCD_TXN_OPERATIONS_DEFAULT,
             progress_interval: limits::ETCD_PROGRESS_INTERVAL_DEFAULT,
             member_change_delay: Duration::ZERO,
+            token_ttl: Duration::ZERO,
+            token_idle_timeout: Duration::ZERO,
+            mode: None,
         }
     }
 }

@@ -98,6 +98,8 @@ keys! {
     "tls.tls12_cipher_suites" => tls_policy.tls12_cipher_suites;
     "access.audit_file" => access.audit_file;
     "access.audit" => access.audit_scope;
+    "access.token_ttl_ms" => etcd.token_ttl;
+    "access.token_idle_timeout_ms" => etcd.token_idle_timeout;
     "access.jwt_key_file" => access.jwt_key_file;
     "access.jwt_user_claim" => access.jwt_user_claim;
     "access.jwt_audience" => jwt.audience;

@@ -39,7 +39,7 @@ use serde::{Deserialize, Serialize};
 
 pub use error::ConfigError;
 pub(crate) use etcd::Profile;
-pub use etcd::{ETCD_PEER_ADDRESS_DEFAULT, EtcdConfig, MemberConfig, MemberUrl};
+pub use etcd::{ETCD_PEER_ADDRESS_DEFAULT, EtcdConfig, EtcdMode, MemberConfig, MemberUrl};
 pub use in_force::Setting;
 pub use ports::{ClientIdentity, ExtraAddresses, PeerConfig, TLS12_CIPHER_SUITES, TlsPolicy};
 pub use source::Place;

@@ -111,12 +111,16 @@ pub struct EngineConfig {
 }
 
 /// Settings beyond [`EngineConfig`], whose fields applications may list.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Tuning {
     /// `etcd.request_bytes_max`
     pub(crate) request_bytes_max: usize,
     /// `raft.state_machine.history.retained_revisions`
     pub(crate) retained_revisions: u64,
+    /// `access.token_ttl_ms`
+    pub(crate) token_ttl: Duration,
+    /// `access.token_idle_timeout_ms`
+    pub(crate) token_idle_timeout: Duration,
 }
 
 /// A running node, as its services and embedded clients use it. Clones share it.
@@ -179,7 +183,7 @@ impl Engine {
     /// Connects a consensus node with its state machine. Must be called within a tokio runtime.
     #[must_use]
     pub fn new(consensus: Consensus, kv: Arc<KvStateMachine>, config: EngineConfig, metrics: Arc<Metrics>) -> Self {
-        let tuning = Tuning { request_bytes_max: crate::limits::REQUEST_BYTES_MAX, retained_revisions: 0 };
+        let tuning = Tuning { request_bytes_max: crate::limits::REQUEST_BYTES_MAX, ..Tuning::default() };
         Self::tuned(consensus, kv, config, tuning, metrics)
     }
 
@@ -248,7 +252,7 @@ impl Engine {
                 revision_times,
                 checks,
                 backups,
-                logins: Logins::new(),
+                logins: Logins::new(&tuning),
                 rehearsal_logged: AtomicU64::new(0),
                 audit: OnceLock::new(),
                 issuer: OnceLock::new(),

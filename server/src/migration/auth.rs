@@ -5,7 +5,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use d_engine_proto::etcd::{self, permission::Type};
-use d_engine_proto::v1::{self, AccessMode, access_change::Change};
+use d_engine_proto::v1::{self, AccessMode, access_change::Change, stored_access::Record};
 use prost::Message;
 use ring::{digest, hmac};
 
@@ -71,6 +71,61 @@ impl Auth {
             Ok(())
         })?;
         Ok(Self { is_enabled, users, roles })
+    }
+
+    /// Converts the store's records, and also returns the auth revision. No user gets a password: the store has only a
+    /// hash of the bcrypt hash that etcd needs.
+    pub(super) fn from_records<'a>(
+        records: impl Iterator<Item = &'a Vec<u8>>,
+    ) -> Result<(Self, u64), prost::DecodeError> {
+        let (mut auth, mut revision) = (Self { is_enabled: false, users: Vec::new(), roles: BTreeMap::new() }, 1);
+        for record in records {
+            match v1::StoredAccess::decode(&record[..])?.record {
+                Some(Record::Switch(switch)) => {
+                    (auth.is_enabled, revision) = (switch.mode() == AccessMode::On, switch.access_revision);
+                }
+                Some(Record::User(v1::StoredUser { name, roles, passwords, .. })) => {
+                    let options = Some(etcd::UserAddOptions { no_password: passwords.is_empty() });
+                    auth.users.push(User { name, password: Bytes::new(), roles, options });
+                }
+                Some(Record::Role(v1::RoleAccess { name, grants })) => {
+                    // To etcd, the empty key is greater than all others.
+                    let permissions = grants.into_iter().map(permission).map(|permission| etcd::Permission {
+                        key: permission.key.max(Bytes::from_static(&[0])),
+                        ..permission
+                    });
+                    auth.roles.insert(name.clone(), Role { name, permissions: permissions.collect() });
+                }
+                None => {}
+            }
+        }
+        Ok((auth, revision))
+    }
+
+    /// What [`read`](Self::read) reads.
+    pub(super) fn buckets(&self, revision: u64) -> Vec<(&'static str, BTreeMap<&str, Vec<u8>>)> {
+        let (enabled, revision) = (vec![u8::from(self.is_enabled)], revision.to_be_bytes().to_vec());
+        vec![
+            ("auth", [("authEnabled", enabled), ("authRevision", revision)].into()),
+            ("authRoles", self.roles.values().map(|role| (role.name.as_str(), role.encode_to_vec())).collect()),
+            ("authUsers", self.users.iter().map(|user| (user.name.as_str(), user.encode_to_vec())).collect()),
+        ]
+    }
+
+    /// What [`from_records`](Self::from_records) has left out.
+    pub(super) fn export_warning(&self) -> Option<String> {
+        let has_password = |user: &&User| user.options.as_ref().is_some_and(|options| !options.no_password);
+        let users = self.users.iter().filter(has_password).count();
+        let how = match self.is_enabled {
+            true => "; authentication is enabled, so that needs a client certificate with the common name root",
+            false => "",
+        };
+        (users > 0).then(|| {
+            format!(
+                "etcd cannot verify d-engine's password hashes: if you restore this file into etcd, set the passwords \
+                 again there ({users} in all){how}"
+            )
+        })
     }
 
     pub(super) fn users(&self) -> u64 {
@@ -163,4 +218,20 @@ impl Role {
         let ranges = ranges.into_iter();
         ranges.map(|((start, end), (read, write))| v1::Grant { range: Some(v1::KeyRange { start, end }), read, write })
     }
+}
+
+/// A grant as etcd has it.
+pub(crate) fn permission(grant: v1::Grant) -> etcd::Permission {
+    let perm_type = match (grant.read, grant.write) {
+        (true, true) => Type::Readwrite,
+        (false, true) => Type::Write,
+        _ => Type::Read,
+    };
+    let v1::KeyRange { start: key, end } = grant.range.unwrap_or_default();
+    let range_end = match &end[..] {
+        _ if end.strip_suffix(&[0]) == Some(&key[..]) => Bytes::new(),
+        [] => Bytes::from_static(&[0]),
+        _ => end,
+    };
+    etcd::Permission { perm_type: perm_type.into(), key, range_end }
 }

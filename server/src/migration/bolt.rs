@@ -13,6 +13,8 @@
 //!
 //! The crates that read this format either map the file and trust its offsets, or load all of it into memory.
 
+pub(super) mod writer;
+
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! Migration from etcd's files: reads a snapshot or a stopped member's data directory, and writes the data directory
-//! of a node. It needs no etcd and no network, and never modifies its input.
+//! Migration from and to etcd's files: turns a snapshot or a stopped member's data directory into the data directory of
+//! a node, and a backup into a snapshot. It needs no etcd and no network, and never modifies its input.
 //!
 //! ```text
 //! bolt      the format of the file
@@ -7,23 +7,35 @@
 //! auth      users and roles
 //! wal       the writes that the file lacks
 //! large     values above the default limits
+//! extension what d-engine adds to the files that it writes
 //! restore   the new node
+//! etcdutl   a data directory that etcd's tool has restored
+//! export    a snapshot for etcd
 //! ```
 
 mod auth;
 mod bolt;
+mod etcdutl;
+mod export;
+mod extension;
 mod large;
 mod restore;
 mod source;
+#[cfg(test)]
+mod tests;
 mod wal;
 
 use std::path::{Path, PathBuf};
 
 use d_engine_common::text;
 
+pub(crate) use auth::permission;
 pub use bolt::{SIGNATURE_BYTES, is_etcd_snapshot};
+pub(crate) use etcdutl::EtcdutlRestore;
+pub(crate) use export::write_etcd_database;
+pub use export::{Converted, convert_to_etcd};
 pub use restore::{Migrated, RestoreOptions};
-pub use source::{Checksum, EtcdData, Summary, etcd_member_directory};
+pub use source::{Checksum, EtcdData, Summary, backup_manifest, etcd_member_directory};
 
 use crate::backup::BackupError;
 use crate::storage::StorageError;

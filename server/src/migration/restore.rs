@@ -4,21 +4,25 @@
 //! incarnations without talking to each other, so these are derived from the data and the options. Members that were
 //! restored from different data therefore belong to different clusters, and reject each other. For members that
 //! were restored from the same data at different times, see `consensus::election::restored`.
+//!
+//! A file that d-engine has written is a backup. Restored as a single member, it begins a restore epoch as any backup does.
+//! That depends on the clock, so several members follow etcd's rule instead: the operator bumps the revision.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use bytes::Buf;
-use d_engine_proto::{Epoch, LeaseId, NodeId, Revision, limits};
+use d_engine_proto::{Epoch, LeaseId, NodeId, Revision, SessionId, limits};
 use ring::rand::SystemRandom;
 use ring::{digest, hmac};
 
 use super::large::LargeValues;
-use super::source::{EtcdData, Event, check_key, for_each_event};
+use super::source::{EtcdData, Event, Lease, check_key, for_each_event};
 use super::{MigrationError, Pass, Progress};
 use crate::backup::{create_node, io_error};
+use crate::clock::unix_time;
 use crate::consensus::{Member, begin_cluster};
-use crate::state_machine::kv::{Importer, REVISION_GAP};
+use crate::state_machine::kv::{Importer, KvStateMachine, REVISION_GAP, epoch_of_bump};
 use crate::storage::StorageOperation;
 use crate::storage::log_engine::LogEngine;
 use crate::storage::versions::{KeyVersion, VersionNumbers};
@@ -50,6 +54,8 @@ pub struct RestoreOptions {
     pub without_users: bool,
     /// The engine of the node's log.
     pub log_engine: LogEngine,
+    /// Whether `etcdutl` has already settled the revision.
+    pub(super) is_from_etcdutl: bool,
 }
 
 impl RestoreOptions {
@@ -65,6 +71,7 @@ impl RestoreOptions {
             revision_bump: 0,
             without_users: false,
             log_engine: LogEngine::Segments,
+            is_from_etcdutl: false,
         }
     }
 }
@@ -79,7 +86,7 @@ pub struct Migrated {
     pub revision: Revision,
     /// Its oldest revision that can be read.
     pub compacted: Revision,
-    /// Its restore epoch: 1 if the revision was bumped, because the end of etcd's history may then be lost.
+    /// Its restore epoch: not 0 if the revision was bumped, because the end of etcd's history may then be lost.
     pub epoch: Epoch,
     /// What the operator should know, as whole sentences.
     pub warnings: Vec<String>,
@@ -135,15 +142,31 @@ impl EtcdData {
                 Ok(importer.delete(&key, revision)?)
             }
         })?;
-        let (compacted, epoch) =
-            if options.revision_bump == 0 { (self.summary.compacted, Epoch(0)) } else { (revision, Epoch(1)) };
+        let backup = self.extension.as_ref();
+        let is_bumped = options.revision_bump > 0 || self.is_bumped;
+        let begins_epoch = backup.is_some() && options.members.len() == 1 && !is_bumped && !options.is_from_etcdutl;
+        let epoch = Epoch(backup.map_or(0, |backup| backup.manifest.epoch));
+        let (compacted, epoch) = match is_bumped {
+            true => (revision, epoch_of_bump(revision).max(Epoch(epoch.get().saturating_add(1)))),
+            false => (self.summary.compacted, epoch),
+        };
         importer.end_history(revision, compacted, epoch)?;
-        let ttl_ms = |seconds: i64| seconds.max(TTL_SECONDS_MIN).unsigned_abs().saturating_mul(1000);
-        let leases = self.leases.iter().map(|(id, ttl)| (lease_id(*id), ttl_ms(*ttl).min(limits::LEASE_TTL_MS_MAX)));
-        importer.add_leases(leases, last_lease);
+        if let Some(backup) = backup {
+            // Clients may still use IDs that were assigned after the backup. A new epoch skips those itself.
+            let skip = |last: u64| if begins_epoch { last } else { after_gap(last) };
+            let leases = self.leases.values().map(|lease| (lease_id(lease.id), lease.ttl_ms, lease.of_one_key));
+            importer.add_leases(leases, LeaseId(skip(backup.last_lease)));
+            importer.continue_backup(&backup.access, SessionId(skip(backup.last_session)), backup.feature_level)?;
+        } else {
+            let ttl_ms = |seconds: i64| {
+                seconds.max(TTL_SECONDS_MIN).unsigned_abs().saturating_mul(1000).min(limits::LEASE_TTL_MS_MAX)
+            };
+            let leases = self.leases.values().map(|lease| (lease_id(lease.id), ttl_ms(lease.ttl), false));
+            importer.add_leases(leases, last_lease);
+        }
 
         let seed = self.seed(importer.hash(), options)?;
-        if !options.without_users {
+        if backup.is_none() && !options.without_users {
             let remedy = "change that in etcd and take a new snapshot, or pass --without-users";
             let replayed = self.auth.replay(&seed, |change| importer.change_access(change));
             replayed.map_err(|what| self.unsupported(what, remedy))?;
@@ -160,21 +183,35 @@ impl EtcdData {
             (*id, member)
         });
         let beginning = begin_cluster(derive("cluster ID"), options.node_id, members.collect(), None);
-        importer.finish(beginning.position, beginning.membership)?;
-        let mut warnings = self.warnings(options, renamed.len());
-        warnings.extend(large.warning());
-        Ok((beginning.operations, Migrated { cluster_id: beginning.cluster_id, revision, compacted, epoch, warnings }))
+        importer.finish(beginning.position, beginning.membership.clone())?;
+        let warnings = self.warnings(options, renamed.len());
+        let mut migrated = Migrated { cluster_id: beginning.cluster_id, revision, compacted, epoch, warnings };
+        if backup.is_some() && options.without_users {
+            KvStateMachine::open(state)?.forget_users()?;
+        }
+        if begins_epoch {
+            let begun =
+                KvStateMachine::open(state)?.begin_epoch_at(unix_time(), beginning.position, beginning.membership)?;
+            (migrated.revision, migrated.compacted, migrated.epoch) = (begun.revision, begun.compacted, begun.epoch);
+        } else if backup.is_some() && !is_bumped {
+            migrated.warnings.push(
+                "if the cluster took writes after this backup, their revisions and fencing tokens will be issued again: \
+                 in that case, restore with --bump-revision and --mark-compacted"
+                    .to_owned(),
+            );
+        }
+        Ok((beginning.operations, migrated))
     }
 
     /// New IDs for the leases whose IDs are negative, and the ID after which the cluster assigns its own.
     fn lease_ids(&self) -> (BTreeMap<i64, LeaseId>, LeaseId) {
         let free = (1..).filter(|id| !self.leases.contains_key(id)).map(|id: i64| LeaseId(id.unsigned_abs()));
-        let renamed: BTreeMap<i64, LeaseId> = self.leases.range(..0).map(|(id, _)| *id).zip(free).collect();
+        let negative = self.leases.range(..0).filter(|_| self.extension.is_none());
+        let renamed: BTreeMap<i64, LeaseId> = negative.map(|(id, _)| *id).zip(free).collect();
         let kept = self.leases.range(1..).map(|(id, _)| id.unsigned_abs());
         let greatest = kept.chain(renamed.values().map(|id| id.get())).max().unwrap_or(0);
         // A client may still renew a later lease of etcd, and must not keep alive a new lease with the same ID.
-        let has_room = greatest < i64::MAX.unsigned_abs() - 2 * REVISION_GAP;
-        (renamed, LeaseId(if greatest > 0 && has_room { greatest + REVISION_GAP } else { greatest }))
+        (renamed, LeaseId(if greatest > 0 { after_gap(greatest) } else { 0 }))
     }
 
     /// The key from which everything is derived that would otherwise be random.
@@ -207,7 +244,7 @@ impl EtcdData {
             ));
         }
         let is_too_long =
-            |seconds: &&i64| u64::try_from(**seconds).is_ok_and(|ttl| ttl > limits::LEASE_TTL_MS_MAX / 1000);
+            |lease: &&Lease| u64::try_from(lease.ttl).is_ok_and(|ttl| ttl > limits::LEASE_TTL_MS_MAX / 1000);
         if let shortened @ 1.. = self.leases.values().filter(is_too_long).count() {
             warnings.push(format!("leases with a TTL above one year now have a TTL of one year ({shortened} in all)"));
         }
@@ -219,8 +256,8 @@ impl EtcdData {
         if has_passwords && options.members.len() > 1 && options.cluster_token.len() < SECRET_BYTES_MIN {
             warnings.push(format!(
                 "anyone who has etcd's data can compute a user's login token until that user's password is set again: \
-                 to prevent that, restore all members with the same secret --initial-cluster-token of at least \
-                 {SECRET_BYTES_MIN} random characters"
+                 to prevent that, restore all members with `d-engine snapshot restore` and the same secret \
+                 --initial-cluster-token of at least {SECRET_BYTES_MIN} random characters"
             ));
         }
         warnings
@@ -229,4 +266,9 @@ impl EtcdData {
     fn unsupported(&self, what: String, remedy: &'static str) -> MigrationError {
         MigrationError::Unsupported { path: self.bolt.path().to_owned(), what, remedy }
     }
+}
+
+/// An ID far beyond `last`, if that leaves room among etcd's signed IDs.
+fn after_gap(last: u64) -> u64 {
+    if last < i64::MAX.unsigned_abs() - 2 * REVISION_GAP { last + REVISION_GAP } else { last }
 }

@@ -16,7 +16,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use bytes::{Buf, Bytes};
-use d_engine_proto::{Revision, etcd, limits};
+use d_engine_proto::{Revision, etcd, limits, v1};
 use prost::Message;
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use rustix::fs::{FlockOperation, flock};
@@ -24,6 +24,7 @@ use rustix::io::Errno;
 
 use super::auth::Auth;
 use super::bolt::Bolt;
+use super::extension::Extension;
 use super::{MigrationError, Pass, Progress, wal};
 use crate::backup::io_error;
 use crate::storage::layout::{STATE_DIRECTORY, etcd_marker};
@@ -41,13 +42,24 @@ pub fn etcd_member_directory(path: &Path) -> Option<PathBuf> {
     etcd_marker::etcd_data(path).filter(|_| !path.join(STATE_DIRECTORY).exists())
 }
 
+/// The description of a snapshot that d-engine has written in etcd's format; `None` for any other file, or one that
+/// cannot be read. Verifies nothing. Blocks.
+#[must_use]
+pub fn backup_manifest(path: &Path) -> Option<v1::ArchiveManifest> {
+    let bolt = Bolt::open(File::open(path).ok()?, path, path.metadata().ok()?.len()).ok()?;
+    Some(Extension::read(&bolt).ok()??.manifest)
+}
+
 /// An etcd database whose keys, leases, users and roles have all been read and found well-formed.
 #[derive(Debug)]
 pub struct EtcdData {
     pub(super) bolt: Bolt,
     pub(super) summary: Summary,
-    /// The TTL of each lease in seconds.
-    pub(super) leases: BTreeMap<i64, i64>,
+    pub(super) leases: BTreeMap<i64, Lease>,
+    /// If d-engine has written the file, and no etcd has changed it.
+    pub(super) extension: Option<Extension>,
+    /// Whether `etcdutl` has bumped the revision, and no etcd has run since.
+    pub(super) is_bumped: bool,
     pub(super) auth: Auth,
     /// The current keys whose lease does not exist, with their revisions. In etcd, they never expire.
     pub(super) orphans: HashMap<Box<[u8]>, i64>,
@@ -99,11 +111,17 @@ pub enum Checksum {
 
 /// `leasepb.Lease`
 #[derive(Message)]
-struct Lease {
+pub(super) struct Lease {
     #[prost(int64, tag = "1")]
-    id: i64,
+    pub(super) id: i64,
+    /// In seconds.
     #[prost(int64, tag = "2")]
-    ttl: i64,
+    pub(super) ttl: i64,
+    /// This field and the next are d-engine's, and count only with an [`Extension`].
+    #[prost(uint64, tag = "1001")]
+    pub(super) ttl_ms: u64,
+    #[prost(bool, tag = "1002")]
+    pub(super) of_one_key: bool,
 }
 
 /// One entry of the history.
@@ -139,7 +157,8 @@ impl EtcdData {
         let version = version(&bolt)?;
         let (leases, auth) = (leases(&bolt)?, Auth::read(&bolt)?);
         // etcd finishes an interrupted compaction when it starts.
-        let compacted = Revision(number(&bolt, "scheduledCompactRev")?.max(number(&bolt, "finishedCompactRev")?));
+        let finished = Revision(number(&bolt, "finishedCompactRev")?);
+        let compacted = Revision(number(&bolt, "scheduledCompactRev")?).max(finished);
         let mut summary = Summary {
             version,
             // An empty etcd has revision 1, and a compaction may have removed the last changes.
@@ -156,8 +175,9 @@ impl EtcdData {
             ..Summary::default()
         };
         let mut current: HashMap<Box<[u8]>, Option<i64>> = HashMap::new();
+        let mut last = Revision(0);
         for_each_event(&bolt, Pass::Validation, progress, |revision, event| {
-            summary.revision = summary.revision.max(revision);
+            last = revision;
             summary.changes += 1;
             match event {
                 Event::Put(kv) => {
@@ -170,7 +190,21 @@ impl EtcdData {
         })?;
         summary.keys = current.len() as u64;
         let orphans = current.into_iter().filter_map(|(key, revision)| Some((key, revision?))).collect();
-        Ok(Self { bolt, summary, leases, auth, orphans })
+        let extension = match Extension::read(&bolt)? {
+            Some(extension) if extension.describes(&bolt, summary.changes, last)? => Some(extension),
+            _ => None,
+        };
+        summary.revision = summary.revision.max(last);
+        if let Some(Extension { manifest, .. }) = &extension {
+            summary.revision = summary.revision.max(Revision(manifest.revision));
+        }
+        Ok(Self { bolt, summary, leases, extension, is_bumped: compacted > finished.max(last), auth, orphans })
+    }
+
+    /// The description of the backup, if d-engine has written the file and no etcd has run on it.
+    #[must_use]
+    pub fn manifest(&self) -> Option<&v1::ArchiveManifest> {
+        self.extension.as_ref().map(|extension| &extension.manifest)
     }
 
     /// What the database contains.
@@ -281,12 +315,12 @@ fn version(bolt: &Bolt) -> Result<Option<String>, MigrationError> {
     Ok(Some(format!("{major}.{minor}")))
 }
 
-fn leases(bolt: &Bolt) -> Result<BTreeMap<i64, i64>, MigrationError> {
+fn leases(bolt: &Bolt) -> Result<BTreeMap<i64, Lease>, MigrationError> {
     let mut leases = BTreeMap::new();
     bolt.for_each("lease", |key, value, _| {
         let lease = Lease::decode(value).ok().filter(|lease| lease.id != 0 && key[..] == lease.id.to_be_bytes());
         let lease = lease.ok_or_else(|| bolt.corrupt("a lease is invalid"))?;
-        leases.insert(lease.id, lease.ttl);
+        leases.insert(lease.id, lease);
         Ok(())
     })?;
     Ok(leases)

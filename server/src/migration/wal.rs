@@ -34,9 +34,9 @@ use prost::encoding::decode_varint;
 use super::MigrationError;
 use crate::backup::io_error;
 
-const ENTRY_RECORD: i64 = 2;
+pub(super) const ENTRY_RECORD: i64 = 2;
 const CHECKSUM_RECORD: i64 = 4;
-const SNAPSHOT_RECORD: i64 = 5;
+pub(super) const SNAPSHOT_RECORD: i64 = 5;
 const NORMAL_ENTRY: i32 = 0;
 /// etcd advises against requests above 10 MiB.
 const RECORD_BYTES_MAX: u64 = 128 << 20;
@@ -44,32 +44,32 @@ const SECTOR_BYTES: usize = 512;
 
 /// `walpb.Record`
 #[derive(Message)]
-struct Record {
+pub(super) struct Record {
     #[prost(int64, tag = "1")]
-    kind: i64,
+    pub(super) kind: i64,
     /// Of the data of all records up to this one.
     #[prost(uint32, tag = "2")]
     checksum: u32,
     #[prost(bytes = "bytes", tag = "3")]
-    data: Bytes,
+    pub(super) data: Bytes,
 }
 
 /// `walpb.Snapshot`
 #[derive(Message)]
-struct Snapshot {
+pub(super) struct Snapshot {
     #[prost(uint64, tag = "1")]
-    index: u64,
+    pub(super) index: u64,
 }
 
 /// `raftpb.Entry`
 #[derive(Message)]
-struct Entry {
+pub(super) struct Entry {
     #[prost(int32, tag = "1")]
-    kind: i32,
+    pub(super) kind: i32,
     #[prost(uint64, tag = "3")]
     index: u64,
     #[prost(bytes = "bytes", tag = "4")]
-    data: Bytes,
+    pub(super) data: Bytes,
 }
 
 /// The variants of `etcdserverpb.InternalRaftRequest` that change keys, leases, users or roles.
@@ -195,7 +195,7 @@ fn may_write(txn: &etcd::TxnRequest) -> bool {
 }
 
 /// The files that can hold entries after `applied`, oldest first, each with the index at which it begins.
-fn files_from(directory: &Path, applied: u64) -> Result<Vec<(u64, PathBuf)>, MigrationError> {
+pub(super) fn files_from(directory: &Path, applied: u64) -> Result<Vec<(u64, PathBuf)>, MigrationError> {
     let missing = || MigrationError::NoWal { path: directory.to_owned() };
     if !directory.exists() {
         return Err(missing());
@@ -220,7 +220,7 @@ fn files_from(directory: &Path, applied: u64) -> Result<Vec<(u64, PathBuf)>, Mig
 
 /// Visits the records of one file, and returns the checksum at its end. `previous` is that of the file before, if it was
 /// read.
-fn read(
+pub(super) fn read(
     path: &Path,
     previous: Option<u32>,
     is_last: bool,

@@ -7,12 +7,12 @@ use std::path::Path;
 use d_engine_common::text;
 use rustix::fs::{Access, AtFlags, CWD};
 
-use super::NodeError;
+use super::{NodeError, etcd_mode};
 use crate::backup::refuse_unfinished;
 use crate::config::RaftNodeConfig;
 use crate::engine::{Issuer, refuse_if_marked};
 use crate::refusal;
-use crate::storage::layout::{etcd_marker, has_node_data};
+use crate::storage::layout::{etcd_marker, has_node_data, replacement};
 
 /// Checks the files and directories that a [validated](RaftNodeConfig::validate) configuration names, and returns
 /// warnings in addition to [those of the configuration](RaftNodeConfig::warnings). Blocks.
@@ -36,7 +36,7 @@ pub fn check(config: &RaftNodeConfig) -> Result<Vec<String>, NodeError> {
     load_issuer(config)?;
     audit_file(config)?;
     let root = &config.cluster.db_root_dir;
-    let mut warnings = Vec::from_iter(data_directory(root)?);
+    let mut warnings = Vec::from_iter(if etcd_mode::will_convert(config)? { None } else { data_directory(root)? });
     warnings.extend(crate::tls::OwnCertificates::check_files(config));
     let remedy = "name a directory that this user can write";
     match may_use_directory(root) {
@@ -109,6 +109,14 @@ pub(super) fn unwritable_audit_file(path: &Path, error: &io::Error) -> NodeError
 pub(super) fn data_directory(root: &Path) -> Result<Option<String>, NodeError> {
     refuse_if_marked(root)?;
     refuse_unfinished(root)?;
+    if replacement::is_unfinished(root) {
+        return Err(NodeError::Access {
+            key: "cluster.db_root_dir",
+            path: root.to_owned(),
+            problem: "has a restore that `d-engine etcd` did not finish".to_owned(),
+            remedy: "start `d-engine etcd` on it again",
+        });
+    }
     if etcd_marker::etcd_data(root).is_none() || etcd_marker::is_corrupt(root) {
         return Ok(None);
     }

@@ -89,7 +89,9 @@ impl Gate {
         // While `tls.allow_plain` lets callers in, the cluster is still moving to TLS, and they pass the file by.
         let file = self.file.clone().filter(|_| connection.is_none_or(|connection| connection.speaks_tls));
         let file = file.map(|file| Permissions::new(file, connection));
-        Caller::new(file, connection, token_header.map(token), self.engine.issuer())
+        // An expired token is as invalid as a malformed one, and clients authenticate again.
+        let token = token_header.map(token).map(|token| if self.engine.has_token_expired(token) { "" } else { token });
+        Caller::new(file, connection, token, self.engine.issuer())
     }
 
     fn count(&self, connection: Option<&Connection>, caller: Option<&Arc<Caller>>) {

@@ -1,6 +1,7 @@
 //! The layout of a node's data directory, `cluster.db_root_dir`.
 
 pub(crate) mod etcd_marker;
+pub(crate) mod replacement;
 mod working_copy;
 
 use std::path::Path;
@@ -32,11 +33,23 @@ pub(crate) const NEW_CLUSTER_FILE: &str = "NEW_CLUSTER";
 /// The file that keeps a node with `cluster.auto_node_id` from forming a cluster, after it has learned that it was a
 /// member of one.
 pub(crate) const FORMER_MEMBER_FILE: &str = "FORMER_MEMBER";
+/// The file that says that the last start had etcd's `--force-new-cluster`.
+pub(crate) const FORCED_FILE: &str = "FORCED_NEW_CLUSTER";
+/// The file that says that a node has run in etcd mode, and that the directory had no data of etcd then.
+pub(crate) const ETCD_MODE_FILE: &str = "ETCD_MODE";
 
 /// Whether a node has started on this data directory, or a backup was restored into it.
 #[must_use]
 pub fn has_log(data_directory: &Path) -> bool {
     data_directory.join(LOG_DIRECTORY).exists()
+}
+
+/// As [`has_log`], and also if the directory has etcd's data, or its data is being replaced.
+#[must_use]
+pub fn has_member_data(data_directory: &Path) -> bool {
+    has_log(data_directory)
+        || replacement::is_unfinished(data_directory)
+        || etcd_marker::etcd_data(data_directory).is_some()
 }
 
 /// Whether a node keeps its log or its state in this directory. An embedding application may keep both elsewhere.

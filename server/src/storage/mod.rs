@@ -36,7 +36,7 @@ use d_engine_proto::{LogIndex, NodeId, Term};
 pub use directory::disk_bytes;
 pub(crate) use directory::{DirectoryLock, DiskSpace, create_durably, disk_space, io_error, lock_directory};
 pub(crate) use file_access::FileAccess;
-pub use layout::{allow_new_cluster, has_log};
+pub use layout::{allow_new_cluster, has_log, has_member_data};
 pub use log_engine::read_log_state;
 pub use memory::MemoryStorageEngine;
 pub use rocksdb_engine::RocksDBStorageEngine;

@@ -128,7 +128,7 @@ fn is_mount_point(error: &io::Error) -> bool {
 }
 
 /// Other files, such as an audit log or the peers' addresses, stay in use.
-fn is_node_data(name: &str) -> bool {
+pub(super) fn is_node_data(name: &str) -> bool {
     generation(name).is_some()
         || RELOCATABLE.contains(&name)
         || [STATE_DIRECTORY, DIVERGED_FILE, CORRUPT_FILE, NEW_CLUSTER_FILE, ROLLED_BACK_FILE].contains(&name)

@@ -19,31 +19,31 @@ const CALL_TIMEOUT: (&str, &str) = ("D_ENGINE__NETWORK__CALL_TIMEOUT_MS", "20000
 
 /// Members `m1`, `m2` and so on, at a loopback address of their own. Member N has the client port 2370 + N and the peer
 /// port 2380 + N.
-struct Members {
-    running: BTreeMap<u16, Process>,
-    host: Ipv4Addr,
+pub(super) struct Members {
+    pub(super) running: BTreeMap<u16, Process>,
+    pub(super) host: Ipv4Addr,
     scheme: &'static str,
-    directory: TempDir,
+    pub(super) directory: TempDir,
 }
 
 impl Members {
-    fn new(scheme: &'static str) -> Self {
+    pub(super) fn new(scheme: &'static str) -> Self {
         let directory = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink(d_engine(), directory.path().join("etcd")).unwrap();
         Self { running: BTreeMap::new(), host: free_loopback(0), scheme, directory }
     }
 
-    fn url(&self, port: u16) -> String {
+    pub(super) fn url(&self, port: u16) -> String {
         format!("{}://{}:{port}", self.scheme, self.host)
     }
 
-    fn initial_cluster(&self, members: &[u16]) -> String {
+    pub(super) fn initial_cluster(&self, members: &[u16]) -> String {
         let list: Vec<_> = members.iter().map(|n| format!("m{n}={}", self.url(2380 + n))).collect();
         format!("--initial-cluster={}", list.join(","))
     }
 
     /// Kills the member if it runs, and starts it. Later flags override earlier ones.
-    fn start(&mut self, n: u16, flags: &str) {
+    pub(super) fn start(&mut self, n: u16, flags: &str) {
         self.running.remove(&n);
         let (client, peer) = (self.url(2370 + n), self.url(2380 + n));
         let line = format!(
@@ -57,16 +57,16 @@ impl Members {
         self.running.insert(n, Process::start(command, &log));
     }
 
-    fn wipe(&mut self, n: u16) {
+    pub(super) fn wipe(&mut self, n: u16) {
         self.running.remove(&n);
         std::fs::remove_dir_all(self.directory.path().join(format!("m{n}.etcd"))).unwrap();
     }
 
-    fn client(&self, n: u16) -> Client {
+    pub(super) fn client(&self, n: u16) -> Client {
         Client::new(format!("{}:{}", self.host, 2370 + n))
     }
 
-    async fn logs(&self, n: u16, words: &str) {
+    pub(super) async fn logs(&self, n: u16, words: &str) {
         wait::until(words, PATIENCE, || async { self.running[&n].output().contains(words).then_some(()) }).await;
     }
 
@@ -80,7 +80,7 @@ impl Members {
     }
 
     /// Adds member `n` through member 1, and retries as kubeadm does.
-    async fn add(&self, n: u16, is_learner: bool) -> etcd::Member {
+    pub(super) async fn add(&self, n: u16, is_learner: bool) -> etcd::Member {
         self.add_at(self.url(2380 + n), is_learner).await
     }
 
@@ -95,7 +95,7 @@ impl Members {
     }
 
     /// Waits until a member, which must be a voter by then, has taken over as the leader.
-    async fn move_leader(&self, target_id: u64) {
+    pub(super) async fn move_leader(&self, target_id: u64) {
         let moved = || async {
             for n in self.running.keys() {
                 if self.client(*n).maintenance.move_leader(etcd::MoveLeaderRequest { target_id }).await.is_ok() {
@@ -107,14 +107,14 @@ impl Members {
         wait::until("the leader to move", PATIENCE, moved).await;
     }
 
-    async fn put(&self, n: u16, request: etcd::PutRequest) -> etcd::PutResponse {
+    pub(super) async fn put(&self, n: u16, request: etcd::PutRequest) -> etcd::PutResponse {
         let put = || async {
             self.client(n).kv.max_decoding_message_size(usize::MAX).put(patient(request.clone())).await.ok()
         };
         wait::until("a put", PATIENCE, put).await.into_inner()
     }
 
-    async fn get(&self, n: u16, key: &'static str) -> Vec<etcd::KeyValue> {
+    pub(super) async fn get(&self, n: u16, key: &'static str) -> Vec<etcd::KeyValue> {
         let request = || etcd::RangeRequest { key: key.into(), ..Default::default() };
         let get =
             || async { self.client(n).kv.max_decoding_message_size(usize::MAX).range(patient(request())).await.ok() };
@@ -165,7 +165,7 @@ fn patient<T>(message: T) -> tonic::Request<T> {
     request
 }
 
-fn put(key: &'static str, value: impl Into<bytes::Bytes>) -> etcd::PutRequest {
+pub(super) fn put(key: &'static str, value: impl Into<bytes::Bytes>) -> etcd::PutRequest {
     etcd::PutRequest { key: key.into(), value: value.into(), ..Default::default() }
 }
 

@@ -22,17 +22,17 @@ use super::Client;
 use super::reference::Etcd;
 
 /// The ID of the lease that [`fill`] leaves.
-const LEASE: i64 = 0x694d_8000_0000_0007;
+pub(super) const LEASE: i64 = 0x694d_8000_0000_0007;
 
 fn put_request(key: &str, value: &str, lease: i64) -> etcd::PutRequest {
     etcd::PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), lease, ..Default::default() }
 }
 
-async fn put(client: &Client, key: &str, value: &str, lease: i64) -> i64 {
+pub(super) async fn put(client: &Client, key: &str, value: &str, lease: i64) -> i64 {
     client.kv.clone().put(put_request(key, value, lease)).await.unwrap().into_inner().header.unwrap().revision
 }
 
-async fn put_all(client: &Client, keys: impl Iterator<Item = String>, value: &str) {
+pub(super) async fn put_all(client: &Client, keys: impl Iterator<Item = String>, value: &str) {
     let put =
         |key: String| etcd::RequestOp { request: Some(request_op::Request::RequestPut(put_request(&key, value, 0))) };
     client.kv.clone().txn(etcd::TxnRequest { success: keys.map(put).collect(), ..Default::default() }).await.unwrap();
@@ -49,7 +49,7 @@ async fn grant(client: &Client, id: i64) {
 
 /// Writes a history with branch pages, overflow pages, deletions, a revoked lease and a compaction. Returns the
 /// compacted revision and the last one.
-async fn fill(client: &Client) -> (i64, i64) {
+pub(super) async fn fill(client: &Client) -> (i64, i64) {
     put_all(client, (0..100).map(|key| format!("many/{key:03}")), &"v".repeat(100)).await;
     put(client, "gone early", "v", 0).await;
     delete(client, "gone early", "").await;
@@ -71,7 +71,7 @@ async fn fill(client: &Client) -> (i64, i64) {
     (compacted, put(client, "last", "v", 0).await)
 }
 
-async fn save(client: &Client, directory: &Path) -> PathBuf {
+pub(super) async fn save(client: &Client, directory: &Path) -> PathBuf {
     let mut pieces = client.maintenance.clone().snapshot(etcd::SnapshotRequest {}).await.unwrap().into_inner();
     let mut snapshot = Vec::new();
     while let Some(piece) = pieces.message().await.unwrap() {
@@ -83,14 +83,14 @@ async fn save(client: &Client, directory: &Path) -> PathBuf {
 }
 
 /// All keys at a revision, and the current revision.
-async fn keys_at(client: &Client, revision: i64) -> Result<(Vec<etcd::KeyValue>, i64), Status> {
+pub(super) async fn keys_at(client: &Client, revision: i64) -> Result<(Vec<etcd::KeyValue>, i64), Status> {
     let all = etcd::RangeRequest { key: vec![0].into(), range_end: vec![0].into(), revision, ..Default::default() };
     let found = client.kv.clone().range(all).await?.into_inner();
     Ok((found.kvs, found.header.unwrap().revision))
 }
 
 /// The events of the revisions from `first` to `last`, by revision and key; or the compacted revision.
-async fn events(client: &Client, first: i64, last: i64) -> Result<Vec<etcd::Event>, i64> {
+pub(super) async fn events(client: &Client, first: i64, last: i64) -> Result<Vec<etcd::Event>, i64> {
     events_of(client, "\0", "\0", first, last).await
 }
 
@@ -120,7 +120,7 @@ fn snapshot_command(verb: &str, source: &Path) -> Command {
     command
 }
 
-fn inspect(source: &Path) -> Output {
+pub(super) fn inspect(source: &Path) -> Output {
     snapshot_command("inspect", source).output().unwrap()
 }
 
@@ -132,7 +132,7 @@ fn restore(source: &Path, cluster: &Cluster, id: u32, flags: &[&str]) -> Output 
     command.arg("--data-dir").arg(cluster.node(id).data()).output().unwrap()
 }
 
-fn succeeded(output: Output) -> Value {
+pub(super) fn succeeded(output: Output) -> Value {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     serde_json::from_slice(&output.stdout).unwrap()
 }
@@ -186,14 +186,14 @@ async fn a_snapshot_keeps_keys_history_and_leases_and_a_watch_resumes() {
     assert_eq!(events(&client, compacted, last + 2).await, events(&etcd.client, compacted, last + 2).await);
 }
 
-async fn login(client: &Client, name: &str, password: &str) -> Result<Client, Status> {
+pub(super) async fn login(client: &Client, name: &str, password: &str) -> Result<Client, Status> {
     let request = etcd::AuthenticateRequest { name: name.into(), password: password.into() };
     let token = client.auth.clone().authenticate(request).await?.into_inner().token;
     Ok(Client::with_token(client.channel.clone(), Some(token)))
 }
 
 /// Adds `root`, and `app`, which may write the keys below `app/` and read `often`. Returns a client of `root`.
-async fn enable_auth(client: &Client) -> Client {
+pub(super) async fn enable_auth(client: &Client) -> Client {
     let mut auth = client.auth.clone();
     for name in ["root", "app"] {
         let options = Some(etcd::UserAddOptions { no_password: false });

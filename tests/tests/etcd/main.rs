@@ -19,6 +19,7 @@ mod mirror;
 mod oracle;
 mod passwords;
 mod random;
+mod recovery;
 mod reference;
 mod responses;
 mod semaphores;

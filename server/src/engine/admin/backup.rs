@@ -13,7 +13,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
-use crate::backup::{Backup, Origin, remove_left};
+use crate::backup::{Backup, Format, Origin, Output, remove_left};
 use crate::clock::{milliseconds, unix_time};
 use crate::engine::{Engine, EngineError};
 use crate::limits::{BACKUP_PIECE_BYTES, BACKUP_PIECES_WAITING_MAX};
@@ -51,6 +51,14 @@ impl Engine {
     pub async fn backup(
         &self,
     ) -> Result<impl Stream<Item = Result<v1::SnapshotPiece, EngineError>> + use<>, EngineError> {
+        self.backup_as(Backup::write_archive).await
+    }
+
+    /// As [`backup`](Self::backup), in any format.
+    pub(crate) async fn backup_as(
+        &self,
+        format: Format,
+    ) -> Result<impl Stream<Item = Result<v1::SnapshotPiece, EngineError>> + use<>, EngineError> {
         let permitted = self.permit_admin();
         self.write_check("Maintenance/Snapshot", None, permitted.as_ref().copied());
         permitted?;
@@ -84,8 +92,8 @@ impl Engine {
                 Err(error) => return drop(begin.send(Err(error))),
             };
             let _ = begin.send(Ok(()));
-            let total_bytes = backup.archive_bytes();
-            send(&backup, Sender { pieces, stopped, runtime, buffer: BytesMut::new(), total_bytes }, &metrics, now);
+            let sender = Sender { pieces, stopped, runtime, buffer: BytesMut::new(), total_bytes: 0 };
+            send(&backup, format, sender, &metrics, now);
         });
         let pieces =
             sending.map_err(|error| self.unavailable(format!("it cannot start a thread for the backup: {error}")))?;
@@ -106,10 +114,10 @@ fn explain(error: crate::backup::BackupError) -> EngineError {
 
 type Pieces = mpsc::Sender<Result<v1::SnapshotPiece, EngineError>>;
 
-fn send(backup: &Backup, mut sender: Sender, metrics: &Metrics, now: Duration) {
+fn send(backup: &Backup, format: Format, mut sender: Sender, metrics: &Metrics, now: Duration) {
     // Room for an error, which must not wait for the receiver.
     let Ok(last) = sender.pieces.clone().try_reserve_owned() else { return };
-    match backup.write(&mut sender) {
+    match format(backup, &mut sender) {
         Ok(()) => metrics.snapshot_saved(now),
         Err(_) if sender.stopped.is_cancelled() => drop(last.send(Err(EngineError::Stopped))),
         // A receiver that is gone is no failure.
@@ -137,6 +145,17 @@ impl Sender {
         let piece = v1::SnapshotPiece { data, total_bytes: std::mem::take(&mut self.total_bytes) };
         let sent = self.runtime.block_on(self.stopped.run_until_cancelled(self.pieces.send(Ok(piece))));
         sent.and_then(Result::ok).ok_or_else(|| io::ErrorKind::BrokenPipe.into())
+    }
+}
+
+impl Output for Sender {
+    fn announce(&mut self, bytes: u64) {
+        self.total_bytes = bytes;
+    }
+
+    fn check_open(&self) -> io::Result<()> {
+        let is_closed = self.stopped.is_cancelled() || self.pieces.is_closed();
+        if is_closed { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(()) }
     }
 }
 

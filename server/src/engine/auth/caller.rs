@@ -135,10 +135,7 @@ impl Caller {
         match &self.claim {
             Claim::Nobody | Claim::WillLogIn => Err(Denied::Nobody),
             Claim::Token(token) => {
-                let known = token.as_ref().filter(|token| {
-                    let passwords = access.login(token.number).map(|user| &user.passwords).into_iter().flatten();
-                    passwords.into_iter().any(|known| token.matches(known))
-                });
+                let known = token.as_ref().filter(|token| token.is_known(access));
                 known.map(|token| Author(token.number)).ok_or(Denied::Token)
             }
             Claim::Jwt(token) => jwt_author(token, access).map_err(|rejection| {

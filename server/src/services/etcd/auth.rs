@@ -14,6 +14,7 @@ use tonic::{Request, Response, Status};
 use super::error::to_status;
 use super::{Call, Etcd, header, translate};
 use crate::engine::{Engine, EngineError};
+use crate::migration::permission;
 use crate::state_machine::kv::{AccessError, ROOT};
 
 impl Etcd {
@@ -261,14 +262,4 @@ impl Auth for Etcd {
         let header = self.change(&request, Change::Revoke(grant(role, &key, &range_end, None)?)).await?;
         Ok(Response::new(etcd::AuthRoleRevokePermissionResponse { header }))
     }
-}
-
-fn permission(grant: v1::Grant) -> etcd::Permission {
-    let perm_type = match (grant.read, grant.write) {
-        (true, true) => Type::Readwrite,
-        (false, true) => Type::Write,
-        _ => Type::Read,
-    };
-    let (key, range_end) = translate::key_and_end(grant.range.unwrap_or_default());
-    etcd::Permission { perm_type: perm_type.into(), key, range_end }
 }

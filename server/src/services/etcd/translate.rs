@@ -33,17 +33,6 @@ pub(super) fn granted(key: &Bytes, range_end: &Bytes) -> v1::KeyRange {
     v1::KeyRange { start: key.clone(), ..keys(key, range_end) }
 }
 
-/// What stands for the range of a grant.
-pub(super) fn key_and_end(range: v1::KeyRange) -> (Bytes, Bytes) {
-    let is_one_key = range.end.strip_suffix(&[0]) == Some(&range.start[..]);
-    let range_end = match &range.end[..] {
-        _ if is_one_key => Bytes::new(),
-        [] => Bytes::from_static(&[0]),
-        _ => range.end,
-    };
-    (range.start, range_end)
-}
-
 pub(super) fn selection(range: &etcd::RangeRequest) -> v1::Selection {
     let order = match range.sort_target() {
         SortTarget::Key => SelectionOrder::Key,

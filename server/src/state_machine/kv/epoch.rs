@@ -28,6 +28,8 @@ use crate::storage::{LogPosition, StorageError};
 /// issued since the backup. At a million a second, which no cluster reaches, that is twelve days.
 pub const REVISION_GAP: u64 = 1 << 40;
 
+const START_OF_2020: Duration = Duration::from_secs(1_577_836_800);
+
 /// The revision from which a store continues that is restored at this time since 1970: 100,000 for each second since 2020.
 ///
 /// A cluster stays behind that clock unless it averages more writes a second since its restore. A faster clock would
@@ -35,8 +37,14 @@ pub const REVISION_GAP: u64 = 1 << 40;
 /// client such as APISIX would watch from another revision than it means, and skip writes.
 #[must_use]
 pub fn revision_at(unix_time: Duration) -> Revision {
-    const START_OF_2020: Duration = Duration::from_secs(1_577_836_800);
     Revision(u64::try_from(unix_time.saturating_sub(START_OF_2020).as_micros() / 10).unwrap_or(0))
+}
+
+/// The epoch of a store whose revision an operator has bumped to `revision`, by which [`Store::is_since_restore`]
+/// recognizes the older revisions. It reads no clock, so members that are restored separately agree on it.
+pub(crate) fn epoch_of_bump(revision: Revision) -> Epoch {
+    let on_the_clock = START_OF_2020 + Duration::from_micros(revision.get().saturating_mul(10));
+    Epoch(if revision.get() < REVISION_GAP { 1 } else { on_the_clock.as_secs() })
 }
 
 impl KvStateMachine {
@@ -134,6 +142,16 @@ fn start_of(epoch: Epoch) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn revisions_before_a_bump_are_recognized_at_any_height() {
+        for before in [5, 20 * REVISION_GAP] {
+            let mut store = Store::default();
+            store.state.revision = Revision(before + 1_000_000);
+            store.state.epoch = epoch_of_bump(store.state.revision);
+            assert!(!store.is_since_restore(Revision(before + 10)), "{before}");
+        }
+    }
 
     #[test]
     fn restored_revision_has_at_most_14_digits() {

@@ -8,13 +8,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use d_engine_proto::v1::{self, access_change};
-use d_engine_proto::{Epoch, LeaseId, Revision};
+use d_engine_proto::{Epoch, LeaseId, Revision, SessionId};
 
 use super::access::AccessError;
 use super::rules::RAISED_REVISION_MAX;
 use super::store::Store;
+use crate::feature_level::FeatureLevel;
 use crate::state_machine::StoreTime;
-use crate::storage::versions::{Change, KeyVersion, Record, RecordKey, Submission, VersionStore};
+use crate::storage::versions::{Change, KeyVersion, Record, RecordKey, RecordValue, Submission, VersionStore};
 use crate::storage::{LogPosition, StorageError};
 
 /// Changes are submitted once they hold this much memory and their revision is complete.
@@ -78,12 +79,13 @@ impl Importer {
         Ok(())
     }
 
-    /// Adds all leases, each with its TTL in milliseconds, and attaches their keys. The store assigns IDs after `last`.
-    pub(crate) fn add_leases(&mut self, granted: impl Iterator<Item = (LeaseId, u64)>, last: LeaseId) {
+    /// Adds all leases, each with its TTL in milliseconds and whether a put made it for its key, and attaches their keys.
+    /// The store assigns IDs after `last`.
+    pub(crate) fn add_leases(&mut self, granted: impl Iterator<Item = (LeaseId, u64, bool)>, last: LeaseId) {
         let Store { keys, leases, state, .. } = &mut self.store;
         state.last_lease = last;
-        for (id, ttl_ms) in granted {
-            leases.open(id, ttl_ms, StoreTime(state.store_time), false);
+        for (id, ttl_ms, of_one_key) in granted {
+            leases.open(id, ttl_ms, StoreTime(state.store_time), of_one_key);
         }
         for version in keys.iter().filter(|version| version.lease != LeaseId(0)) {
             leases.attach(version.lease, Bytes::copy_from_slice(version.key()));
@@ -97,6 +99,25 @@ impl Importer {
         let access = Arc::make_mut(&mut self.store.access);
         access.change(&v1::AccessChange { change: Some(change) })?;
         self.records.extend(access.take_records().map(|record| (record.key, record)));
+        Ok(())
+    }
+
+    /// Takes over what only a backup of d-engine has: the records of users and roles, and the rest of the state.
+    pub(crate) fn continue_backup(
+        &mut self,
+        access: &BTreeMap<u64, Vec<u8>>,
+        last_session: SessionId,
+        feature_level: u32,
+    ) -> Result<(), StorageError> {
+        let state = &mut self.store.state;
+        state.last_session = last_session;
+        FeatureLevel::ALL.iter().filter(|level| level.number() <= feature_level).for_each(|level| state.record(*level));
+        for (number, record) in access {
+            let (key, record) = (RecordKey::Access(*number), Bytes::copy_from_slice(record));
+            let restored = Arc::make_mut(&mut self.store.access).restore(*number, &record);
+            restored.map_err(|violation| self.versions.contradiction(violation.to_string()))?;
+            self.records.insert(key, Record { key, value: Some(Arc::new(Verbatim(record))) });
+        }
         Ok(())
     }
 
@@ -128,5 +149,13 @@ impl Importer {
             is_same
         });
         self.versions.submit(Submission { changes: Arc::new(changes), records, state: self.store.state.clone() })
+    }
+}
+
+struct Verbatim(Bytes);
+
+impl RecordValue for Verbatim {
+    fn encode(&self) -> Vec<u8> {
+        self.0.to_vec()
     }
 }

@@ -43,6 +43,7 @@ pub(crate) use access::{Access, Author, Need, ROOT, Right};
 pub use access::{AccessError, Denied};
 pub(crate) use budget::{answered, fitting, key_only, key_value};
 pub(crate) use cost::revoked_lease;
+pub(crate) use epoch::epoch_of_bump;
 pub use epoch::{REVISION_GAP, revision_at};
 pub use error::{KeyText, KvError, ReadError};
 pub use etcd_range::names_one_key;

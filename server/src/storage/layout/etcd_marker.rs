@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use crate::storage::{StorageError, create_durably, io_error};
 
-const MEMBER: &str = "member";
+pub(super) const MEMBER: &str = "member";
 /// The marker is made under this name: etcd would take an empty `db` for a new database.
 const UNFINISHED: &str = "member.partial";
 const DATABASE: &str = "snap/db";

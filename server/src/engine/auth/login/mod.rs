@@ -7,6 +7,7 @@
 //!      └─ without a quorum, the token is provisional
 //! ```
 
+mod expiry;
 mod hash;
 mod provisional;
 mod throttle;
@@ -21,8 +22,9 @@ use d_engine_proto::v1::{self, AccessMode};
 
 pub(super) use token::Token;
 
-use crate::engine::{Deadline, Engine, EngineError, TURN, deadline_exceeded};
+use crate::engine::{Deadline, Engine, EngineError, TURN, Tuning, deadline_exceeded};
 use crate::limits::{CALL_TIMEOUT_DEFAULT, LOGIN_FAILURE_PAUSE, LOGIN_QUORUM_TIMEOUT};
+use expiry::Expiry;
 use provisional::Confirmation;
 use throttle::Throttle;
 use verifier::{Match, Verifier};
@@ -32,11 +34,13 @@ pub(in crate::engine) struct Logins {
     throttle: Throttle,
     verifier: Verifier,
     confirmation: Arc<Confirmation>,
+    expiry: Expiry,
 }
 
 impl Logins {
-    pub(in crate::engine) fn new() -> Self {
-        Self { throttle: Throttle::default(), verifier: Verifier::new(), confirmation: Arc::default() }
+    pub(in crate::engine) fn new(tuning: &Tuning) -> Self {
+        let expiry = Expiry::new(tuning.token_ttl, tuning.token_idle_timeout);
+        Self { throttle: Throttle::default(), verifier: Verifier::new(), confirmation: Arc::default(), expiry }
     }
 }
 
@@ -64,7 +68,7 @@ impl Engine {
             match self.check_password(request, deadline).await {
                 Ok(Some((stored, secret))) => {
                     self.inner.logins.confirmation.doubt();
-                    return Ok(token::provisional(&stored, &secret));
+                    return Ok(token::provisional(&stored, &secret, self.inner.logins.expiry.now()));
                 }
                 // Not `LoginFailed`, on which clients give up: another member may know a newer password.
                 Ok(None) if self.inner.consensus.leader().is_none() => {
@@ -81,7 +85,7 @@ impl Engine {
             tokio::time::sleep(LOGIN_FAILURE_PAUSE).await;
             return Err(EngineError::LoginFailed);
         };
-        Ok(token::ordinary(&stored, &secret))
+        Ok(token::ordinary(&stored, &secret, self.inner.logins.expiry.now()))
     }
 
     /// Checks a password against this member's state, if the throttle admits the attempt.

@@ -4,12 +4,16 @@
 //! A provisional token carries the same secret, masked with a key that is derived from the verifier. Every member can
 //! remove the mask. The client cannot, so it cannot turn the token into an ordinary one: see
 //! [`provisional`](super::provisional) for why that matters.
+//!
+//! A token that [expires](super::expiry) is masked too. Its mask depends on the time of the login, so the client can
+//! neither change nor remove that time.
 
 use d_engine_proto::v1::StoredPassword;
 use ring::hmac::{self, HMAC_SHA256};
 
 use super::hash::Secret;
 use crate::engine::auth::caller::sha256;
+use crate::state_machine::kv::Access;
 
 const PROVISIONAL_PREFIX: &str = "p";
 
@@ -17,6 +21,9 @@ const PROVISIONAL_PREFIX: &str = "p";
 pub(in crate::engine) struct Token {
     /// The number of the password.
     pub(in crate::engine) number: u64,
+    /// The Unix time of the login in milliseconds, if the token expires.
+    pub(super) issued_ms: Option<u64>,
+    is_provisional: bool,
     proof: Proof,
 }
 
@@ -27,42 +34,65 @@ enum Proof {
 }
 
 impl Token {
-    /// `<number of the password>.<32 bytes in hexadecimal>`, with a prefix if it is provisional.
+    /// `<number of the password>[-<time>].<32 bytes in hexadecimal>`, with a prefix if it is provisional.
     pub(in crate::engine) fn parse(text: &str) -> Option<Self> {
         let provisional = text.strip_prefix(PROVISIONAL_PREFIX);
         let (number, digits) = provisional.unwrap_or(text).split_once('.')?;
         let byte = |digits: &[u8]| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok();
         let bytes: Secret = digits.as_bytes().chunks(2).map(byte).collect::<Option<Vec<u8>>>()?.try_into().ok()?;
-        let proof = if provisional.is_some() { Proof::Masked(bytes) } else { Proof::Verifier(sha256(&bytes)) };
-        Some(Self { number: number.parse().ok()?, proof })
+        let (number, issued_ms) = match number.split_once('-') {
+            Some((number, time)) => (number, Some(time.parse().ok()?)),
+            None => (number, None),
+        };
+        let is_provisional = provisional.is_some();
+        let is_masked = is_provisional || issued_ms.is_some();
+        let proof = if is_masked { Proof::Masked(bytes) } else { Proof::Verifier(sha256(&bytes)) };
+        Some(Self { number: number.parse().ok()?, issued_ms, is_provisional, proof })
+    }
+
+    /// Whether the token was issued for a password that is still valid.
+    pub(in crate::engine) fn is_known(&self, access: &Access) -> bool {
+        access.login(self.number).is_some_and(|user| user.passwords.iter().any(|password| self.matches(password)))
     }
 
     /// Whether the token was issued for this password.
-    pub(in crate::engine) fn matches(&self, password: &StoredPassword) -> bool {
+    fn matches(&self, password: &StoredPassword) -> bool {
         password.number == self.number
             && match &self.proof {
                 Proof::Verifier(verifier) => *password.verifier == *verifier,
-                Proof::Masked(masked) => *password.verifier == sha256(&toggle_mask(masked, password)),
+                Proof::Masked(masked) => {
+                    *password.verifier == sha256(&toggle_mask(masked, password, self.is_provisional, self.issued_ms))
+                }
             }
     }
 
     pub(in crate::engine) fn is_provisional(&self) -> bool {
-        matches!(self.proof, Proof::Masked(_))
+        self.is_provisional
     }
 }
 
-pub(super) fn ordinary(password: &StoredPassword, secret: &Secret) -> String {
-    let digits: String = secret.iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("{}.{digits}", password.number)
+pub(super) fn ordinary(password: &StoredPassword, secret: &Secret, issued_ms: Option<u64>) -> String {
+    let bytes = if issued_ms.is_some() { toggle_mask(secret, password, false, issued_ms) } else { *secret };
+    text(password, &bytes, issued_ms)
 }
 
-pub(super) fn provisional(password: &StoredPassword, secret: &Secret) -> String {
-    format!("{PROVISIONAL_PREFIX}{}", ordinary(password, &toggle_mask(secret, password)))
+pub(super) fn provisional(password: &StoredPassword, secret: &Secret, issued_ms: Option<u64>) -> String {
+    format!("{PROVISIONAL_PREFIX}{}", text(password, &toggle_mask(secret, password, true, issued_ms), issued_ms))
 }
 
-/// Each password has a mask of its own, which only ever hides the one secret of that password.
-fn toggle_mask(bytes: &Secret, password: &StoredPassword) -> Secret {
-    let mask = hmac::sign(&hmac::Key::new(HMAC_SHA256, &password.verifier), b"provisional token");
+fn text(password: &StoredPassword, bytes: &Secret, issued_ms: Option<u64>) -> String {
+    let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    format!("{}{}.{digits}", password.number, issued_ms.map(|time| format!("-{time}")).unwrap_or_default())
+}
+
+/// Each password has masks of its own, which only ever hide the one secret of that password.
+fn toggle_mask(bytes: &Secret, password: &StoredPassword, is_provisional: bool, issued_ms: Option<u64>) -> Secret {
+    let mut mask = hmac::Context::with_key(&hmac::Key::new(HMAC_SHA256, &password.verifier));
+    mask.update(if is_provisional { "provisional token" } else { "expiring token" }.as_bytes());
+    if let Some(time) = issued_ms {
+        mask.update(&time.to_be_bytes());
+    }
+    let mask = mask.sign();
     std::array::from_fn(|index| bytes[index] ^ mask.as_ref()[index])
 }
 
@@ -75,11 +105,23 @@ mod tests {
         let secret = [7; 32];
         let password = StoredPassword { number: 3, verifier: sha256(&secret).to_vec().into(), ..Default::default() };
         let read = |text: &str| Token::parse(text).map(|token| (token.matches(&password), token.is_provisional()));
-        let provisional = provisional(&password, &secret);
-        assert_eq!(read(&ordinary(&password, &secret)), Some((true, false)));
+        let provisional = provisional(&password, &secret, None);
+        assert_eq!(read(&ordinary(&password, &secret, None)), Some((true, false)));
         assert_eq!(read(&provisional), Some((true, true)));
         assert_eq!(read(&provisional[1..]), Some((false, false)));
-        assert_eq!(read(&super::provisional(&password, &[8; 32])), Some((false, true)));
+        assert_eq!(read(&super::provisional(&password, &[8; 32], None)), Some((false, true)));
         assert_eq!(read("p3.07"), None);
+    }
+
+    #[test]
+    fn time_of_a_token_cannot_be_changed_or_removed() {
+        let secret = [7; 32];
+        let password = StoredPassword { number: 3, verifier: sha256(&secret).to_vec().into(), ..Default::default() };
+        let matches = |text: &str| Token::parse(text).unwrap().matches(&password);
+        let provisional = provisional(&password, &secret, Some(50));
+        assert!(!matches(&provisional[1..]));
+        for token in [ordinary(&password, &secret, Some(50)), provisional] {
+            assert_eq!(["-50", "-51", ""].map(|time| matches(&token.replace("-50", time))), [true, false, false]);
+        }
     }
 }

@@ -1,0 +1,84 @@
+//! Expires tokens, by the time of the login that they carry and this member's wall clock.
+//!
+//! A token is checked when a request or a stream begins. An open stream outlives it: etcd's clients would otherwise lose
+//! their watches and leases.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use super::Token;
+use crate::clock::{milliseconds, unix_time};
+use crate::engine::Engine;
+
+/// The last use of at least this many tokens is remembered. A token that is forgotten only expires earlier.
+const TOKENS_PER_GENERATION: usize = 32_768;
+
+/// The number of a token's password, and the time of its login.
+type TokenId = (u64, u64);
+
+/// The limits of a token's life; 0: none. All times are in milliseconds.
+pub(super) struct Expiry {
+    ttl: u64,
+    idle_timeout: u64,
+    /// When tokens were last used on this member, the newer generation first.
+    uses: Mutex<[BTreeMap<TokenId, u64>; 2]>,
+}
+
+impl Expiry {
+    pub(super) fn new(ttl: Duration, idle_timeout: Duration) -> Self {
+        Self { ttl: milliseconds(ttl), idle_timeout: milliseconds(idle_timeout), uses: Mutex::default() }
+    }
+
+    /// The Unix time, if tokens expire.
+    pub(super) fn now(&self) -> Option<u64> {
+        (self.ttl > 0 || self.idle_timeout > 0).then(|| milliseconds(unix_time()))
+    }
+
+    /// Whether a token may be used `now`. Only the use of a genuine one postpones its idle timeout.
+    fn admits(&self, id @ (_, issued): TokenId, now: u64, is_genuine: impl FnOnce() -> bool) -> bool {
+        if self.ttl > 0 && now.saturating_sub(issued) > self.ttl {
+            return false;
+        }
+        if self.idle_timeout == 0 {
+            return true;
+        }
+        let is_genuine = is_genuine();
+        let mut uses = self.uses.lock();
+        let last_use = uses.iter().find_map(|generation| generation.get(&id)).map_or(issued, |time| issued.max(*time));
+        let is_alive = now.saturating_sub(last_use) <= self.idle_timeout;
+        if is_alive && is_genuine {
+            if uses[0].len() >= TOKENS_PER_GENERATION {
+                uses[1] = std::mem::take(&mut uses[0]);
+            }
+            uses[0].insert(id, now);
+        }
+        is_alive
+    }
+}
+
+impl Engine {
+    /// Whether `text` is the token of a password and has expired. Counts as a use of the token.
+    pub(crate) fn has_token_expired(&self, text: &str) -> bool {
+        let expiry = &self.inner.logins.expiry;
+        let Some(now) = expiry.now() else { return false };
+        let Some(token) = Token::parse(text) else { return false };
+        let is_genuine = || self.inner.kv.with_store(|store| token.is_known(store.access()));
+        // A token without a time was issued before tokens had a limit.
+        token.issued_ms.is_none_or(|issued| !expiry.admits((token.number, issued), now, is_genuine))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn use_postpones_the_idle_timeout_but_not_the_ttl() {
+        let expiry = Expiry::new(Duration::from_millis(25), Duration::from_millis(10));
+        assert_eq!([110, 120, 125, 126].map(|now| expiry.admits((1, 100), now, || true)), [true, true, true, false]);
+        assert_eq!([105, 116, 117].map(|now| expiry.admits((2, 100), now, || true)), [true, false, false]);
+        assert_eq!([110, 111].map(|now| expiry.admits((3, 100), now, || false)), [true, false]);
+    }
+}

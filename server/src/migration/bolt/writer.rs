@@ -1,0 +1,204 @@
+//! Writes a bbolt file from front to back, with one unfinished node for each level of a tree in memory.
+//!
+//! ```text
+//! meta  meta  freelist  the nodes of each bucket, children before their parent  the root, which lists the buckets
+//! ```
+//! The meta pages name the root and the number of pages. So the caller first makes a dry run, for which only the lengths
+//! of the values count, and passes the resulting [`Layout`] to the real one.
+
+use std::io::{self, Write};
+use std::mem;
+
+use bytes::BufMut;
+
+use super::{BRANCH_PAGE, BUCKET_ELEMENT, ELEMENT_BYTES, LEAF_PAGE, MAGIC, PAGE_HEADER_BYTES, VERSION, fnv1a};
+
+/// bbolt takes the page size from the file, whatever that of the machine is.
+const PAGE_BYTES: usize = 4096;
+/// A node is written once it is this large. With several pages to a node, little is lost to padding, which counts
+/// against etcd's quota. Tests get deep trees.
+const NODE_BYTES: usize = if cfg!(test) { 256 } else { 8 * PAGE_BYTES };
+/// bbolt panics when it rebalances a node that has no sibling.
+const CHILDREN_MIN: usize = 2;
+const META_PAGE: u16 = 4;
+const FREELIST_PAGE: u16 = 16;
+const FREELIST_ID: u64 = 2;
+
+/// What the start of a file says about the rest.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::migration) struct Layout {
+    root: u64,
+    pages: u64,
+}
+
+impl Layout {
+    pub(in crate::migration) fn bytes(self) -> u64 {
+        self.pages * PAGE_BYTES as u64
+    }
+}
+
+/// A key and its value. In a branch, the value is the page of the child.
+type Element = (Vec<u8>, Vec<u8>);
+
+#[derive(Default)]
+struct Node {
+    elements: Vec<Element>,
+    bytes: usize,
+}
+
+pub(in crate::migration) struct Writer<W> {
+    out: W,
+    pages: u64,
+    /// Of the current bucket, from its leaf upwards.
+    levels: Vec<Node>,
+    buckets: Vec<Element>,
+}
+
+impl<W: Write> Writer<W> {
+    pub(in crate::migration) fn begin(out: W, layout: Layout) -> io::Result<Self> {
+        let mut writer = Self { out, pages: 0, levels: vec![Node::default()], buckets: Vec::new() };
+        for transaction in 0..2 {
+            let mut meta = MAGIC.to_vec();
+            [VERSION, narrow(PAGE_BYTES)?, 0].into_iter().for_each(|field| meta.put_u32_le(field));
+            [layout.root, 0, FREELIST_ID, layout.pages, transaction]
+                .into_iter()
+                .for_each(|field| meta.put_u64_le(field));
+            let checksum = fnv1a(&meta);
+            meta.put_u64_le(checksum);
+            writer.page(META_PAGE, 0, &meta)?;
+        }
+        writer.page(FREELIST_PAGE, 0, &[])?;
+        Ok(writer)
+    }
+
+    /// Adds a key to the current bucket. Keys must ascend.
+    pub(in crate::migration) fn put(&mut self, key: Vec<u8>, value: Vec<u8>) -> io::Result<()> {
+        self.push(0, (key, value))
+    }
+
+    /// Names the current bucket, and begins the next one.
+    pub(in crate::migration) fn end_bucket(&mut self, name: &str) -> io::Result<()> {
+        let mut level = 0;
+        let root = loop {
+            let elements = mem::take(&mut self.levels[level]).elements;
+            if level + 1 == self.levels.len() {
+                break match &elements[..] {
+                    [(_, only_child)] if level > 0 => only_child.clone(),
+                    _ => self.node(level, 0, &elements)?.to_le_bytes().to_vec(),
+                };
+            }
+            self.complete(level, &elements)?;
+            level += 1;
+        };
+        self.levels.truncate(1);
+        self.buckets.push((name.into(), [root, vec![0; 8]].concat()));
+        Ok(())
+    }
+
+    pub(in crate::migration) fn finish(mut self) -> io::Result<Layout> {
+        let mut buckets = mem::take(&mut self.buckets);
+        buckets.sort();
+        let root = self.node(0, BUCKET_ELEMENT, &buckets)?;
+        self.out.flush()?;
+        Ok(Layout { root, pages: self.pages })
+    }
+
+    fn push(&mut self, level: usize, element: Element) -> io::Result<()> {
+        if level == self.levels.len() {
+            self.levels.push(Node::default());
+        }
+        let node = &mut self.levels[level];
+        node.bytes += ELEMENT_BYTES + element.0.len() + element.1.len();
+        node.elements.push(element);
+        // For the next branch, which may be the last.
+        let held_back = if level == 0 { 0 } else { CHILDREN_MIN };
+        if node.bytes < NODE_BYTES || node.elements.len() < 2 * held_back {
+            return Ok(());
+        }
+        let mut full = mem::take(node).elements;
+        let rest = full.split_off(full.len() - held_back);
+        self.complete(level, &full)?;
+        rest.into_iter().try_for_each(|element| self.push(level, element))
+    }
+
+    /// Writes a node, unless it is empty, and adds it to its parent.
+    fn complete(&mut self, level: usize, elements: &[Element]) -> io::Result<()> {
+        let Some((first_key, _)) = elements.first() else { return Ok(()) };
+        let page = self.node(level, 0, elements)?;
+        self.push(level + 1, (first_key.clone(), page.to_le_bytes().to_vec()))
+    }
+
+    fn node(&mut self, level: usize, flags: u32, elements: &[Element]) -> io::Result<u64> {
+        let mut body = vec![0; elements.len() * ELEMENT_BYTES];
+        for (index, (key, value)) in elements.iter().enumerate() {
+            let offset = index * ELEMENT_BYTES;
+            let (position, key_bytes) = (narrow(body.len() - offset)?, narrow(key.len())?);
+            body.extend_from_slice(key);
+            let mut header = &mut body[offset..];
+            if level == 0 {
+                [flags, position, key_bytes, narrow(value.len())?]
+                    .into_iter()
+                    .for_each(|field| header.put_u32_le(field));
+                body.extend_from_slice(value);
+            } else {
+                header.put_u32_le(position);
+                header.put_u32_le(key_bytes);
+                header.put_slice(value);
+            }
+        }
+        self.page(if level == 0 { LEAF_PAGE } else { BRANCH_PAGE }, narrow(elements.len())?, &body)
+    }
+
+    /// Writes a page with its overflow pages, and returns its ID.
+    fn page(&mut self, kind: u16, count: u16, body: &[u8]) -> io::Result<u64> {
+        let (id, bytes) = (self.pages, PAGE_HEADER_BYTES + body.len());
+        let span = bytes.div_ceil(PAGE_BYTES);
+        let mut header = id.to_le_bytes().to_vec();
+        header.put_u16_le(kind);
+        header.put_u16_le(count);
+        header.put_u32_le(narrow(span - 1)?);
+        for part in [&header[..], body, &[0; PAGE_BYTES][..span * PAGE_BYTES - bytes]] {
+            self.out.write_all(part)?;
+        }
+        self.pages += span as u64;
+        Ok(id)
+    }
+}
+
+fn narrow<T: TryFrom<usize>>(number: usize) -> io::Result<T> {
+    T::try_from(number).map_err(|_| io::Error::other("a record is too large for etcd's format"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Bolt;
+    use super::*;
+
+    #[test]
+    fn trees_of_every_size_are_read_back_and_no_branch_has_one_child() {
+        for keys in 0..150_u8 {
+            let elements: Vec<Element> =
+                (0..keys).map(|key| (vec![key; 30], vec![key; usize::from(key) * 30])).collect();
+            let write = |layout| {
+                let mut bytes = Vec::new();
+                let mut writer = Writer::begin(&mut bytes, layout).unwrap();
+                elements.iter().cloned().for_each(|(key, value)| writer.put(key, value).unwrap());
+                writer.end_bucket("key").unwrap();
+                writer.end_bucket("empty").unwrap();
+                (writer.finish().unwrap(), bytes)
+            };
+            let (layout, bytes) = write(write(Layout::default()).0);
+            assert_eq!(layout.bytes(), bytes.len() as u64);
+            assert!(bytes.chunks(PAGE_BYTES).all(|page| page[8..12] != [1, 0, 1, 0]), "{keys} keys");
+            let mut file = tempfile::tempfile().unwrap();
+            file.write_all(&bytes).unwrap();
+            let (bolt, mut found) = (Bolt::open(file, "file".as_ref(), layout.bytes()).unwrap(), Vec::new());
+            let read = bolt.for_each("key", |key, value, _| {
+                found.push((key.to_vec(), value.to_vec()));
+                Ok(())
+            });
+            read.unwrap();
+            assert!(found == elements, "{keys} keys");
+        }
+    }
+}

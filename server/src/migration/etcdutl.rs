@@ -1,0 +1,104 @@
+//! A data directory that `etcdutl snapshot restore` has written, and on which no etcd has joined a leader since.
+//!
+//! All members of such a cluster have the same data, so each can convert its own. The WAL tells: it has one entry for
+//! each member, a snapshot record for the last of them, and nothing else.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use d_engine_proto::NodeId;
+use prost::Message;
+use serde_json::Value;
+
+use super::wal::{self, ENTRY_RECORD, Entry, SNAPSHOT_RECORD, Snapshot};
+use super::{EtcdData, Migrated, MigrationError, RestoreOptions};
+use crate::backup::io_error;
+use crate::config::{LogEngine, MemberUrl};
+
+const METADATA_RECORD: i64 = 1;
+const MEMBER_ENTRY: i32 = 1;
+
+/// `etcdserverpb.Metadata`
+#[derive(Message)]
+struct Metadata {
+    #[prost(uint64, tag = "1")]
+    member_id: u64,
+    #[prost(uint64, tag = "2")]
+    cluster_id: u64,
+}
+
+/// `raftpb.ConfChange`
+#[derive(Message)]
+struct MemberChange {
+    #[prost(uint64, tag = "3")]
+    member_id: u64,
+    /// The member, as JSON.
+    #[prost(bytes = "bytes", tag = "4")]
+    context: Bytes,
+}
+
+/// Such a directory, with the cluster that was passed to `etcdutl`.
+pub(crate) struct EtcdutlRestore {
+    database: PathBuf,
+    node_id: NodeId,
+    members: BTreeMap<NodeId, String>,
+    /// etcdutl derives it from the members and its `--initial-cluster-token`.
+    cluster_id: u64,
+}
+
+impl EtcdutlRestore {
+    /// Reads the WAL of etcd's directory `member`. `None`: etcd has run there. Blocks.
+    ///
+    /// # Errors
+    /// If the WAL is missing, corrupt or unreadable.
+    pub(crate) fn find(member: &Path, wal: Option<&Path>) -> Result<Option<Self>, MigrationError> {
+        let files = wal::files_from(wal.unwrap_or(&member.join("wal")), 0)?;
+        let [(0, file)] = &files[..] else { return Ok(None) };
+        let (mut metadata, mut members, mut entries, mut snapshot) = (Metadata::default(), BTreeMap::new(), 0, 0);
+        wal::read(file, None, true, |record| {
+            match record.kind {
+                METADATA_RECORD => metadata = Metadata::decode(record.data)?,
+                SNAPSHOT_RECORD => snapshot = Snapshot::decode(record.data)?.index,
+                ENTRY_RECORD => {
+                    entries += 1;
+                    members.extend(added_member(Entry::decode(record.data)?));
+                }
+                _ => {}
+            }
+            Ok(())
+        })?;
+        // In the order of the names, as `d-engine etcd` numbers them.
+        let numbered = || (1..).map(NodeId).zip(members.values());
+        let own = numbered().find(|(_, (id, _))| *id == metadata.member_id);
+        Ok(own.filter(|_| entries == snapshot && entries == members.len() as u64).map(|(node_id, _)| Self {
+            database: member.join("snap/db"),
+            node_id,
+            members: numbered().map(|(id, (_, address))| (id, address.clone())).collect(),
+            cluster_id: metadata.cluster_id,
+        }))
+    }
+
+    /// Creates this member's node in the new directory `into`, as [`EtcdData::restore`] does. The revision continues
+    /// where etcd's would.
+    pub(crate) fn convert(self, into: &Path, log_engine: LogEngine) -> Result<Migrated, MigrationError> {
+        let file = File::open(&self.database).map_err(io_error("open", &self.database))?;
+        let data = EtcdData::open(file, &self.database, true, &mut |_, _, _| {})?;
+        let options = RestoreOptions {
+            cluster_token: format!("{:x}", self.cluster_id),
+            log_engine,
+            is_from_etcdutl: true,
+            ..RestoreOptions::new(into.to_owned(), self.node_id, self.members)
+        };
+        data.restore(&options, &mut |_, _, _| {})
+    }
+}
+
+/// The name, ID and peer address of the member that an entry adds.
+fn added_member(entry: Entry) -> Option<(String, (u64, String))> {
+    let change = MemberChange::decode(entry.data).ok().filter(|_| entry.kind == MEMBER_ENTRY)?;
+    let member: Value = serde_json::from_slice(&change.context).ok()?;
+    let url = member["peerURLs"].as_array()?.iter().filter_map(|url| MemberUrl::parse(url.as_str()?).ok()).min()?;
+    Some((member["name"].as_str()?.to_owned(), (change.member_id, url.address)))
+}

@@ -1,0 +1,189 @@
+//! Writes a checkpoint as a snapshot of etcd, as a stream. [`source`](super::source) describes the buckets.
+//!
+//! The file names no version and no members: `etcdutl snapshot restore` adds the members, and etcd rejects a file whose
+//! version is newer than its own.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::path::Path;
+
+use d_engine_proto::{Revision, etcd, v1};
+use prost::Message;
+use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
+
+use super::auth::Auth;
+use super::bolt::writer::{Layout, Writer};
+use super::extension::{self, Extension, Fingerprint};
+use super::source::Lease;
+use crate::backup::{Archive, Backup, BackupError, Output, io_error};
+use crate::storage::versions::{KeyVersion, OrderedCheckpoint, RecordKey, VersionStore};
+
+/// The result of [`convert_to_etcd`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Converted {
+    /// The size of the snapshot.
+    pub bytes: u64,
+    /// What etcd cannot take over, as whole sentences.
+    pub warnings: Vec<String>,
+}
+
+/// Verifies a backup, and writes it to `out` as `etcdctl snapshot save` would. Unpacks it into the empty directory
+/// `scratch`, which the caller removes. Blocks.
+///
+/// # Errors
+/// If the backup is corrupt or of a newer version, or `scratch` or `out` cannot be written. `out` is then incomplete.
+pub fn convert_to_etcd(archive: Archive, scratch: &Path, out: impl Write) -> Result<Converted, BackupError> {
+    let manifest = archive.manifest().clone();
+    archive.unpack(scratch)?;
+    // Rejects a format that this version does not know.
+    drop(VersionStore::open(scratch)?);
+    let mut out = Checksummed { out, digest: Context::new(&SHA256), bytes: 0 };
+    let warnings = export(&OrderedCheckpoint::open(scratch, scratch)?, &manifest, &mut out)?;
+    let Checksummed { mut out, digest, bytes } = out;
+    out.write_all(digest.finish().as_ref()).and_then(|()| out.flush()).map_err(unwritten)?;
+    Ok(Converted { bytes: bytes + SHA256_OUTPUT_LEN as u64, warnings })
+}
+
+/// Writes a backup as etcd's database, without the checksum that makes it a snapshot. Blocks.
+pub(crate) fn write_etcd_database(backup: &Backup, out: &mut dyn Output) -> Result<(), BackupError> {
+    for warning in export(&backup.open_ordered()?, backup.manifest(), out)? {
+        tracing::info!("saved a snapshot in etcd's format: {warning}");
+    }
+    Ok(())
+}
+
+fn export(
+    checkpoint: &OrderedCheckpoint,
+    manifest: &v1::ArchiveManifest,
+    out: &mut dyn Output,
+) -> Result<Vec<String>, BackupError> {
+    checkpoint.sort(|version| out.check_open().map(|()| key_value(version).encoded_len()).map_err(unwritten))?;
+    let (layout, _) = write(checkpoint, manifest, None, io::sink())?;
+    out.announce(layout.bytes());
+    let (written, warnings) = write(checkpoint, manifest, Some(layout), out)?;
+    match written == layout {
+        true => Ok(warnings),
+        false => Err(unwritten(io::Error::other("the store's files changed while they were being read"))),
+    }
+}
+
+/// Without a `layout`, this is the dry run that finds it, and reads no values.
+fn write(
+    checkpoint: &OrderedCheckpoint,
+    manifest: &v1::ArchiveManifest,
+    layout: Option<Layout>,
+    out: impl Write,
+) -> Result<(Layout, Vec<String>), BackupError> {
+    let state = checkpoint.state();
+    let mut writer = Writer::begin(out, layout.unwrap_or_default()).map_err(unwritten)?;
+
+    let (mut changes, mut last, mut number) = (0, Revision(0), 0);
+    checkpoint.for_each(|listed| {
+        number = if listed.revision == last { number + 1 } else { 0 };
+        (changes, last) = (changes + 1, listed.revision);
+        let value = match layout {
+            Some(_) => key_value(&checkpoint.read(&listed)?).encode_to_vec(),
+            None => vec![0; listed.size],
+        };
+        writer.put(position(last, number, listed.is_deletion), value).map_err(unwritten)
+    })?;
+    // After a jump of the revision. etcdutl takes the revision from the last entry, also to bump it.
+    if state.revision > last.max(Revision(1)) {
+        writer.put(position(state.revision, 0, true), Vec::new()).map_err(unwritten)?;
+    }
+    writer.end_bucket("key").map_err(unwritten)?;
+
+    let invalid = |error: prost::DecodeError| unwritten(io::Error::other(error));
+    let (mut fingerprint, mut access) = (Fingerprint::new(changes, last), BTreeMap::new());
+    checkpoint.for_each_record(|key, record| match key {
+        RecordKey::Lease(id) => {
+            let v1::StoredLease { ttl_ms, of_one_key, .. } = v1::StoredLease::decode(record).map_err(invalid)?;
+            let (id, ttl) = (id.get().cast_signed(), ttl_ms.div_ceil(1000).cast_signed());
+            let (key, value) = (id.to_be_bytes().to_vec(), Lease { id, ttl, ttl_ms, of_one_key }.encode_to_vec());
+            fingerprint.add(&key, &value);
+            writer.put(key, value).map_err(unwritten)
+        }
+        RecordKey::Access(number) => {
+            access.insert(number, record.to_vec());
+            Ok(())
+        }
+        RecordKey::Session(_) => Ok(()),
+    })?;
+    writer.end_bucket("lease").map_err(unwritten)?;
+
+    let (auth, auth_revision) = Auth::from_records(access.values()).map_err(invalid)?;
+    let mut buckets = auth.buckets(auth_revision);
+    buckets.iter().flat_map(|(_, entries)| entries).for_each(|(key, value)| fingerprint.add(key.as_bytes(), value));
+    let extension = Extension {
+        format: extension::FORMAT,
+        manifest: v1::ArchiveManifest { files: Vec::new(), ..manifest.clone() },
+        fingerprint: fingerprint.finish(),
+        last_lease: state.last_lease.get(),
+        last_session: state.last_session.get(),
+        feature_level: state.feature_level().number(),
+        access,
+    };
+    buckets.push((extension::BUCKET, [(extension::KEY, extension.encode_to_vec())].into()));
+    let compactions =
+        ["finishedCompactRev", "scheduledCompactRev"].map(|key| (key, position(state.compacted, 0, false)));
+    buckets.push(("meta", compactions.into_iter().filter(|_| state.compacted > Revision(0)).collect()));
+    buckets.extend(["alarm", "cluster", "members", "members_removed"].map(|name| (name, BTreeMap::new())));
+    for (name, entries) in buckets {
+        let written = entries.into_iter().try_for_each(|(key, value)| writer.put(key.into(), value));
+        written.and_then(|()| writer.end_bucket(name)).map_err(unwritten)?;
+    }
+    Ok((writer.finish().map_err(unwritten)?, Vec::from_iter(auth.export_warning())))
+}
+
+/// The key of a change in the history.
+fn position(revision: Revision, number: u64, is_deletion: bool) -> Vec<u8> {
+    let mut key = [&revision.get().to_be_bytes()[..], b"_", &number.to_be_bytes()].concat();
+    key.extend(is_deletion.then_some(b't'));
+    key
+}
+
+fn key_value(version: &KeyVersion) -> etcd::KeyValue {
+    let (key, value) = version.to_bytes();
+    if version.is_deletion() {
+        return etcd::KeyValue { key, ..etcd::KeyValue::default() };
+    }
+    etcd::KeyValue {
+        key,
+        value,
+        create_revision: version.create_revision.get().cast_signed(),
+        mod_revision: version.mod_revision.get().cast_signed(),
+        version: version.version.cast_signed(),
+        lease: version.lease.get().cast_signed(),
+    }
+}
+
+fn unwritten(error: io::Error) -> BackupError {
+    io_error("save", Path::new("the snapshot"))(error)
+}
+
+struct Checksummed<W> {
+    out: W,
+    digest: Context,
+    bytes: u64,
+}
+
+impl<W: Write> Write for Checksummed<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.out.write(bytes).inspect(|written| self.digest.update(&bytes[..*written]))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
+}
+
+impl<W: Write> Output for Checksummed<W> {
+    fn announce(&mut self, bytes: u64) {
+        self.bytes = bytes;
+    }
+
+    fn check_open(&self) -> io::Result<()> {
+        Ok(())
+    }
+}

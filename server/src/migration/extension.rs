@@ -1,0 +1,106 @@
+//! What d-engine adds to a snapshot in etcd's format, so that it is a complete backup: one record in a bucket of its own,
+//! and two fields of each lease. etcd ignores them.
+//!
+//! etcd also never removes them:
+//! ```text
+//! d-engine saves ──► etcd is restored, and a user is deleted ──► etcd saves ──► d-engine is restored
+//! ```
+//! The second snapshot still has the record, with that user. So the record counts only if no etcd has run on the file,
+//! and what etcd would read is as it was written.
+
+use std::collections::BTreeMap;
+
+use d_engine_proto::{Revision, v1};
+use prost::Message;
+use ring::digest::{Context, SHA256};
+
+use super::MigrationError;
+use super::bolt::Bolt;
+use crate::feature_level::FeatureLevel;
+
+pub(super) const BUCKET: &str = "d-engine";
+pub(super) const KEY: &str = "backup";
+/// Raise it for any change that an older version must not ignore.
+pub(super) const FORMAT: u32 = 1;
+
+/// The record. Sessions are left out, because every restore ends them.
+#[derive(Message)]
+#[prost(skip_debug)]
+pub(super) struct Extension {
+    #[prost(uint32, tag = "1")]
+    pub(super) format: u32,
+    /// Without files.
+    #[prost(message, required, tag = "2")]
+    pub(super) manifest: v1::ArchiveManifest,
+    #[prost(bytes = "vec", tag = "3")]
+    pub(super) fingerprint: Vec<u8>,
+    #[prost(uint64, tag = "4")]
+    pub(super) last_lease: u64,
+    #[prost(uint64, tag = "5")]
+    pub(super) last_session: u64,
+    #[prost(uint32, tag = "6")]
+    pub(super) feature_level: u32,
+    /// The store's records of users and roles, by their numbers.
+    #[prost(btree_map = "uint64, bytes", tag = "7")]
+    pub(super) access: BTreeMap<u64, Vec<u8>>,
+}
+
+/// Shows no password hash.
+impl std::fmt::Debug for Extension {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Extension").field("manifest", &self.manifest).finish_non_exhaustive()
+    }
+}
+
+impl Extension {
+    /// `None` if the file has no record, or an etcd has recorded its version there.
+    pub(super) fn read(bolt: &Bolt) -> Result<Option<Self>, MigrationError> {
+        let (Some(record), None) = (bolt.get(BUCKET, KEY)?, bolt.get("cluster", "clusterVersion")?) else {
+            return Ok(None);
+        };
+        let extension = Self::decode(record).map_err(|_| bolt.corrupt("d-engine's record is invalid"))?;
+        if extension.format > FORMAT || extension.feature_level > FeatureLevel::LATEST.number() {
+            return Err(MigrationError::Unsupported {
+                path: bolt.path().to_owned(),
+                what: format!("d-engine {} wrote it in a newer format", extension.manifest.version.escape_debug()),
+                remedy: "use that version, or a newer one",
+            });
+        }
+        Ok(Some(extension))
+    }
+
+    /// Whether the file is unchanged. Its history has this many `changes`, up to the revision `last`.
+    pub(super) fn describes(&self, bolt: &Bolt, changes: u64, last: Revision) -> Result<bool, MigrationError> {
+        let mut fingerprint = Fingerprint::new(changes, last);
+        for bucket in ["lease", "auth", "authRoles", "authUsers"] {
+            bolt.for_each(bucket, |key, value, _| {
+                fingerprint.add(&key, &value);
+                Ok(())
+            })?;
+        }
+        Ok(fingerprint.finish() == self.fingerprint)
+    }
+}
+
+/// A hash that changes with every write of etcd, and not with a restore by `etcdutl`.
+pub(super) struct Fingerprint(Context);
+
+impl Fingerprint {
+    pub(super) fn new(changes: u64, last: Revision) -> Self {
+        let mut fingerprint = Self(Context::new(&SHA256));
+        fingerprint.add(&changes.to_be_bytes(), &last.get().to_be_bytes());
+        fingerprint
+    }
+
+    /// Adds an entry, in the order in which [`Extension::describes`] reads them.
+    pub(super) fn add(&mut self, key: &[u8], value: &[u8]) {
+        for part in [key, value] {
+            self.0.update(&(part.len() as u64).to_be_bytes());
+            self.0.update(part);
+        }
+    }
+
+    pub(super) fn finish(self) -> Vec<u8> {
+        self.0.finish().as_ref().to_vec()
+    }
+}

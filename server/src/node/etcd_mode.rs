@@ -1,0 +1,169 @@
+//! What etcd's recovery procedures expect of a start. Both replace the data directory's contents by a restored node.
+//!
+//! | found | action |
+//! | --- | --- |
+//! | `member`, as `etcdutl snapshot restore` has written it | converts it |
+//! | `--force-new-cluster`, which the previous start did not have | recovers a cluster of one from the node's data |
+//!
+//! etcd obeys that flag at every start. Left in a unit file, it splits a cluster that has grown since.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::Path;
+
+use d_engine_common::text;
+use d_engine_proto::{LogIndex, NodeId};
+
+use super::NodeError;
+use crate::backup::{NewNode, recover, refuse_unfinished};
+use crate::config::{LogEngine, RaftNodeConfig};
+use crate::engine::refuse_if_marked;
+use crate::migration::{EtcdutlRestore, MigrationError};
+use crate::storage::layout::replacement::{self, REPLACED};
+use crate::storage::layout::{ETCD_MODE_FILE, FORCED_FILE, LOG_DIRECTORY, etcd_marker, has_node_data};
+use crate::storage::log_engine::open_log;
+use crate::storage::{StorageError, create_durably, has_log, io_error};
+
+/// Whether [`prepare`] would finish or begin a conversion, so that the directory's present contents are no obstacle.
+pub(super) fn will_convert(config: &RaftNodeConfig) -> Result<bool, NodeError> {
+    let is_unfinished = config.etcd.mode.is_some() && replacement::is_unfinished(&config.cluster.db_root_dir);
+    Ok(is_unfinished || restored_by_etcdutl(config)?.is_some())
+}
+
+/// Prepares the data directory of a node in etcd mode. Blocks, for as long as a restore takes.
+pub(super) fn prepare(config: &RaftNodeConfig) -> Result<(), NodeError> {
+    let root = &config.cluster.db_root_dir;
+    let log_engine = config.raft.persistence.engine.unwrap_or(LogEngine::Segments);
+    replacement::resume(root)?;
+    refuse_unfinished(root)?;
+    if let Some(restored) = restored_by_etcdutl(config)? {
+        convert(root, restored, log_engine)?;
+    }
+    let forced = root.join(FORCED_FILE);
+    match (config.etcd.mode.as_ref().is_some_and(|mode| mode.force_new_cluster), forced.exists()) {
+        (true, false) => force_new_cluster(config, log_engine)?,
+        (true, true) => tracing::warn!(
+            "ignoring --force-new-cluster, because the previous start had it too: remove the flag; to force another new \
+             cluster, delete {} and restart",
+            text::path(&forced)
+        ),
+        (false, true) => fs::remove_file(&forced).map_err(|error| io_error("remove", &forced, &error))?,
+        (false, false) => {}
+    }
+    Ok(())
+}
+
+/// Records that a node has opened `root` while it had no data of etcd. Any that appears later is a restore.
+pub(super) fn note_start(root: &Path) {
+    if etcd_marker::etcd_data(root).is_none()
+        && !root.join(ETCD_MODE_FILE).exists()
+        && let Err(error) = write(root, ETCD_MODE_FILE, "d-engine has run here in place of etcd.\n")
+    {
+        tracing::warn!(%error, "a restore that replaces only the directory `member` would be ignored");
+    }
+}
+
+fn restored_by_etcdutl(config: &RaftNodeConfig) -> Result<Option<EtcdutlRestore>, NodeError> {
+    let root = &config.cluster.db_root_dir;
+    let member = etcd_marker::etcd_data(root).filter(|member| member != root);
+    let (Some(mode), Some(member)) = (&config.etcd.mode, member) else { return Ok(None) };
+    // Earlier releases ran beside etcd's data, so the node's own may be newer.
+    if has_node_data(root) && !root.join(ETCD_MODE_FILE).exists() {
+        return Ok(None);
+    }
+    let cause = match EtcdutlRestore::find(&member, mode.wal_directory.as_deref()) {
+        Ok(Some(restored)) => return Ok(Some(restored)),
+        Ok(None) => "on which etcd has run, so the members' data may differ",
+        Err(MigrationError::Backup(error)) => return Err(error.into()),
+        Err(_) => "whose WAL is missing, incomplete or corrupt",
+    };
+    Err(NodeError::Access {
+        key: "cluster.db_root_dir",
+        path: root.clone(),
+        problem: format!("is an etcd data directory {cause}"),
+        remedy: "move it aside, and restore one snapshot on every member with `etcdutl snapshot restore` or `d-engine \
+                 snapshot restore`",
+    })
+}
+
+fn convert(root: &Path, restored: EtcdutlRestore, log_engine: LogEngine) -> Result<(), NodeError> {
+    tracing::info!("converting the data that etcdutl has restored");
+    let (had_data, replaced) = (has_node_data(root), root.join(REPLACED));
+    let migrated = replacement::replace(root, |new| restored.convert(new, log_engine));
+    let migrated = migrated.map_err(|error| match error {
+        MigrationError::Backup(error) => error.into(),
+        error => NodeError::Access {
+            key: "cluster.db_root_dir",
+            path: root.to_owned(),
+            problem: format!("cannot be converted: {error}"),
+            remedy: "the directory is unchanged, and `d-engine snapshot restore` has further options",
+        },
+    })?;
+    for warning in &migrated.warnings {
+        tracing::warn!("{warning}");
+    }
+    let (cluster, revision) = (format!("{:016x}", migrated.cluster_id), migrated.revision.get());
+    tracing::info!(cluster, revision, "converted the data that etcdutl has restored");
+    if had_data {
+        tracing::warn!(
+            "the node's previous data is in {}: delete it when you no longer need it",
+            text::path(&replaced)
+        );
+        return Ok(());
+    }
+    // Only a copy of the operator's snapshot.
+    Ok(replacement::remove(&replaced)?)
+}
+
+fn force_new_cluster(config: &RaftNodeConfig, log_engine: LogEngine) -> Result<(), NodeError> {
+    let (cluster, root) = (&config.cluster, &config.cluster.db_root_dir);
+    let record = |root: &Path| write(root, FORCED_FILE, "--force-new-cluster is ignored while this file exists.\n");
+    refuse_if_marked(root)?;
+    let own = cluster.initial_cluster.iter().find(|member| member.id == cluster.node_id);
+    let (Some(node_id), Some(own)) = (member_id(root)?, own) else {
+        tracing::warn!(
+            "ignoring --force-new-cluster, because this member is new or was just restored: remove the flag"
+        );
+        return Ok(record(root)?);
+    };
+    let restored = replacement::replace(root, |new| {
+        // The node reports its client address when it starts.
+        let (peer_address, client_address) = (own.address.clone(), own.address.clone());
+        let node = NewNode { data_directory: new.to_owned(), node_id, peer_address, client_address, log_engine };
+        let restored = recover(root, &node)?;
+        record(new)?;
+        Ok::<_, NodeError>(restored)
+    })?;
+    tracing::warn!(
+        cluster = format!("{:016x}", restored.cluster_id),
+        revision = restored.revision.get(),
+        "forced a new cluster with only this member: remove --force-new-cluster, add the other members again with empty \
+         data directories, and delete the previous data in {} when you no longer need it",
+        text::path(&root.join(REPLACED))
+    );
+    Ok(())
+}
+
+/// The node's ID, if it has taken part in a cluster.
+fn member_id(root: &Path) -> Result<Option<NodeId>, StorageError> {
+    if !has_log(root) {
+        return Ok(None);
+    }
+    let log = open_log(None, &root.join(LOG_DIRECTORY))?.state()?;
+    // A restore of etcd's data leaves a log that is empty after its first entry.
+    let has_run = log.last.is_some() || log.purged.is_some_and(|purged| purged.index > LogIndex(1));
+    Ok(log.identity.filter(|_| has_run).map(|identity| identity.node_id))
+}
+
+/// Durable on return.
+fn write(directory: &Path, name: &str, explanation: &str) -> Result<(), StorageError> {
+    let path = directory.join(name);
+    let write = || -> io::Result<()> {
+        create_durably(directory)?;
+        let mut file = File::create(&path)?;
+        file.write_all(explanation.as_bytes())?;
+        file.sync_all()?;
+        File::open(directory)?.sync_all()
+    };
+    write().map_err(|error| io_error("write", &path, &error))
+}

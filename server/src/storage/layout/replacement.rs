@@ -1,0 +1,134 @@
+//! Replaces the contents of a data directory, which may be a mount point, so that a crash at any step loses nothing.
+//!
+//! ```text
+//! replacement.partial/   the new data is being built; the next attempt deletes it
+//! replacement.ready/     it is complete, and the old data is being moved to `replaced`
+//! replacement.moving/    the old data is gone, and the new data is being moved in
+//! replaced/              the old data, with the layout of a data directory
+//! ```
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use super::etcd_marker::MEMBER;
+use super::{LOG_DIRECTORY, has_log};
+use crate::storage::quarantine::is_node_data;
+use crate::storage::{StorageError, crash_points, create_durably, io_error, lock_directory};
+
+const PARTIAL: &str = "replacement.partial";
+const READY: &str = "replacement.ready";
+const MOVING: &str = "replacement.moving";
+/// Only the data of the last replacement is kept.
+pub(crate) const REPLACED: &str = "replaced";
+
+/// Replaces the data in `root`, etcd's or a node's, by the durable directory that `build` creates. Blocks.
+///
+/// # Errors
+/// Those of `build`, after which the old data is unchanged; [`StorageError::Locked`] or [`StorageError::Io`].
+pub(crate) fn replace<T, E: From<StorageError>>(
+    root: &Path,
+    build: impl FnOnce(&Path) -> Result<T, E>,
+) -> Result<T, E> {
+    let _lock = lock_directory(root)?;
+    let device = |path: &Path| path.metadata().map(|found| found.dev()).ok();
+    if let Some(path) = entries(root, is_data)?.into_iter().find(|it| it.is_symlink() || device(it) != device(root)) {
+        let message = "it is a symbolic link or a mount point: restore into another directory with `d-engine snapshot \
+                       restore --from-data-dir`";
+        return Err(StorageError::Io { action: "replace", path, message: message.to_owned() }.into());
+    }
+    let partial = root.join(PARTIAL);
+    remove(&partial)?;
+    let built = build(&partial).inspect_err(|_| drop(remove(&partial)))?;
+    // A running node holds this lock.
+    let _log = has_log(root).then(|| lock_directory(&root.join(LOG_DIRECTORY))).transpose()?;
+    remove(&root.join(REPLACED))?;
+    rename(&partial, &root.join(READY))?;
+    finish(root)?;
+    Ok(built)
+}
+
+/// Whether a replacement was interrupted, so that no node may open the directory.
+pub(crate) fn is_unfinished(root: &Path) -> bool {
+    root.join(READY).exists() || root.join(MOVING).exists()
+}
+
+/// Finishes an interrupted replacement, if there is one. Blocks.
+pub(crate) fn resume(root: &Path) -> Result<(), StorageError> {
+    if !is_unfinished(root) {
+        return Ok(());
+    }
+    let _lock = lock_directory(root)?;
+    finish(root)
+}
+
+/// Deletes a directory, if it exists.
+pub(crate) fn remove(directory: &Path) -> Result<(), StorageError> {
+    match fs::remove_dir_all(directory) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(io_error("remove", directory, &error)),
+        _ => Ok(()),
+    }
+}
+
+fn finish(root: &Path) -> Result<(), StorageError> {
+    let move_all = |paths: Vec<PathBuf>, into: &Path| {
+        paths.iter().try_for_each(|path| rename(path, &into.join(path.file_name().unwrap_or_default())))
+    };
+    let [ready, moving, replaced] = [READY, MOVING, REPLACED].map(|name| root.join(name));
+    if ready.exists() {
+        create_durably(&replaced).map_err(|error| io_error("create", &replaced, &error))?;
+        move_all(entries(root, is_data)?, &replaced)?;
+        rename(&ready, &moving)?;
+    }
+    move_all(entries(&moving, |_| true)?, root)?;
+    remove(&moving)
+}
+
+fn is_data(name: &str) -> bool {
+    name == MEMBER || is_node_data(name)
+}
+
+fn entries(directory: &Path, is_wanted: fn(&str) -> bool) -> Result<Vec<PathBuf>, StorageError> {
+    let all = fs::read_dir(directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+    let all = all.map_err(|error| io_error("list", directory, &error))?.into_iter();
+    Ok(all.filter(|entry| is_wanted(&entry.file_name().to_string_lossy())).map(|entry| entry.path()).collect())
+}
+
+/// Durable on return.
+fn rename(from: &Path, to: &Path) -> Result<(), StorageError> {
+    crash_points::reach("replacement/renaming")?;
+    let sync = || [to, from].into_iter().filter_map(Path::parent).try_for_each(|parent| File::open(parent)?.sync_all());
+    fs::rename(from, to).and_then(|()| sync()).map_err(|error| io_error("move", from, &error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::crash_points::tests::interrupted;
+
+    const DATA: [&str; 3] = ["log", "state", "member"];
+
+    #[test]
+    fn crash_at_any_step_leaves_all_of_the_old_data_or_all_of_the_new() {
+        let fill = |root: &Path, age: &str| {
+            DATA.iter().for_each(|name| fs::create_dir_all(root.join(name).join(age)).unwrap());
+            Ok::<_, StorageError>(())
+        };
+        let has = |root: &Path, age: &str| DATA.iter().all(|name| root.join(name).join(age).exists());
+        for steps in 0.. {
+            let root = tempfile::tempdir().unwrap();
+            let root = root.path();
+            fill(root, "old").unwrap();
+            fs::write(root.join("audit.log"), "").unwrap();
+            let (result, _) = interrupted(steps, || replace(root, |new| fill(new, "new")));
+            assert_eq!(is_unfinished(root), steps > 0 && result.is_err());
+            resume(root).unwrap();
+            assert!(if steps == 0 { has(root, "old") } else { has(root, "new") && has(&root.join(REPLACED), "old") });
+            assert!(root.join("audit.log").exists() && !is_unfinished(root));
+            if result.is_ok() {
+                break;
+            }
+        }
+    }
+}
