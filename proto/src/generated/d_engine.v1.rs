@@ -2052,7 +2052,7 @@ pub struct StatusResponse {
     #[prost(message, optional, boxed, tag = "14")]
     pub load: ::core::option::Option<::prost::alloc::boxed::Box<NodeLoad>>,
 }
-/// The resource usage of a node and its request statistics since it started.
+/// The details of a node's status: its resource usage, its request statistics since it started, and its alarms.
 #[derive(Eq, Hash, Clone, PartialEq, ::prost::Message)]
 pub struct NodeLoad {
     /// Resident memory of the process; 0 if unknown.
@@ -2090,6 +2090,32 @@ pub struct NodeLoad {
     /// The current store time; only the leader reports it.
     #[prost(uint64, optional, tag = "13")]
     pub store_time_ms: ::core::option::Option<u64>,
+    /// The alarms that `StatusResponse.alarm` joins into one text, and the warnings. Releases up to 0.4.0 report neither
+    /// this nor the following fields.
+    #[prost(message, repeated, tag = "14")]
+    pub alarms: ::prost::alloc::vec::Vec<Alarm>,
+    /// The node's `cluster.leader_priority`.
+    #[prost(uint32, optional, tag = "15")]
+    pub leader_priority: ::core::option::Option<u32>,
+    /// The highest feature level that the cluster has used, as far as this node has applied the log. Levels start at 1.
+    #[prost(uint32, tag = "16")]
+    pub feature_level: u32,
+    /// The highest feature level that this node's version supports.
+    #[prost(uint32, tag = "17")]
+    pub supported_feature_level: u32,
+}
+/// A condition that needs an operator's attention.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Alarm {
+    /// A stable name, such as `storage_quota`. Later versions may add names.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The cause and the remedy.
+    #[prost(string, tag = "2")]
+    pub message: ::prost::alloc::string::String,
+    /// Whether the condition may be intended, so that it does not make the cluster unhealthy.
+    #[prost(bool, tag = "3")]
+    pub is_warning: bool,
 }
 /// The revision that was current at a store time. Store time is the total time for which the cluster has had a leader.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5168,7 +5194,7 @@ pub struct MemberPlacement {
     #[prost(bool, tag = "4")]
     pub promotable: bool,
 }
-/// One measurement of a member's disk.
+/// One measurement of a member's disk and memory.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DiskReport {
     #[prost(uint32, tag = "1")]
@@ -5184,11 +5210,15 @@ pub struct DiskReport {
     /// Set if the member has freed everything before this revision, and needs a further compaction.
     #[prost(uint64, optional, tag = "5")]
     pub compact_beyond: ::core::option::Option<u64>,
+    /// The size of the store at which the member's memory counts as full. Unset: the member knows no limit, or is of a
+    /// release up to 0.4.0.
+    #[prost(uint64, optional, tag = "6")]
+    pub store_capacity_bytes: ::core::option::Option<u64>,
 }
 /// The response to a DiskReport.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FullDisks {
-    /// The members that have no headroom.
+    /// The members that have no headroom on disk or in memory.
     #[prost(uint32, repeated, tag = "1")]
     pub nodes: ::prost::alloc::vec::Vec<u32>,
 }
