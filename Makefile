@@ -7,7 +7,7 @@ PREFIX ?= $(if $(filter 0,$(shell id -u)),/usr/local,$(HOME)/.local)
 .DEFAULT_GOAL := help
 .PHONY: help setup setup-install setup-demo setup-test setup-all setup-arm64 setup-bench demo check test test-all build install example soak simulate guard-update figures bench bench-quick bench-languages
 .PHONY: bench-engine
-.PHONY: bench-dns bench-etcd-api bench-production bench-programs etcd kubernetes upgrade generate fmt lint install-c install-lead go packages conformance arm64 docs
+.PHONY: bench-dns bench-etcd-api bench-growth bench-production bench-programs etcd kubernetes upgrade generate fmt lint install-c install-lead go packages conformance arm64 docs
 
 # The list has the lines that begin with `##`, and each target with its text after `##`.
 help:
@@ -119,6 +119,9 @@ bench-quick: setup-bench ## Runs a shorter `make bench` in about four minutes, w
 # `make go`.
 bench-production: setup-bench ## Benchmarks only under production conditions; ARGS="-rounds 1 latency", SERVER=...
 	@$(XTASK) bench production $(ARGS)
+
+bench-growth: setup-bench ## Benchmarks how CPU time and memory grow with the data, against etcd; ARGS="pods=20000", SERVER=...
+	@$(XTASK) bench growth $(ARGS)
 
 # ARGS="3 rust swift" measures only these, for 3 seconds each.
 bench-languages: setup-bench ## Benchmarks the clients of all languages against etcd's

@@ -27,6 +27,8 @@ pub enum Task {
     Quick(Forwarded),
     /// Compares with etcd under production conditions. SERVER names a binary to measure, and skips cargo
     Production(Forwarded),
+    /// Compares with etcd how costs grow with the data. SERVER names a binary to measure, and skips cargo
+    Growth(Forwarded),
     /// Compares the clients of all languages with etcd's
     Languages {
         /// The duration of each measurement
@@ -67,6 +69,7 @@ impl Task {
                 compare(x, "--rounds 3 --seconds 0.5 --kills 1 --keys 0", "-quick", &args)
             }
             Self::Production(Forwarded { args }) => production(x, &args),
+            Self::Growth(Forwarded { args }) => beside_etcd(x, "growth", &args),
             Self::Languages { seconds, languages } => languages::measure(x, seconds, languages),
             Self::Dns { rounds, seconds } => dns::measure(x, rounds, seconds),
             Self::EtcdApi(Forwarded { args }) => {
@@ -109,12 +112,17 @@ fn compare(x: &Checkout, on_loopback: &str, in_production: &str, args: &[String]
 }
 
 fn production(x: &Checkout, args: &[String]) -> Result<()> {
-    let (etcd, server, binary) = (newest_etcd(x)?, server(x, "SERVER")?, x.cache.join("bench/production"));
     // With SERVER, the Go client uses the library of the last `make go`.
     if x.setting("SERVER").is_none() {
         go::build(x)?;
     }
-    cmd!(x, "go build -C bench/etcd -mod=readonly -o {binary} ./production").run()?;
+    beside_etcd(x, "production", args)
+}
+
+/// Runs a benchmark in `bench/etcd` with the binaries of both servers.
+fn beside_etcd(x: &Checkout, name: &str, args: &[String]) -> Result<()> {
+    let (etcd, server, binary) = (newest_etcd(x)?, server(x, "SERVER")?, x.cache.join("bench").join(name));
+    cmd!(x, "go build -C bench/etcd -mod=readonly -o {binary} ./{name}").run()?;
     cmd!(x, "{binary} -d-engine {server} -etcd {etcd} {args...}").exec()
 }
 

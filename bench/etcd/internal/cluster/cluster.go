@@ -1,4 +1,4 @@
-// Package cluster runs three members of d-engine or of another store on loopback.
+// Package cluster runs the members of d-engine or of another store on loopback.
 package cluster
 
 import (
@@ -15,7 +15,7 @@ import (
 	"d-engine/bench/etcd/internal/process"
 )
 
-// Size is the number of members.
+// Size is the number of members, unless the cluster is [Options.Single].
 const Size = 3
 
 const (
@@ -35,6 +35,10 @@ type Options struct {
 	TLS bool
 	// Relayed makes members connect to each other at [Member.Peer], where the caller must run a relay.
 	Relayed bool
+	// Single makes it a cluster of one member.
+	Single bool
+	// MayExit lets a member exit by itself without failing the benchmark.
+	MayExit bool
 	// Launch starts the members. The default is (*exec.Cmd).Start.
 	Launch process.Launcher
 }
@@ -52,10 +56,13 @@ type Member struct {
 	data string
 }
 
+// Log returns the path of the member's output.
+func (m Member) Log() string { return m.data + ".log" }
+
 // Cluster is a set of members.
 type Cluster struct {
 	Options
-	Members [Size]Member
+	Members []Member
 	// Certificates is nil without TLS.
 	Certificates *Certificates
 
@@ -70,6 +77,10 @@ func New(options Options) *Cluster {
 	process.Check(os.Mkdir(options.Directory, 0o700))
 	// All of 127.0.0.0/8 is loopback, so random addresses let several benchmarks run at once.
 	c := &Cluster{Options: options, network: fmt.Sprintf("127.%d.%d", 20+rand.IntN(200), 1+rand.IntN(250))}
+	c.Members = make([]Member, Size)
+	if c.Single {
+		c.Members = c.Members[:1]
+	}
 	var hosts []net.IP
 	for i := range c.Members {
 		m := &c.Members[i]
@@ -113,7 +124,11 @@ func (c *Cluster) Start() {
 // StartMember starts a member, or restarts a killed member with its data.
 func (c *Cluster) StartMember(member int) {
 	m := &c.Members[member]
-	m.Process = process.StartServer(c.System.command(c, member), c.Launch, m.data+".log")
+	start := process.StartServer
+	if c.MayExit {
+		start = process.StartLogged
+	}
+	m.Process = start(c.System.command(c, member), c.Launch, m.Log())
 }
 
 // Stop kills all members and removes their files.

@@ -7,10 +7,11 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
-	"strings"
 	"sync"
 	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // StartTimeout is how long [Await] waits.
@@ -98,14 +99,18 @@ func Start(command *exec.Cmd, launch Launcher) *Process {
 	return process
 }
 
-// StartServer is like [Start], and appends the command's output to the log file. If the server exits by itself, the
-// benchmark fails with the end of the log.
-func StartServer(command *exec.Cmd, launch Launcher, log string) *Process {
+// StartLogged is like [Start], and appends the command's output to the log file.
+func StartLogged(command *exec.Cmd, launch Launcher, log string) *Process {
 	output, err := os.OpenFile(log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	Check(err)
 	defer output.Close()
 	command.Stdout, command.Stderr = output, output
-	process := Start(command, launch)
+	return Start(command, launch)
+}
+
+// StartServer is like [StartLogged]. If the server exits by itself, the benchmark fails with the end of the log.
+func StartServer(command *exec.Cmd, launch Launcher, log string) *Process {
+	process := StartLogged(command, launch, log)
 	go func() {
 		<-process.exited
 		mutex.Lock()
@@ -124,6 +129,31 @@ func StartServer(command *exec.Cmd, launch Launcher, log string) *Process {
 // ID returns the process ID.
 func (p *Process) ID() int { return p.command.Process.Pid }
 
+// Exited returns a channel that is closed when the process has exited.
+func (p *Process) Exited() <-chan struct{} { return p.exited }
+
+// ExitStatus describes how the process has exited. It is empty while the process runs.
+func (p *Process) ExitStatus() string {
+	select {
+	case <-p.exited:
+		return p.command.ProcessState.String()
+	default:
+		return ""
+	}
+}
+
+// Terminate sends a signal and waits until the process has exited. After 30 seconds, it kills the process.
+func (p *Process) Terminate(signal syscall.Signal) {
+	mutex.Lock()
+	defer mutex.Unlock()
+	_ = p.command.Process.Signal(signal)
+	select {
+	case <-p.exited:
+	case <-time.After(30 * time.Second):
+	}
+	p.kill()
+}
+
 // Kill sends SIGKILL and waits until the process has exited.
 func (p *Process) Kill() {
 	mutex.Lock()
@@ -139,15 +169,19 @@ func (p *Process) kill() {
 
 // CPUTime returns the user and system time that the process has used so far.
 func (p *Process) CPUTime() time.Duration {
-	const tick = 10 * time.Millisecond
-	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", p.ID()))
+	used, err := p.cpuTime()
 	Check(err)
-	// The 12th and the 13th field after the name, which may contain anything: user and system time.
-	fields := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:]))
-	var user, system int64
-	_, err = fmt.Sscan(fields[11]+" "+fields[12], &user, &system)
-	Check(err)
-	return time.Duration(user+system) * tick
+	return used
+}
+
+func (p *Process) cpuTime() (time.Duration, error) {
+	// The clock that clock_getcpuclockid(3) returns. /proc counts only in steps of 10 ms.
+	const schedulerClock = 2
+	var used unix.Timespec
+	if err := unix.ClockGettime(int32(^p.ID()<<3|schedulerClock), &used); err != nil {
+		return 0, fmt.Errorf("reading the CPU time of %s: %w", p.command.Path, err)
+	}
+	return time.Duration(used.Nano()), nil
 }
 
 // Await calls ready until it succeeds, and fails the benchmark after [StartTimeout].
