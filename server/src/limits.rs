@@ -278,7 +278,10 @@ pub const STREAMS_PER_CONNECTION_DEFAULT: u32 = 65_536;
 pub const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 
 /// Flow-control window of a connection.
-pub const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
+///
+/// h2 counts each unread frame as 256 bytes, and closes the connection when they take half of this window. A stream that
+/// the server has stopped reading must run into its own window first, even with one message of 7 bytes in each frame.
+pub const CONNECTION_WINDOW_BYTES: u32 = STREAM_WINDOW_BYTES / 7 * 256 * 2;
 
 /// Bytes of an HTTP/2 frame that a client may send: as much is read at once. The protocol's own bound is 16 KiB.
 pub const FRAME_BYTES_MAX: u32 = 64 << 10;

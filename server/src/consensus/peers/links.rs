@@ -28,6 +28,9 @@ use super::address_book::{AddressBook, Reached};
 use crate::limits::{CONNECTION_WINDOW_BYTES, PEER_MESSAGE_BYTES_MAX, STREAM_WINDOW_BYTES, slowest_transfer};
 use crate::tls::Tls;
 
+/// Flow-control window for the responses of one stream. Those to forwarded requests can be large.
+const RESPONSE_WINDOW_BYTES: u32 = 8 << 20;
+
 /// How long TCP may retransmit without any acknowledgement, in multiples of `Links::stall`. On a congested link, a few
 /// retransmissions in a row are normal.
 const UNACKNOWLEDGED_STALLS: u32 = 5;
@@ -180,7 +183,7 @@ impl Links {
             .http2_keep_alive_interval(stall)
             .keep_alive_timeout(ping_timeout)
             .keep_alive_while_idle(true)
-            .initial_stream_window_size(CONNECTION_WINDOW_BYTES)
+            .initial_stream_window_size(RESPONSE_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
         let latest = Arc::default();
         let connector = Connector {
