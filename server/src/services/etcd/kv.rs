@@ -16,8 +16,9 @@ use super::error::{status, to_status};
 use super::range::ForGateway;
 use super::{Call, Etcd, header, rules, translate};
 use crate::engine::{Cost, Deadline, Engine, EngineError, Permit};
-use crate::limits::REQUEST_BYTES_MAX;
+use crate::limits::{PLAN_ANSWER_BYTES_MAX, PLAN_KEYS_MAX, REQUEST_BYTES_MAX};
 use crate::services::server::Charge;
+use crate::state_machine::kv::KvError;
 
 #[tonic::async_trait]
 impl Kv for Etcd {
@@ -76,7 +77,7 @@ impl Kv for Etcd {
         rules::check_delete(request.get_ref()).map_err(status)?;
         let Call { engine, deadline } = self.begin(&request).await?;
         let step = Step::Delete(translate::deletion(request.get_ref()));
-        match one_step(&engine, step, deadline).await.map_err(to_status)? {
+        match one_step(&engine, step, deadline).await.map_err(delete_status)? {
             (header, Outcome::Delete(deletion)) => {
                 Ok(written(&engine, translate::delete_response(header, deletion), copies(&request)))
             }
@@ -114,6 +115,18 @@ impl Kv for Etcd {
         let head = engine.forget(before.into(), deadline).await.map_err(to_status)?;
         Ok(Response::new(etcd::CompactionResponse { header: header(head) }))
     }
+}
+
+/// A delete runs as a transaction, but its caller has sent none. The store's own message cannot change: sessions cache it.
+fn delete_status(error: EngineError) -> Status {
+    if error.to_string() != KvError::PlanTooLarge.to_string() {
+        return to_status(error);
+    }
+    Status::invalid_argument(format!(
+        "etcdserver: a delete may remove at most {PLAN_KEYS_MAX} keys, and return at most {PLAN_ANSWER_BYTES_MAX} bytes \
+         with prev_kv; nothing was deleted: delete several smaller ranges, or use `d-engine kv del --prefix`, which \
+         has no such limit"
+    ))
 }
 
 /// The response to a write, which may hold previous values. Its memory counts, but it never waits.

@@ -164,3 +164,20 @@ async fn a_watch_that_tells_its_progress_goes_on_doing_so_while_nothing_happens(
         assert_eq!((progress.watch_id, revision(&progress)), (created.watch_id, revision(&created)));
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_delete_that_is_too_large_names_the_limits_and_the_remedy() {
+    let node = Node::start().await;
+    let mut kv = KvClient::new(node.channel().await);
+    for key in 0..33 {
+        let put =
+            etcd::PutRequest { key: format!("a{key}").into(), value: vec![0; 1 << 20].into(), ..Default::default() };
+        kv.put(put).await.unwrap();
+    }
+    let delete = etcd::DeleteRangeRequest { key: "a".into(), range_end: "b".into(), prev_kv: true };
+    let rejected = kv.delete_range(delete).await.unwrap_err();
+    assert!(
+        ["at most 500000 keys", "smaller ranges"].iter().all(|words| rejected.message().contains(words)),
+        "{rejected}"
+    );
+}
