@@ -115,6 +115,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is rejecting requests"
           description: "A resource limit is reached. The error that clients receive names the limit."
+      - alert: DEngineMemoryLow
+        expr: d_engine_memory_headroom_bytes{job="d-engine"} < 0.1 * d_engine_store_bytes{job="d-engine"}
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has little or no memory left for a larger store"
+          description: "Without headroom, the cluster rejects new keys. Delete unused keys, or give the node more memory: docs/operating/troubleshooting.md."
       # The quota is 0 if none is set.
       - alert: DEngineStoreNearlyFull
         expr: d_engine_store_bytes{job="d-engine"} / (d_engine_store_max_bytes{job="d-engine"} > 0) > 0.8

@@ -77,6 +77,7 @@ keys! {
     "raft.state_machine.history.retained_revisions" => retained_revisions;
     "raft.backpressure.max_pending_bytes" => raft.backpressure.max_pending_bytes;
     "store.max_bytes" => store.max_bytes;
+    "store.memory_limit_bytes" => memory_limit_bytes;
     "network.call_timeout_ms" => network.call_timeout;
     "network.connections_max" => network.connections_max;
     "network.streams_per_connection_max" => network.streams_per_connection_max;

@@ -67,6 +67,10 @@ pub struct RaftNodeConfig {
     pub raft: RaftConfig,
     /// `[store]`
     pub store: StoreConfig,
+    /// `store.memory_limit_bytes`: the memory that the whole process may use. Close to this limit, the cluster rejects
+    /// writes that grow the store, and a node whose store does not fit fails to start. `None`: the cgroup's limit, the
+    /// resource limits and the machine's RAM apply. `Some(0)` disables both checks. Has an effect only on Linux.
+    pub memory_limit_bytes: Option<u64>,
     /// `[network]`
     pub network: NetworkConfig,
     /// `[tls]`
@@ -550,6 +554,7 @@ impl Default for RaftNodeConfig {
             cluster: ClusterConfig::default(),
             raft: RaftConfig::default(),
             store: StoreConfig::default(),
+            memory_limit_bytes: None,
             network: NetworkConfig::default(),
             tls: TlsConfig::default(),
             access: AccessConfig::default(),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use d_engine_proto::{DetailedStatus, ErrorCode, NodeId, Revision, v1};
 
-use super::disk::DISK_FULL;
+use super::disk::{DISK_FULL, MEMORY_FULL};
 use crate::backup::BackupError;
 use crate::consensus::ChangeError;
 use crate::state_machine::kv::KvError;
@@ -184,14 +184,16 @@ impl EngineError {
         Self::Rejected { code, message, outcome: detail.outcome(), revision }
     }
 
-    /// A command was rejected because the disk of a member is nearly full. `alarm` begins with [`DISK_FULL`].
+    /// A command was rejected because the disk or the memory of a member is nearly full. `alarm` begins with
+    /// [`DISK_FULL`] or [`MEMORY_FULL`].
     pub(super) fn disk_full(alarm: String) -> Self {
         Self::rejected(v1::ErrorDetail::of(ErrorCode::ResourceExhausted, v1::Outcome::NotApplied), alarm)
     }
 
-    /// Whether this node, or the leader that it asked, rejected a command for lack of disk space.
+    /// Whether this node, or the leader that it asked, rejected a command for lack of disk space or memory.
     pub(crate) fn is_disk_full(&self) -> bool {
-        matches!(self, Self::Rejected { code: ErrorCode::ResourceExhausted, message, .. } if message.starts_with(DISK_FULL))
+        matches!(self, Self::Rejected { code: ErrorCode::ResourceExhausted, message, .. }
+            if message.starts_with(DISK_FULL) || message.starts_with(MEMORY_FULL))
     }
 
     /// The code, the outcome and the rest that a program needs.

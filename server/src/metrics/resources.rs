@@ -1,4 +1,4 @@
-//! The metrics of disk space and response memory.
+//! The metrics of disk space and memory.
 
 use super::{Metrics, saturating};
 
@@ -7,6 +7,11 @@ impl Metrics {
     pub(crate) fn disk_headroom(&self, bytes: u64) {
         self.disk_headroom.set(saturating(bytes));
         self.disk_alarm.set(i64::from(bytes == 0));
+    }
+
+    /// The memory was measured.
+    pub(crate) fn memory_headroom(&self, bytes: u64) {
+        self.memory_headroom.set(saturating(bytes));
     }
 
     /// As the leader, this node compacted the history before its retention was over.

@@ -17,6 +17,7 @@ mod log_state;
 mod memory;
 pub(crate) mod owner_file;
 pub(crate) mod quarantine;
+pub(crate) mod ram;
 mod record;
 mod rocksdb_engine;
 mod rocksdb_options;

@@ -156,7 +156,7 @@ fn maintenance(cluster: &Cluster, id: u32) -> MaintenanceClient<Channel> {
 }
 
 /// Waits until every member lists exactly these members with the alarm `NOSPACE`.
-async fn until_alarms(cluster: &Cluster, members: &[u32]) {
+pub(super) async fn until_alarms(cluster: &Cluster, members: &[u32]) {
     let no_space = |id: &u32| etcd::AlarmMember { member_id: (*id).into(), alarm: etcd::AlarmType::Nospace.into() };
     let expected: Vec<_> = members.iter().map(no_space).collect();
     for node in cluster.nodes() {

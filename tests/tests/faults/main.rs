@@ -1,9 +1,11 @@
 //! What a cluster promises while a disk fills up, a process stands still, a clock jumps or a stranger calls.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a failed step ends the test")]
 
+mod bursts;
 mod divergence;
 mod durability;
 mod full_disk;
+mod full_memory;
 mod gray_network;
 mod hostile;
 mod leaks;

@@ -23,6 +23,7 @@ const SAMPLES: &[(&str, &str)] = &[
     ("cluster.listen_address", "\"127.0.0.1:9081\""),
     ("cluster.advertise_address", "\"127.0.0.1:9081\""),
     ("cluster.initial_cluster", "\"1=127.0.0.1:9081\""),
+    ("store.memory_limit_bytes", "0"),
     ("cluster.log_dir", "\"logs\""),
     ("raft.persistence.engine", "\"Segments\""),
     ("raft.election.election_timeout_min", "300"),

@@ -23,6 +23,8 @@ pub(super) struct Budget {
     members: Mutex<BTreeMap<u32, Allowance>>,
     /// The lowest limit in `members`, or the greatest number while all have much headroom.
     limit: AtomicU64,
+    /// The lowest of the [`capacities`](Self::capacities), or the greatest number.
+    capacity: AtomicU64,
 }
 
 struct Allowance {
@@ -34,6 +36,11 @@ struct Allowance {
 }
 
 impl Allowance {
+    /// `None` for this node, whose memory is measured apart from its disk.
+    fn capacity(&self) -> Option<u64> {
+        self.expires.and(self.report.store_capacity_bytes)
+    }
+
     fn limit(&self, adds_data: bool) -> u64 {
         let bytes = if adds_data { self.report.headroom_bytes } else { self.report.spare_bytes };
         if bytes == 0 { 0 } else { self.applied_bytes.saturating_add(bytes.div_ceil(COST_PER_BYTE)) }
@@ -42,7 +49,7 @@ impl Allowance {
 
 impl Default for Budget {
     fn default() -> Self {
-        Self { members: Mutex::default(), limit: AtomicU64::new(u64::MAX) }
+        Self { members: Mutex::default(), limit: AtomicU64::new(u64::MAX), capacity: AtomicU64::new(u64::MAX) }
     }
 }
 
@@ -78,12 +85,26 @@ impl Budget {
         self.with_members(|members| members.values().map(|allowance| allowance.report).filter(is_full).collect())
     }
 
+    /// The sizes of the store at which the followers' memory is full, each with its member.
+    pub(super) fn capacities(&self) -> Vec<(u64, u32)> {
+        self.with_members(|members| {
+            members.iter().filter_map(|(node, known)| Some((known.capacity()?, *node))).collect()
+        })
+    }
+
+    /// At most the lowest of the [`capacities`](Self::capacities). Takes no lock.
+    pub(super) fn lowest_capacity(&self) -> u64 {
+        self.capacity.load(Ordering::Relaxed)
+    }
+
     fn with_members<T>(&self, action: impl FnOnce(&mut BTreeMap<u32, Allowance>) -> T) -> T {
         let (mut members, now) = (self.members.lock(), Moment::now());
         members.retain(|_, allowance| allowance.expires.is_none_or(|expires| now < expires));
         let result = action(&mut members);
         let tight = members.values().filter(|allowance| allowance.report.headroom_bytes < REPORT_BELOW_BYTES);
         self.limit.store(tight.map(|allowance| allowance.limit(true)).min().unwrap_or(u64::MAX), Ordering::Relaxed);
+        let capacity = members.values().filter_map(Allowance::capacity).min();
+        self.capacity.store(capacity.unwrap_or(u64::MAX), Ordering::Relaxed);
         result
     }
 }
@@ -114,9 +135,10 @@ mod tests {
     #[test]
     fn a_member_that_stops_reporting_no_longer_blocks_writes() {
         let budget = Budget::default();
-        budget.set(Allowance { report: report(2, 0), applied_bytes: 0, expires: Some(Moment::now()) });
-        assert!(budget.may_be_spent(|| 0));
+        let report = DiskReport { store_capacity_bytes: Some(7), ..report(2, 0) };
+        budget.set(Allowance { report, applied_bytes: 0, expires: Some(Moment::now()) });
+        assert!(budget.may_be_spent(|| 0) && budget.lowest_capacity() == 7);
         assert_eq!(budget.exhausted(0, true), None);
-        assert!(!budget.may_be_spent(|| 0));
+        assert!(!budget.may_be_spent(|| 0) && budget.lowest_capacity() == u64::MAX);
     }
 }

@@ -1,4 +1,4 @@
-//! Keeps clients from filling the disk of any member.
+//! Keeps clients from filling the disk of any member, and with the same reports its [`memory`].
 //!
 //! Each member measures its own disk, more often the less headroom it has (see `storage::space`).
 //!
@@ -13,10 +13,12 @@
 //! leader only while their headroom is small; the alarm ends when the reports show headroom again, or stop.
 
 mod budget;
+mod memory;
 mod report;
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -38,6 +40,7 @@ use crate::storage::layout::LOG_DIRECTORY;
 use crate::storage::space::{HistoryUsage, Space};
 use crate::storage::{DiskSpace, StorageError, disk_space};
 use budget::Budget;
+pub(super) use memory::MEMORY_FULL;
 pub(super) use report::DISK_FULL;
 
 /// The next measurement comes before writes at this many bytes per second could use up the headroom.
@@ -54,7 +57,7 @@ const RECENT_HISTORY: Duration = Duration::from_secs(5);
 /// size that does not make the store larger may use the reserve.
 const SMALL_COMMAND_BYTES_MAX: usize = 8 << 10;
 
-/// What a node knows about the disks of the cluster.
+/// What a node knows about the disks and the memory of the cluster.
 pub(super) struct Disks {
     consensus: Consensus,
     kv: Weak<KvStateMachine>,
@@ -65,6 +68,8 @@ pub(super) struct Disks {
     /// Whether the configuration lets the node compact the history by itself.
     may_compact: bool,
     budget: Budget,
+    /// The size of the store at which this node's memory is full, or the greatest number while it has much headroom.
+    store_capacity: AtomicU64,
     /// The last measurement; `None` before the first.
     own: watch::Sender<Option<Measurement>>,
     /// The compacted revision up to which this node has freed all the space that it can.
@@ -113,6 +118,7 @@ impl Disks {
             directories: directories.collect(),
             may_compact: config.history_retention.is_some(),
             budget: Budget::default(),
+            store_capacity: AtomicU64::new(u64::MAX),
             own: watch::Sender::new(None),
             reclaimed: watch::Sender::new(None),
             compaction_request: watch::Sender::new(None),
@@ -126,10 +132,10 @@ impl Disks {
 
     /// Whether writes have to pass [`admit`](Self::admit). Asked before every write.
     pub(super) fn is_tight(&self) -> bool {
-        self.budget.may_be_spent(|| self.accepted_bytes())
+        self.budget.may_be_spent(|| self.accepted_bytes()) || self.is_memory_tight()
     }
 
-    /// Rejects a command for which the disk of a member has no space.
+    /// Rejects a command for which a member has no disk space or memory.
     pub(super) fn admit(&self, command: &Command) -> Result<(), EngineError> {
         let puts = matches!(command, Command::LeaseGrant(_))
             || touches_any(command, |touch| matches!(touch, Touch::Put { .. } | Touch::Increment { .. }));
@@ -140,6 +146,9 @@ impl Disks {
         // As under the quota, the winner of an election can renew its claim, and a retried put gets its first response.
         let grows_store = || self.kv.upgrade().is_none_or(|kv| kv.with_store(|store| grows(store, command)));
         let adds_data = puts && (!is_small || grows_store());
+        if adds_data {
+            self.admit_to_memory(grows_store)?;
+        }
         match self.budget.exhausted(self.accepted_bytes(), adds_data) {
             None => Ok(()),
             Some(report) if adds_data && report::is_full(&report) => {
@@ -216,7 +225,7 @@ impl Disks {
             headroom_bytes: space.headroom_bytes,
             spare_bytes: space.spare_bytes,
             compact_beyond: reclaimed.map(Revision::get),
-            ..DiskReport::default()
+            store_capacity_bytes: self.own_capacity(),
         }
     }
 
@@ -226,11 +235,14 @@ impl Disks {
         }
     }
 
+    fn is_disk_reported(&self) -> bool {
+        self.own.borrow().is_some_and(|own| own.space.headroom_bytes < REPORT_BELOW_BYTES)
+    }
+
     async fn keep_reporting(&self) {
         let mut measurements = self.own.subscribe();
         while measurements.changed().await.is_ok() {
-            let headroom_bytes = measurements.borrow().map_or(u64::MAX, |own| own.space.headroom_bytes);
-            if headroom_bytes < REPORT_BELOW_BYTES && self.consensus.role() != Role::Leader {
+            if self.is_disk_reported() && self.consensus.role() != Role::Leader {
                 self.report().await;
             }
         }
@@ -351,10 +363,11 @@ impl Engine {
         disks.reclaim_log(0).await
     }
 
-    /// The members whose disks are nearly full. A follower asks the leader; without a response it knows only itself.
+    /// The members whose disk or memory is nearly full. A follower asks the leader; without a response it knows only
+    /// itself.
     pub(crate) async fn members_out_of_space(&self) -> Vec<NodeId> {
         let disks = &self.inner.disks;
-        let mut members: Vec<u32> = disks.budget.full().iter().map(|report| report.node).collect();
+        let mut members = disks.full_members();
         if disks.consensus.role() != Role::Leader {
             members.extend(disks.report().await);
         }

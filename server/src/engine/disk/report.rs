@@ -1,4 +1,4 @@
-//! How a follower tells the leader about its disk.
+//! How a follower tells the leader about its disk and its memory.
 
 use std::time::Duration;
 
@@ -31,8 +31,16 @@ pub(super) fn alarm(DiskReport { node, free_bytes, .. }: &DiskReport) -> String 
 impl Disks {
     /// Sends the last measurement to the leader, and returns the members that the leader knows to have no headroom.
     pub(super) async fn report(&self) -> Vec<u32> {
-        let Some(own) = *self.own.borrow() else { return Vec::new() };
-        let call = v1::ForwardedCall { call: Some(Call::DiskReport(self.report_of(own))), ..Default::default() };
+        let own = *self.own.borrow();
+        let without_disk = DiskReport {
+            node: self.consensus.node_id().get(),
+            headroom_bytes: u64::MAX,
+            spare_bytes: u64::MAX,
+            store_capacity_bytes: self.own_capacity(),
+            ..DiskReport::default()
+        };
+        let report = own.map_or(without_disk, |own| self.report_of(own));
+        let call = v1::ForwardedCall { call: Some(Call::DiskReport(report)), ..Default::default() };
         let sending = self.consensus.forward(call.encode_to_vec().into(), TIMEOUT);
         let Ok(Ok(response)) = tokio::time::timeout(TIMEOUT, sending).await else { return Vec::new() };
         match v1::ForwardedAnswer::decode(response).unwrap_or_default().answer {
@@ -48,6 +56,11 @@ impl Disks {
             self.budget.set_reported(report, self.consensus.applied_bytes(), Moment::now());
             self.note_request(report);
         }
-        v1::FullDisks { nodes: self.budget.full().iter().map(|report| report.node).collect() }
+        v1::FullDisks { nodes: self.full_members() }
+    }
+
+    /// The members that this node knows to have no headroom on disk or in memory.
+    pub(super) fn full_members(&self) -> Vec<u32> {
+        self.budget.full().iter().map(|report| report.node).chain(self.members_out_of_memory()).collect()
     }
 }

@@ -1,11 +1,10 @@
-//! The limit on the size of the store, `store.max_bytes`. A full store accepts nothing that would make it larger:
-//! otherwise every member would run out of memory, and again at each start. Everything else goes on, so that keys can
-//! be deleted.
+//! The limit on the size of the store, `store.max_bytes`. A full store accepts nothing that would make it larger.
+//! Everything else goes on, so that keys can be deleted.
 //!
 //! Commands are refused before they are proposed, not when they are applied: members need not agree on the limit, and
 //! what is in the log is applied in any case, also what was under way when the store became full.
 //!
-//! The same check rejects what a member's disk has no space for: see `disk`.
+//! The same check rejects what a member's disk or memory has no space for: see `disk`.
 
 use std::sync::atomic::Ordering;
 
@@ -47,7 +46,7 @@ impl Engine {
         self.is_full_alarm_on() && !self.inner.alarm_disarmed.swap(true, Ordering::Relaxed)
     }
 
-    /// Refuses a command that would make a full store larger, or for which a disk has no space.
+    /// Refuses a command that would make a full store larger, or for which a member has no disk space or memory.
     pub(in crate::engine) fn refuse_growth(&self, command: Option<&Command>) -> Result<(), EngineError> {
         let Some(command) = command else { return Ok(()) };
         self.check_quota(command)?;

@@ -335,7 +335,7 @@ impl Node {
 }
 
 /// About how much memory a key takes.
-fn bytes_of(version: &KeyVersion) -> usize {
+pub(super) fn bytes_of(version: &KeyVersion) -> usize {
     KEY_OVERHEAD_BYTES + version.key().len() + version.value().len()
 }
 

@@ -25,7 +25,7 @@ use crate::storage::versions::{Record, RecordKey, RecordValue};
 /// the leader remembers.
 const LEASE_BYTES: usize = 340;
 /// What a leased key takes besides its bytes, of which the leases have a copy. Measured in the same way.
-const ATTACHED_BYTES: usize = 100;
+pub(super) const ATTACHED_BYTES: usize = 100;
 
 /// All leases. As [`Keys`](super::keys::Keys): a copy costs nothing.
 #[derive(Clone, Default)]

@@ -31,6 +31,7 @@ use super::past::PastRevision;
 use super::recent::Recent;
 use super::store::Store;
 use crate::state_machine::{AppliedState, CommittedEntry, StateMachine, StoreTime, name};
+use crate::storage::ram::{LoadGuard, MemoryLimit};
 use crate::storage::versions::{Change, StoreState, Submission, VersionStore};
 use crate::storage::{LogPosition, StorageError};
 use crate::trace;
@@ -102,7 +103,12 @@ impl KvStateMachine {
     /// # Errors
     /// [`StorageError::Corrupt`] or [`StorageError::Io`].
     pub fn load(versions: VersionStore) -> Result<Self, StorageError> {
-        let store = load_store(&versions)?;
+        Self::load_within(versions, MemoryLimit::OFF)
+    }
+
+    /// As [`load`](Self::load), but fails before memory runs out.
+    pub(crate) fn load_within(versions: VersionStore, memory: MemoryLimit) -> Result<Self, StorageError> {
+        let store = load_store(&versions, memory)?;
         let (revision, _) = watch::channel(store.revision());
         let (due, _) = watch::channel(store.due());
         let (access, _) = watch::channel(store.access().state());
@@ -394,7 +400,7 @@ impl StateMachine for KvStateMachine {
     fn restore(&self, directory: &Path) -> Result<(), StorageError> {
         let _applying = self.applying.lock();
         let versions = VersionStore::install(&self.path, &directory.join(VERSIONS))?;
-        let store = load_store(&versions)?;
+        let store = load_store(&versions, MemoryLimit::OFF)?;
         let (revision, due, bytes, access) = (store.revision(), store.due(), store.bytes(), store.access().state());
         let mut current = self.current.write();
         // Replaced together: a reader that looks for the past of a store finds the history that belongs to it.
@@ -420,10 +426,22 @@ fn applied_state(state: StoreState) -> AppliedState {
 }
 
 /// Reads a whole store into memory.
-fn load_store(versions: &VersionStore) -> Result<Store, StorageError> {
+fn load_store(versions: &VersionStore, memory: MemoryLimit) -> Result<Store, StorageError> {
     let restored = Store::restore(versions.recovered().clone(), &versions.recovered_records()?);
     let mut store = restored.map_err(|violation| versions.contradiction(violation.to_string()))?;
-    versions.load(|version| store.restore_key(version))?;
+    let (guard, mut restored_bytes) = (LoadGuard::new(memory), 0);
+    versions.load(
+        |version| guard.admit(Store::bytes_of_key(version)),
+        |version| {
+            // The tree and the leases take memory, too, and may be built after all keys have been read.
+            let bytes = Store::bytes_of_key(&version);
+            if guard.has_room(restored_bytes, bytes) {
+                restored_bytes += bytes;
+                store.restore_key(version);
+            }
+        },
+    )?;
+    guard.finish(versions.path())?;
     store.validate().map_err(|violation| versions.contradiction(violation.to_string()))?;
     Ok(store)
 }

@@ -12,8 +12,8 @@ use super::command::RangeQuery;
 use super::error::KvError;
 use super::interval::Interval;
 use super::invariants::Violation;
-use super::keys::Keys;
-use super::leases::{LeaseView, Leases};
+use super::keys::{Keys, bytes_of};
+use super::leases::{ATTACHED_BYTES, LeaseView, Leases};
 use super::page::Page;
 use super::sessions::Sessions;
 use crate::state_machine::StoreTime;
@@ -72,6 +72,12 @@ impl Store {
             self.leases.attach(version.lease, Bytes::copy_from_slice(version.key()));
         }
         self.keys.insert(version);
+    }
+
+    /// What [`restore_key`](Self::restore_key) adds to the store's [size](Self::bytes).
+    pub(super) fn bytes_of_key(version: &KeyVersion) -> u64 {
+        let attached = if version.lease == LeaseId(0) { 0 } else { ATTACHED_BYTES + version.key().len() };
+        (bytes_of(version) + attached) as u64
     }
 
     /// Revision of the last change.

@@ -19,17 +19,23 @@ const THREADS_MAX: u64 = if cfg!(simulation) { 1 } else { 8 };
 /// Keys that share a longer prefix are read by the same thread.
 const BOUNDARY_BYTES_MAX: usize = 256;
 
-/// Calls `take` with the newest version of every key that exists, in ascending order.
-pub(super) fn load(database: &Database, take: impl FnMut(KeyVersion)) -> Result<(), StorageError> {
+/// Calls `take` with the newest version of every key that exists, in ascending order. The reading threads drop
+/// those that `keep` rejects.
+pub(super) fn load(
+    database: &Database,
+    keep: &(impl Fn(&KeyVersion) -> bool + Sync),
+    take: impl FnMut(KeyVersion),
+) -> Result<(), StorageError> {
     let cores = thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
     let intervals = (database.version_bytes(&[], None) / INTERVAL_BYTES_MIN).min(cores).clamp(1, THREADS_MAX);
-    load_divided(database, &boundaries(database, intervals), take)
+    load_divided(database, &boundaries(database, intervals), keep, take)
 }
 
 /// Starts a thread at each boundary. This thread reads the first interval, and any for which no thread can be started.
 pub(super) fn load_divided(
     database: &Database,
     boundaries: &[Vec<u8>],
+    keep: &(impl Fn(&KeyVersion) -> bool + Sync),
     mut take: impl FnMut(KeyVersion),
 ) -> Result<(), StorageError> {
     let interval = |number: usize| {
@@ -37,7 +43,7 @@ pub(super) fn load_divided(
         let end = boundaries.get(number).map(Vec::as_slice);
         // At the greatest revision there can be, so that the caller notices keys beyond the store's own revision.
         let mut cursor = Cursor::uncached(database, start, end, Revision(u64::MAX));
-        iter::from_fn(move || cursor.advance().transpose())
+        iter::from_fn(move || cursor.advance().transpose()).filter(move |read| read.as_ref().map_or(true, keep))
     };
     thread::scope(|scope| {
         let start_reader = |number| {

@@ -272,10 +272,14 @@ impl VersionStore {
         Cursor::new(self.parts().map(|open| &*open.database), start, end, revision, order)
     }
 
-    /// Calls `take` with the newest version of every key that exists, in ascending order. To be called before anything
-    /// is submitted. Blocks on the disk.
-    pub(crate) fn load(&self, take: impl FnMut(KeyVersion)) -> Result<(), StorageError> {
-        loader::load(&self.parts()?.database, take)
+    /// Calls `take` with the newest version of every key that exists and that `keep` accepts, in ascending order. To be
+    /// called before anything is submitted. Blocks on the disk.
+    pub(crate) fn load(
+        &self,
+        keep: impl Fn(&KeyVersion) -> bool + Sync,
+        take: impl FnMut(KeyVersion),
+    ) -> Result<(), StorageError> {
+        loader::load(&self.parts()?.database, &keep, take)
     }
 
     /// One key as of `revision`, which must be written and not compacted. Blocks on the disk.

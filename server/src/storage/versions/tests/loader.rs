@@ -5,7 +5,7 @@ use crate::storage::versions::loader::{boundaries, load_divided};
 
 fn load(store: &VersionStore, boundaries: &[Vec<u8>]) -> Result<Vec<KeyVersion>, StorageError> {
     let mut loaded = Vec::new();
-    load_divided(&store.parts()?.database, boundaries, |version| loaded.push(version))?;
+    load_divided(&store.parts()?.database, boundaries, &|_| true, |version| loaded.push(version))?;
     Ok(loaded)
 }
 

@@ -1,0 +1,117 @@
+//! Keeps clients from growing the store beyond the memory of any member.
+//!
+//! Each member turns its free memory into a capacity: the size up to which the store may grow (see `storage::ram`). All
+//! members have the same store, so the leader compares its own with the smallest capacity, however late a report is.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::{Disks, MEASURE_PAUSE_MIN, REPORT_BELOW_BYTES};
+use crate::consensus::Role;
+use crate::engine::{Engine, EngineError};
+use crate::storage::ram::MemoryLimit;
+
+/// How the message of a write that was rejected for lack of memory begins.
+pub(in crate::engine) const MEMORY_FULL: &str = "memory exhausted";
+
+/// The next measurement comes before a store that grows by this much in a millisecond reaches its capacity.
+const GROWTH_BYTES_PER_MS: u64 = 512 << 10;
+/// Well within the lifetime of a report.
+const MEASURE_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Headroom that one byte of a command takes until it is applied.
+const COST_PER_PENDING_BYTE: u64 = 2;
+/// Writes in flight may take this much of the reserve.
+const PENDING_COST_MIN: u64 = 8 << 20;
+
+impl Engine {
+    /// Measures this node's memory from now on. Without this call, only that of other members limits the store.
+    pub(crate) fn limit_memory(&self, limit: MemoryLimit) {
+        if limit.measure().is_empty() {
+            self.inner.metrics.memory_headroom(u64::MAX);
+        } else {
+            let measuring = Arc::clone(&self.inner.disks).keep_measuring_memory(limit);
+            self.inner.tasks.lock().spawn(self.inner.consensus.poison().guard("memory monitoring", measuring));
+        }
+    }
+}
+
+impl Disks {
+    async fn keep_measuring_memory(self: Arc<Self>, limit: MemoryLimit) {
+        let mut peak_bytes = 0;
+        loop {
+            let bytes = self.store_bytes();
+            peak_bytes = bytes.max(peak_bytes);
+            let was_full = self.own_capacity().is_some_and(|capacity| bytes >= capacity);
+            let each = limit.measure().into_iter().map(|ram| ram.store_capacity(bytes, peak_bytes - bytes, was_full));
+            // A process that has run out of file descriptors cannot measure.
+            let capacity = each.min().or(self.own_capacity()).unwrap_or(u64::MAX);
+            let headroom_bytes = capacity.saturating_sub(bytes);
+            let is_low = headroom_bytes < REPORT_BELOW_BYTES;
+            self.store_capacity.store(if is_low { capacity } else { u64::MAX }, Ordering::Relaxed);
+            self.metrics.memory_headroom(headroom_bytes);
+            // Each report of a low disk carries the capacity, too.
+            if is_low && !self.is_disk_reported() && self.consensus.role() != Role::Leader {
+                self.report().await;
+            }
+            let pause = Duration::from_millis(headroom_bytes / GROWTH_BYTES_PER_MS);
+            tokio::time::sleep(pause.clamp(MEASURE_PAUSE_MIN, MEASURE_PAUSE_MAX)).await;
+        }
+    }
+
+    /// `None`: this node has much headroom, or knows no limit.
+    pub(super) fn own_capacity(&self) -> Option<u64> {
+        Some(self.store_capacity.load(Ordering::Relaxed)).filter(|capacity| *capacity != u64::MAX)
+    }
+
+    /// Whether [`admit_to_memory`](Self::admit_to_memory) may reject a put. Takes no lock while memory is plentiful.
+    pub(super) fn is_memory_tight(&self) -> bool {
+        let capacity = self.store_capacity.load(Ordering::Relaxed).min(self.budget.lowest_capacity());
+        capacity != u64::MAX && self.store_bytes() + self.pending_cost() >= capacity
+    }
+
+    /// Rejects a put for which a member has no memory. One that does not grow the store needs memory only in flight.
+    pub(super) fn admit_to_memory(&self, grows_store: impl FnOnce() -> bool) -> Result<(), EngineError> {
+        let Some((capacity, node)) = self.capacities().min() else { return Ok(()) };
+        let headroom_bytes = capacity.saturating_sub(self.store_bytes());
+        if headroom_bytes == 0 && grows_store() {
+            return Err(EngineError::disk_full(alarm(node)));
+        }
+        if self.pending_cost() > headroom_bytes.max(PENDING_COST_MIN) {
+            let reason = format!("node {node} is low on memory: retry later, or send fewer writes at once");
+            return Err(EngineError::Overloaded { reason });
+        }
+        Ok(())
+    }
+
+    /// The alarm as far as this node knows it: a follower knows only its own memory.
+    pub(in crate::engine) fn memory_alarm(&self) -> Option<String> {
+        self.members_out_of_memory().next().map(alarm)
+    }
+
+    pub(super) fn members_out_of_memory(&self) -> impl Iterator<Item = u32> {
+        let bytes = self.store_bytes();
+        self.capacities().filter(move |(capacity, _)| bytes >= *capacity).map(|(_, node)| node)
+    }
+
+    /// The known capacities, each with its member.
+    fn capacities(&self) -> impl Iterator<Item = (u64, u32)> {
+        let own = self.own_capacity().map(|capacity| (capacity, self.consensus.node_id().get()));
+        own.into_iter().chain(self.budget.capacities())
+    }
+
+    fn store_bytes(&self) -> u64 {
+        self.kv.upgrade().map_or(0, |kv| kv.bytes())
+    }
+
+    fn pending_cost(&self) -> u64 {
+        COST_PER_PENDING_BYTE * self.consensus.pending_bytes() as u64
+    }
+}
+
+fn alarm(node: u32) -> String {
+    format!(
+        "{MEMORY_FULL}: node {node} has no room for a larger store, whatever the storage quota allows; delete keys, or \
+         give that node more memory"
+    )
+}

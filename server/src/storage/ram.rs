@@ -1,0 +1,230 @@
+//! How much memory this process may still take, and how large a store fits into it.
+//!
+//! Use is measured, not derived from the size of the store: it depends on the allocator, on the load, and on the
+//! application that embeds the node. The page cache does not count, because the kernel reclaims it. Only Linux has the
+//! files that are read here; elsewhere no limit is known.
+
+use std::path::Path;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::StorageError;
+
+const MIB: u64 = 1 << 20;
+/// The fixed part of the reserve: what responses in flight may take.
+const RESERVE_BYTES: u64 = 128 * MIB;
+/// What a node needs after it has loaded its store, to replay the log and to serve deletes.
+const START_BYTES: u64 = 64 * MIB;
+/// Memory is measured whenever this much more of a store has been loaded.
+const LOAD_STEP_BYTES: u64 = 2 * MIB;
+/// cgroup v1 shows a greater number if there is no limit.
+const CGROUP_BYTES_MAX: u64 = 1 << 60;
+
+/// The setting `store.memory_limit_bytes`. `None`: the limits are detected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct MemoryLimit(pub(crate) Option<u64>);
+
+impl MemoryLimit {
+    pub(crate) const OFF: Self = Self(Some(0));
+
+    /// Measures every limit that applies. Reads no disk. A simulation must not depend on the real machine.
+    pub(crate) fn measure(self) -> Vec<Ram> {
+        if self == Self::OFF || cfg!(simulation) {
+            return Vec::new();
+        }
+        self.measure_with(&|path| std::fs::read_to_string(path).unwrap_or_default())
+    }
+
+    fn measure_with(self, read: &dyn Fn(&Path) -> String) -> Vec<Ram> {
+        let status = read(Path::new("/proc/self/status"));
+        let of_process = |source, limit_bytes: Option<u64>, used| {
+            Some(Ram { source, limit_bytes: limit_bytes?, used_bytes: number(&status, used)? << 10 })
+        };
+        if self.0.is_some() {
+            return of_process("store.memory_limit_bytes", self.0, "RssAnon:").into_iter().collect();
+        }
+        let limits = read(Path::new("/proc/self/limits"));
+        let found = [
+            of_machine(&read(Path::new("/proc/meminfo"))),
+            of_process("ulimit -d", number(&limits, "Max data size"), "VmData:"),
+            of_process("ulimit -v", number(&limits, "Max address space"), "VmSize:"),
+        ];
+        found.into_iter().flatten().chain(of_cgroups(read)).collect()
+    }
+}
+
+fn of_machine(meminfo: &str) -> Option<Ram> {
+    let bytes = |ram, swap| Some((number(meminfo, ram)? + number(meminfo, swap).unwrap_or(0)) << 10);
+    let (limit_bytes, free_bytes) = (bytes("MemTotal:", "SwapTotal:")?, bytes("MemAvailable:", "SwapFree:")?);
+    Some(Ram { source: "the machine's RAM and swap", limit_bytes, used_bytes: limit_bytes.saturating_sub(free_bytes) })
+}
+
+/// The limits of the process's cgroup and of its ancestors. A container may see its own cgroup as the root.
+fn of_cgroups(read: &dyn Fn(&Path) -> String) -> Vec<Ram> {
+    let mut found = Vec::new();
+    for line in read(Path::new("/proc/self/cgroup")).lines() {
+        let (own, root, limit, used) = match (line.strip_prefix("0::/"), line.split_once(":memory:/")) {
+            (Some(own), _) => (own, "/sys/fs/cgroup", "memory.max", ["anon ", "shmem "]),
+            (_, Some((_, own))) => {
+                (own, "/sys/fs/cgroup/memory", "memory.limit_in_bytes", ["total_rss ", "total_shmem "])
+            }
+            _ => continue,
+        };
+        found.extend(Path::new(own).ancestors().filter_map(|cgroup| {
+            let directory = Path::new(root).join(cgroup);
+            let limit_bytes = number(&read(&directory.join(limit)), "").filter(|bytes| *bytes < CGROUP_BYTES_MAX)?;
+            let stat = read(&directory.join("memory.stat"));
+            let used_bytes = used.iter().filter_map(|name| number(&stat, name)).sum();
+            Some(Ram { source: "the cgroup's memory limit", limit_bytes, used_bytes })
+        }));
+    }
+    found
+}
+
+/// The number that follows `name` at the start of a line. `None` also for a word such as `unlimited`.
+fn number(text: &str, name: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
+}
+
+/// One limit on memory, and how much of it is used.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Ram {
+    source: &'static str,
+    limit_bytes: u64,
+    used_bytes: u64,
+}
+
+impl Ram {
+    fn free_bytes(self) -> u64 {
+        self.limit_bytes.saturating_sub(self.used_bytes)
+    }
+
+    /// What is kept free for reads, deletes and overwrites. It has no room for the second copy of the store that a
+    /// snapshot needs: that would reject writes on nodes that use half of their memory and run well.
+    fn reserve_bytes(self) -> u64 {
+        (RESERVE_BYTES + self.limit_bytes / 32).min(self.limit_bytes / 4)
+    }
+
+    /// The size up to which a store may grow until the next measurement. It has `store_bytes` now, which is
+    /// `freed_bytes` less than the most that it had in this process.
+    pub(crate) fn store_capacity(self, store_bytes: u64, freed_bytes: u64, was_full: bool) -> u64 {
+        let reserve = self.reserve_bytes();
+        // The allocator keeps the memory of deleted keys, so that it still seems used. New keys of another size may not
+        // fit into it, so it never replaces the whole reserve.
+        let spare = (self.free_bytes() + freed_bytes.min(reserve / 4 * 3)).saturating_sub(reserve);
+        // Otherwise the alarm would come and go with each buffer.
+        let spare_min = if was_full { reserve / 8 } else { 0 };
+        // A store takes more memory than it counts, and more again while it is written.
+        let capacity = if spare > spare_min { store_bytes + spare / 2 } else { 0 };
+        // A store this small is not what fills the memory, and deleting it would not end the alarm.
+        capacity.max(self.limit_bytes / 8)
+    }
+}
+
+/// Stops the loading of a store before memory runs out, and counts how large the whole store is.
+pub(crate) struct LoadGuard {
+    limit: MemoryLimit,
+    read_bytes: AtomicU64,
+    /// The limit that was reached, and how much of the store had been read by then.
+    reached: OnceLock<(Ram, u64)>,
+}
+
+impl LoadGuard {
+    pub(crate) fn new(limit: MemoryLimit) -> Self {
+        Self { limit, read_bytes: AtomicU64::new(0), reached: OnceLock::new() }
+    }
+
+    /// Counts a key that was read from the disk, and returns whether to keep it.
+    pub(crate) fn admit(&self, bytes: u64) -> bool {
+        self.has_room(self.read_bytes.fetch_add(bytes, Ordering::Relaxed), bytes)
+    }
+
+    /// Whether a pass over the store that has done `done_bytes` may go on with `bytes` more.
+    pub(crate) fn has_room(&self, done_bytes: u64, bytes: u64) -> bool {
+        let is_reached = |ram: &Ram| ram.free_bytes() < START_BYTES.min(ram.reserve_bytes() / 4);
+        if done_bytes % LOAD_STEP_BYTES + bytes >= LOAD_STEP_BYTES
+            && self.reached.get().is_none()
+            && let Some(ram) = self.limit.measure().into_iter().find(is_reached)
+        {
+            let _ = self.reached.set((ram, self.read_bytes.load(Ordering::Relaxed)));
+        }
+        self.reached.get().is_none()
+    }
+
+    /// Fails if any key of the store in `path` was left out.
+    pub(crate) fn finish(self, path: &Path) -> Result<(), StorageError> {
+        let Some((ram, kept_bytes)) = self.reached.into_inner() else { return Ok(()) };
+        let store_bytes = self.read_bytes.into_inner();
+        // The allocator rounds sizes up, which adds half at worst.
+        let needed_bytes = ram.used_bytes + (store_bytes - kept_bytes) / 2 * 3 + RESERVE_BYTES + store_bytes / 8;
+        let [store, needed, limit] = [store_bytes, needed_bytes, ram.limit_bytes].map(|bytes| bytes.div_ceil(MIB));
+        let message = format!(
+            "the store does not fit into memory: it has {store} MiB, so the node needs about {needed} MiB to start, \
+             but the limit is {limit} MiB ({}); the data is intact: give the node more memory",
+            ram.source
+        );
+        Err(StorageError::Io { action: "load the store from", path: path.to_owned(), message })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The limits that these files show, each with its use.
+    fn measured(setting: Option<u64>, files: &[(&str, &str)]) -> Vec<(u64, u64)> {
+        let read = |path: &Path| files.iter().filter(|file| Path::new(file.0) == path).map(|file| file.1).collect();
+        MemoryLimit(setting).measure_with(&read).iter().map(|ram| (ram.limit_bytes, ram.used_bytes)).collect()
+    }
+
+    #[test]
+    fn ram_and_resource_limits_are_detected_unless_a_limit_is_configured() {
+        let files = [
+            ("/proc/meminfo", "MemTotal:  8 kB\nMemFree: 1 kB\nMemAvailable: 5 kB\nSwapTotal: 2 kB\nSwapFree: 1 kB\n"),
+            ("/proc/self/status", "VmSize:\t 9 kB\nRssAnon:\t 1 kB\nVmData:\t 2 kB\n"),
+            ("/proc/self/limits", "Max data size   5000   unlimited  bytes\nMax address space  unlimited  unlimited\n"),
+        ];
+        assert_eq!(measured(None, &files), [(10_240, 4096), (5000, 2048)]);
+        assert_eq!(measured(Some(7000), &files), [(7000, 1024)]);
+        assert!(measured(None, &[]).is_empty() && MemoryLimit::OFF.measure().is_empty());
+    }
+
+    #[test]
+    fn the_limit_of_a_parent_cgroup_counts_and_the_page_cache_does_not() {
+        let version_2 = [
+            ("/proc/self/cgroup", "0::/pod/container\n"),
+            ("/sys/fs/cgroup/pod/container/memory.max", "max\n"),
+            ("/sys/fs/cgroup/pod/memory.max", "1000\n"),
+            ("/sys/fs/cgroup/pod/memory.stat", "anon_thp 7\nanon 300\nfile 600\nshmem 20\n"),
+        ];
+        assert_eq!(measured(None, &version_2), [(1000, 320)]);
+        let version_1 = [
+            ("/proc/self/cgroup", "5:cpu:/other\n4:memory:/docker/1\n0::/\n"),
+            ("/sys/fs/cgroup/memory/docker/memory.limit_in_bytes", "9223372036854771712\n"),
+            ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "1000\n"),
+            ("/sys/fs/cgroup/memory/memory.stat", "rss 1\ntotal_cache 600\ntotal_rss 300\ntotal_shmem 20\n"),
+        ];
+        assert_eq!(measured(None, &version_1), [(1000, 320)]);
+    }
+
+    /// All sizes are in MiB.
+    fn may_grow(limit: u64, used: u64, store: u64, freed: u64, was_full: bool) -> bool {
+        let ram = Ram { source: "", limit_bytes: limit * MIB, used_bytes: used * MIB };
+        ram.store_capacity(store * MIB, freed * MIB, was_full) > store * MIB
+    }
+
+    #[test]
+    fn a_node_that_runs_well_is_not_full() {
+        assert!(may_grow(8192, 7600, 7000, 0, false), "far beyond the sizing guide");
+        assert!(may_grow(128, 70, 30, 0, false), "a small container");
+        assert!(may_grow(8192, 8100, 500, 0, false), "the application uses the memory");
+    }
+
+    #[test]
+    fn deleting_keys_makes_room_although_the_allocator_keeps_their_memory() {
+        assert!(!may_grow(1024, 870, 700, 0, false));
+        assert!(!may_grow(1024, 860, 700, 0, true) && may_grow(1024, 860, 700, 0, false));
+        assert!(may_grow(1024, 870, 650, 50, true));
+        assert!(!may_grow(1024, 990, 400, 300, false), "new keys did not fit into the gaps");
+    }
+}
