@@ -50,6 +50,16 @@ func appendClaim[T1 text, T2 text, T3 text](b []byte, name T1, value T2, ttlMs u
 	return b
 }
 
+func appendClaimRun[T1 text, T2 text](b []byte, name T1, scheduledMs uint64, ttlMs uint64, label T2, overlap bool, takeover bool) []byte {
+	b = appendBytes(b, 1, name)
+	b = appendNumber(b, 2, scheduledMs)
+	b = appendNumber(b, 3, ttlMs)
+	b = appendBytes(b, 4, label)
+	b = appendBool(b, 5, overlap)
+	b = appendBool(b, 6, takeover)
+	return b
+}
+
 // The fields of Compare.
 const (
 	compareKey            = 1
@@ -183,6 +193,13 @@ func readErrorDetail(b []byte) (m errorDetailMessage, err error) {
 		}
 	}
 	return m, all.err
+}
+
+func appendFinishRun[T1 text](b []byte, handle uint64, failed bool, error T1) []byte {
+	b = appendNumber(b, 1, handle)
+	b = appendBool(b, 2, failed)
+	b = appendBytes(b, 3, error)
+	return b
 }
 
 // Bytes are parts of what was read, and messages not read yet.
@@ -326,6 +343,49 @@ func readKeyValue(b []byte) (m keyValueMessage, err error) {
 			m.version = part.number
 		case 6:
 			m.lease = part.number
+		}
+	}
+	return m, all.err
+}
+
+// Bytes are parts of what was read, and messages not read yet.
+type lastRunMessage struct {
+	scheduledMs uint64
+	holder      []byte
+	epoch       uint64
+	revision    uint64
+	attempt     uint64
+	startedMs   uint64
+	endedMs     uint64
+	status      []byte
+	error       []byte
+	skipReason  []byte
+}
+
+func readLastRun(b []byte) (m lastRunMessage, err error) {
+	all := fields{rest: b}
+	for part, ok := all.next(); ok; part, ok = all.next() {
+		switch part.id {
+		case 1:
+			m.scheduledMs = part.number
+		case 2:
+			m.holder = part.bytes
+		case 3:
+			m.epoch = part.number
+		case 4:
+			m.revision = part.number
+		case 5:
+			m.attempt = part.number
+		case 6:
+			m.startedMs = part.number
+		case 7:
+			m.endedMs = part.number
+		case 8:
+			m.status = part.bytes
+		case 9:
+			m.error = part.bytes
+		case 10:
+			m.skipReason = part.bytes
 		}
 	}
 	return m, all.err
@@ -589,9 +649,10 @@ func readMember(b []byte) (m memberMessage, err error) {
 
 // Bytes are parts of what was read, and messages not read yet.
 type membersResponseMessage struct {
-	header  []byte
-	members [][]byte
-	leader  []byte
+	header     []byte
+	members    [][]byte
+	leader     []byte
+	unixTimeMs uint64
 }
 
 func readMembersResponse(b []byte) (m membersResponseMessage, err error) {
@@ -604,6 +665,8 @@ func readMembersResponse(b []byte) (m membersResponseMessage, err error) {
 			m.members = append(m.members, part.bytes)
 		case 3:
 			m.leader = part.bytes
+		case 4:
+			m.unixTimeMs = part.number
 		}
 	}
 	return m, all.err
@@ -660,6 +723,7 @@ type openedMessage struct {
 	kvs      [][]byte
 	key      []byte
 	failure  []byte
+	lastRun  []byte
 }
 
 func readOpened(b []byte) (m openedMessage, err error) {
@@ -682,6 +746,8 @@ func readOpened(b []byte) (m openedMessage, err error) {
 			m.key = part.bytes
 		case 8:
 			m.failure = part.bytes
+		case 9:
+			m.lastRun = part.bytes
 		}
 	}
 	return m, all.err
@@ -729,6 +795,8 @@ const (
 	operationNextNotice        = 116
 	operationGetValues         = 117
 	operationWatchCache        = 118
+	operationOnce              = 119
+	operationFinish            = 120
 )
 
 // Bytes are parts of what was read, and messages not read yet.

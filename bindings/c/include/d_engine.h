@@ -399,6 +399,45 @@ typedef struct {
   uint64_t revision;
 } d_engine_token;
 
+// Options of d_engine_once.
+typedef struct {
+  // sizeof(d_engine_once_options); 0 is rejected
+  size_t size;
+  // The timeout of the whole claim. 0 means that only its requests have timeouts.
+  uint64_t timeout_ms;
+  // The TTL after which the run is abandoned if this process dies. 0 means 10 seconds.
+  uint64_t ttl_ms;
+  // Start even while a run for an earlier time is in progress.
+  bool overlap;
+  // Wait while the winner of this time is running, and take over if it ends without a result.
+  bool takeover;
+  // Text of up to 256 bytes that other clients see beside the winner's host and process ID, or null for none.
+  const char *label;
+} d_engine_once_options;
+
+// The last run of a job. Its times are Unix times in milliseconds, and its texts have no terminating zero.
+typedef struct {
+  // Why the caller has not won: "taken" (this time was won), "superseded" (a later time was won) or "running" (an
+  // earlier run is in progress). Empty if this run is the caller's.
+  d_engine_bytes skip_reason;
+  // The time for which it was scheduled.
+  uint64_t scheduled_ms;
+  // The user, host, process and label of its winner.
+  d_engine_bytes holder;
+  // The winner's fencing token.
+  d_engine_token token;
+  // 1, plus the number of takeovers.
+  uint32_t attempt;
+  // When it started.
+  uint64_t started_ms;
+  // When it finished, or 0 if it has not.
+  uint64_t ended_ms;
+  // "running", "succeeded", "failed" or "abandoned".
+  d_engine_bytes status;
+  // Why it failed.
+  d_engine_bytes error;
+} d_engine_run_record;
+
 // The responses drained from a queue. The struct must be zeroed before the first drain.
 typedef struct {
   // An encoded AnswerBatch; valid until the next drain into the same struct.
@@ -680,6 +719,29 @@ int32_t d_engine_lock_release(const d_engine_lock *lock, uint64_t timeout_ms, d_
 // Frees a lock that no thread uses any more. If it was not released, it is released now, without waiting for the
 // servers. Passing null has no effect.
 void d_engine_lock_free(d_engine_lock *lock);
+
+// Claims a job for the time for which it was scheduled, as Unix time in milliseconds. One caller wins that time, and no
+// caller wins an earlier one afterwards. The winner gets a run, which is a lock: do the work, call d_engine_once_finish,
+// and then d_engine_lock_free. Every other caller also gets D_ENGINE_OK, but a null run. Returns
+// D_ENGINE_FAILED_PRECONDITION if the time is more than a minute ahead of the cluster's clock. The name must be UTF-8.
+// options and answer may be null; free the answer.
+int32_t d_engine_once(const d_engine_client *client,
+                      d_engine_bytes name,
+                      uint64_t scheduled_ms,
+                      const d_engine_once_options *options,
+                      d_engine_lock **run,
+                      d_engine_answer **answer);
+
+// Records the result of a run, and releases it as d_engine_lock_release does. error says why the run failed, and is null
+// if it succeeded. A run that is released or freed without this call is abandoned. answer may be null; otherwise free it.
+int32_t d_engine_once_finish(const d_engine_lock *run,
+                             const char *error,
+                             uint64_t timeout_ms,
+                             d_engine_answer **answer);
+
+// The job's last run after d_engine_once, whether or not the caller has won; all zero for any other answer. Its texts are
+// valid until the answer is freed.
+d_engine_run_record d_engine_answer_run_record(const d_engine_answer *answer);
 
 // Opens a queue for operations of a client, which may be freed before the queue. Free the queue with
 // d_engine_queue_free; on failure it is null.

@@ -88,6 +88,24 @@ export function writeClaim(w: Writer, m: Claim): void {
   w.bytes(7, m.label, "label");
 }
 
+export interface ClaimRun {
+  readonly name: Bytes;
+  readonly scheduledMs?: number | undefined;
+  readonly ttlMs?: number | undefined;
+  readonly label: Bytes;
+  readonly overlap?: boolean | undefined;
+  readonly takeover?: boolean | undefined;
+}
+
+export function writeClaimRun(w: Writer, m: ClaimRun): void {
+  w.bytes(1, m.name, "name");
+  if (m.scheduledMs !== undefined) w.number(2, m.scheduledMs, "scheduledMs");
+  if (m.ttlMs !== undefined) w.number(3, m.ttlMs, "ttlMs");
+  w.bytes(4, m.label, "label");
+  if (m.overlap !== undefined) w.flag(5, m.overlap, "overlap");
+  if (m.takeover !== undefined) w.flag(6, m.takeover, "takeover");
+}
+
 export interface Compare {
   readonly key: Bytes;
   readonly relation?: CompareRelation | undefined;
@@ -265,6 +283,18 @@ export function readErrorDetail(r: Reader, end: number): ErrorDetail {
     }
   }
   return m;
+}
+
+export interface FinishRun {
+  readonly handle?: number | undefined;
+  readonly failed?: boolean | undefined;
+  readonly error: Bytes;
+}
+
+export function writeFinishRun(w: Writer, m: FinishRun): void {
+  if (m.handle !== undefined) w.number(1, m.handle, "handle");
+  if (m.failed !== undefined) w.flag(2, m.failed, "failed");
+  w.bytes(3, m.error, "error");
 }
 
 /** What was found for a key. */
@@ -446,6 +476,61 @@ export function readKeyValue(r: Reader, end: number): KeyValue {
       case 32: m.modRevision = r.bigint(); break;
       case 40: m.version = r.bigint(); break;
       case 48: m.lease = r.bigint(); break;
+      default: r.skip();
+    }
+  }
+  return m;
+}
+
+/** The last run of a job. */
+export interface LastRun {
+  /** The time for which it was scheduled. */
+  scheduledMs: number;
+  /** The description of its winner. */
+  holder: string;
+  /** The epoch of the winner's fencing token. */
+  epoch: bigint;
+  /** The revision of the winner's fencing token. */
+  revision: bigint;
+  /** 1, plus the number of takeovers. */
+  attempt: number;
+  /** When it started. */
+  startedMs: number;
+  /** When it finished; 0 if it has not. */
+  endedMs: number;
+  /** `running`, `succeeded`, `failed` or `abandoned`. */
+  status: string;
+  /** Why it failed. */
+  error: string;
+  /** Why the caller did not win: `taken`, `superseded` or `running`. Empty if this run is the caller's. */
+  skipReason: string;
+}
+
+export function readLastRun(r: Reader, end: number): LastRun {
+  const m: LastRun = {
+    scheduledMs: 0,
+    holder: "",
+    epoch: 0n,
+    revision: 0n,
+    attempt: 0,
+    startedMs: 0,
+    endedMs: 0,
+    status: "",
+    error: "",
+    skipReason: "",
+  };
+  while (r.at < end) {
+    switch (r.tag()) {
+      case 8: m.scheduledMs = r.number(); break;
+      case 18: m.holder = r.text(); break;
+      case 24: m.epoch = r.bigint(); break;
+      case 32: m.revision = r.bigint(); break;
+      case 40: m.attempt = r.number(); break;
+      case 48: m.startedMs = r.number(); break;
+      case 56: m.endedMs = r.number(); break;
+      case 66: m.status = r.text(); break;
+      case 74: m.error = r.text(); break;
+      case 82: m.skipReason = r.text(); break;
       default: r.skip();
     }
   }
@@ -778,6 +863,8 @@ export interface MembersResponse {
   members: Member[];
   /** Absent while no leader is known. */
   leader: LeaderHint | undefined;
+  /** The responding node's wall clock, as Unix time in milliseconds; 0 from releases up to 0.4.0. */
+  unixTimeMs: number;
 }
 
 export function readMembersResponse(r: Reader, end: number): MembersResponse {
@@ -786,12 +873,14 @@ export function readMembersResponse(r: Reader, end: number): MembersResponse {
     revision: 0n,
     members: [],
     leader: undefined,
+    unixTimeMs: 0,
   };
   while (r.at < end) {
     switch (r.tag()) {
       case 10: m.header = readResponseHeader(r, r.end()); break;
       case 18: m.members.push(readMember(r, r.end())); break;
       case 26: m.leader = readLeaderHint(r, r.end()); break;
+      case 32: m.unixTimeMs = r.number(); break;
       default: r.skip();
     }
   }
@@ -872,6 +961,8 @@ export interface Opened {
   key: Buffer;
   /** For a read of a cache, the error that has ended the cache, unless the cache or its client was closed. */
   failure: OperationError | undefined;
+  /** For a claim of a scheduled time, the job's last run, whether or not the caller has won. */
+  lastRun: LastRun | undefined;
 }
 
 export function readOpened(r: Reader, end: number): Opened {
@@ -884,6 +975,7 @@ export function readOpened(r: Reader, end: number): Opened {
     kvs: [],
     key: EMPTY,
     failure: undefined,
+    lastRun: undefined,
   };
   while (r.at < end) {
     switch (r.tag()) {
@@ -895,6 +987,7 @@ export function readOpened(r: Reader, end: number): Opened {
       case 50: m.kvs.push(readKeyValue(r, r.end())); break;
       case 58: m.key = r.bytes(); break;
       case 66: m.failure = readOperationError(r, r.end()); break;
+      case 74: m.lastRun = readLastRun(r, r.end()); break;
       default: r.skip();
     }
   }
@@ -945,6 +1038,8 @@ export const requests = {
   nextNotice: (w: Writer): void => w.bytes(116, EMPTY, "nextNotice"),
   getValues: (w: Writer, m: GetManyRequest): void => w.message(117, m, writeGetManyRequest),
   watchCache: (w: Writer, m: Handle): void => w.message(118, m, writeHandle),
+  once: (w: Writer, m: ClaimRun): void => w.message(119, m, writeClaimRun),
+  finish: (w: Writer, m: FinishRun): void => w.message(120, m, writeFinishRun),
 };
 
 /** The error of an operation, equivalent to the status of a unary request. */

@@ -1932,6 +1932,9 @@ pub struct MembersResponse {
     /// Absent while no leader is known.
     #[prost(message, optional, tag = "3")]
     pub leader: ::core::option::Option<LeaderHint>,
+    /// The responding node's wall clock, as Unix time in milliseconds; 0 from releases up to 0.4.0.
+    #[prost(uint64, tag = "4")]
+    pub unix_time_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeMemberRequest {
@@ -2268,7 +2271,8 @@ pub mod cluster_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Returns the members and the leader, as known to the responding node. Any node serves this request.
+        /// Returns the members and the leader, as known to the responding node. Any member serves this request; a node that
+        /// has not joined a cluster returns UNAVAILABLE.
         pub async fn members(
             &mut self,
             request: impl tonic::IntoRequest<super::MembersRequest>,
@@ -2339,7 +2343,8 @@ pub mod cluster_server {
     /// Generated trait containing gRPC methods that should be implemented for use with ClusterServer.
     #[async_trait]
     pub trait Cluster: std::marker::Send + std::marker::Sync + 'static {
-        /// Returns the members and the leader, as known to the responding node. Any node serves this request.
+        /// Returns the members and the leader, as known to the responding node. Any member serves this request; a node that
+        /// has not joined a cluster returns UNAVAILABLE.
         async fn members(
             &self,
             request: tonic::Request<super::MembersRequest>,
@@ -5407,6 +5412,10 @@ pub struct HelloResponse {
     /// The last log entry that the responding node has applied; unset: it is of a release up to 0.4.0.
     #[prost(uint64, optional, tag = "31")]
     pub applied_index: ::core::option::Option<u64>,
+    /// The latest feature level that the responding node supports; 0: it is of a release up to 0.4.0. Such releases set and
+    /// read only `applies_plans`, `knows_users`, `knows_bcrypt` and `knows_counters`.
+    #[prost(uint32, tag = "32")]
+    pub feature_level: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogId {

@@ -48,6 +48,17 @@ extension Writer {
     }
 }
 
+extension Writer {
+    mutating func claimRun(name: Data, scheduledMs: UInt64, ttlMs: UInt64, label: Data, overlap: Bool, takeover: Bool) {
+        data(1, name)
+        number(2, scheduledMs)
+        number(3, ttlMs)
+        data(4, label)
+        flag(5, overlap)
+        flag(6, takeover)
+    }
+}
+
 /// The fields of `Compare`.
 enum CompareField: Int {
     case key = 1
@@ -159,6 +170,14 @@ struct ErrorDetailMessage {
             default: break
             }
         }
+    }
+}
+
+extension Writer {
+    mutating func finishRun(handle: UInt64, failed: Bool, error: Data) {
+        number(1, handle)
+        flag(2, failed)
+        data(3, error)
     }
 }
 
@@ -279,6 +298,38 @@ struct KeyValueMessage {
             case 4: modRevision = field.number
             case 5: version = field.number
             case 6: lease = field.number
+            default: break
+            }
+        }
+    }
+}
+
+struct LastRunMessage {
+    private(set) var scheduledMs = 0 as UInt64
+    private(set) var holder = ""
+    private(set) var epoch = 0 as UInt64
+    private(set) var revision = 0 as UInt64
+    private(set) var attempt = 0 as UInt64
+    private(set) var startedMs = 0 as UInt64
+    private(set) var endedMs = 0 as UInt64
+    private(set) var status = ""
+    private(set) var error = ""
+    private(set) var skipReason = ""
+
+    init(_ bytes: UnsafeRawBufferPointer) throws(DEngineError) {
+        var fields = Fields(bytes)
+        while let field = try fields.next() {
+            switch field.id {
+            case 1: scheduledMs = field.number
+            case 2: holder = field.text
+            case 3: epoch = field.number
+            case 4: revision = field.number
+            case 5: attempt = field.number
+            case 6: startedMs = field.number
+            case 7: endedMs = field.number
+            case 8: status = field.text
+            case 9: error = field.text
+            case 10: skipReason = field.text
             default: break
             }
         }
@@ -502,6 +553,7 @@ struct MembersResponseMessage {
     private(set) var header: UnsafeRawBufferPointer?
     private(set) var members: [UnsafeRawBufferPointer] = []
     private(set) var leader: UnsafeRawBufferPointer?
+    private(set) var unixTimeMs = 0 as UInt64
 
     init(_ bytes: UnsafeRawBufferPointer) throws(DEngineError) {
         var fields = Fields(bytes)
@@ -510,6 +562,7 @@ struct MembersResponseMessage {
             case 1: header = field.bytes
             case 2: members.append(field.bytes)
             case 3: leader = field.bytes
+            case 4: unixTimeMs = field.number
             default: break
             }
         }
@@ -559,6 +612,7 @@ struct OpenedMessage {
     private(set) var kvs: [UnsafeRawBufferPointer] = []
     private(set) var key = Data()
     private(set) var failure: UnsafeRawBufferPointer?
+    private(set) var lastRun: UnsafeRawBufferPointer?
 
     init(_ bytes: UnsafeRawBufferPointer) throws(DEngineError) {
         var fields = Fields(bytes)
@@ -572,6 +626,7 @@ struct OpenedMessage {
             case 6: kvs.append(field.bytes)
             case 7: key = field.data
             case 8: failure = field.bytes
+            case 9: lastRun = field.bytes
             default: break
             }
         }
@@ -620,6 +675,8 @@ enum OperationField: Int {
     case nextNotice = 116
     case getValues = 117
     case watchCache = 118
+    case once = 119
+    case finish = 120
 }
 
 struct OperationErrorMessage {

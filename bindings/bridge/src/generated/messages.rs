@@ -33,7 +33,7 @@ pub struct Operation {
     /// A request that only a client serves, most of them for resources behind handles.
     #[prost(
         oneof = "operation::ClientRequest",
-        tags = "100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 112, 113, 114, 115, 116, 117, 118"
+        tags = "100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 112, 113, 114, 115, 116, 117, 118, 119, 120"
     )]
     pub client_request: ::core::option::Option<operation::ClientRequest>,
 }
@@ -102,6 +102,12 @@ pub mod operation {
         /// and fails with `Closed` once the cache has ended.
         #[prost(message, tag = "118")]
         WatchCache(super::Handle),
+        /// Claims one scheduled time of a job. The response is `Opened`. The winner's handle is also that of a lock.
+        #[prost(message, tag = "119")]
+        Once(super::ClaimRun),
+        /// Records the result of a run, and then releases it as `release` does. The response is `Done`.
+        #[prost(message, tag = "120")]
+        Finish(super::FinishRun),
     }
 }
 /// The watch to be opened: the fields of the protocol's `WatchCreate`, and what only a client knows.
@@ -170,6 +176,75 @@ pub struct Claim {
     /// For a lock without a value, UTF-8 text that is added to the description of this process.
     #[prost(bytes = "bytes", tag = "7")]
     pub label: ::prost::bytes::Bytes,
+}
+/// A claim of one scheduled time of a job.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClaimRun {
+    /// The name of the job, as UTF-8 text.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: ::prost::bytes::Bytes,
+    /// The scheduled time, as Unix time in milliseconds.
+    #[prost(uint64, tag = "2")]
+    pub scheduled_ms: u64,
+    /// The TTL after which the run ends if this process dies. 0 means the client's default.
+    #[prost(uint64, tag = "3")]
+    pub ttl_ms: u64,
+    /// UTF-8 text that is added to the description of this process.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub label: ::prost::bytes::Bytes,
+    /// Start even while a run for an earlier time is in progress.
+    #[prost(bool, tag = "5")]
+    pub overlap: bool,
+    /// Wait for the winner of this time, and take over if it ends without a result.
+    #[prost(bool, tag = "6")]
+    pub takeover: bool,
+}
+/// The result of a run.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FinishRun {
+    /// The run.
+    #[prost(uint64, tag = "1")]
+    pub handle: u64,
+    /// Whether it failed.
+    #[prost(bool, tag = "2")]
+    pub failed: bool,
+    /// Why it failed, as UTF-8 text.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub error: ::prost::bytes::Bytes,
+}
+/// The last run of a job. Its times are Unix times in milliseconds.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LastRun {
+    /// The time for which it was scheduled.
+    #[prost(uint64, tag = "1")]
+    pub scheduled_ms: u64,
+    /// The description of its winner.
+    #[prost(string, tag = "2")]
+    pub holder: ::prost::alloc::string::String,
+    /// The epoch of the winner's fencing token.
+    #[prost(uint64, tag = "3")]
+    pub epoch: u64,
+    /// The revision of the winner's fencing token.
+    #[prost(uint64, tag = "4")]
+    pub revision: u64,
+    /// 1, plus the number of takeovers.
+    #[prost(uint32, tag = "5")]
+    pub attempt: u32,
+    /// When it started.
+    #[prost(uint64, tag = "6")]
+    pub started_ms: u64,
+    /// When it finished; 0 if it has not.
+    #[prost(uint64, tag = "7")]
+    pub ended_ms: u64,
+    /// `running`, `succeeded`, `failed` or `abandoned`.
+    #[prost(string, tag = "8")]
+    pub status: ::prost::alloc::string::String,
+    /// Why it failed.
+    #[prost(string, tag = "9")]
+    pub error: ::prost::alloc::string::String,
+    /// Why the caller did not win: `taken`, `superseded` or `running`. Empty if this run is the caller's.
+    #[prost(string, tag = "10")]
+    pub skip_reason: ::prost::alloc::string::String,
 }
 /// A new value of a leader.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -256,6 +331,9 @@ pub struct Opened {
     /// For a read of a cache, the error that has ended the cache, unless the cache or its client was closed.
     #[prost(message, optional, tag = "8")]
     pub failure: ::core::option::Option<::d_engine_proto::v1::OperationError>,
+    /// For a claim of a scheduled time, the job's last run, whether or not the caller has won.
+    #[prost(message, optional, boxed, tag = "9")]
+    pub last_run: ::core::option::Option<::prost::alloc::boxed::Box<LastRun>>,
 }
 /// One or more complete revisions of a watch.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -58,6 +58,22 @@ internal fun Writer.claim(
     bytes(7, label)
 }
 
+internal fun Writer.claimRun(
+    name: ByteArray,
+    scheduledMs: Long,
+    ttlMs: Long,
+    label: ByteArray,
+    overlap: Boolean,
+    takeover: Boolean,
+) {
+    bytes(1, name)
+    number(2, scheduledMs)
+    number(3, ttlMs)
+    bytes(4, label)
+    flag(5, overlap)
+    flag(6, takeover)
+}
+
 /** The fields of `Compare`. */
 internal object CompareField {
     const val KEY = 1
@@ -182,6 +198,16 @@ internal class ErrorDetailMessage(reader: Reader) {
             }
         }
     }
+}
+
+internal fun Writer.finishRun(
+    handle: Long,
+    failed: Boolean,
+    error: ByteArray,
+) {
+    number(1, handle)
+    flag(2, failed)
+    bytes(3, error)
 }
 
 internal class FoundMessage(reader: Reader) {
@@ -311,6 +337,46 @@ internal class KeyValueMessage(reader: Reader) {
                 4 -> modRevision = reader.number
                 5 -> version = reader.number
                 6 -> lease = reader.number
+            }
+        }
+    }
+}
+
+internal class LastRunMessage(reader: Reader) {
+    var scheduledMs = 0L
+        private set
+    var holder = ""
+        private set
+    var epoch = 0L
+        private set
+    var revision = 0L
+        private set
+    var attempt = 0L
+        private set
+    var startedMs = 0L
+        private set
+    var endedMs = 0L
+        private set
+    var status = ""
+        private set
+    var error = ""
+        private set
+    var skipReason = ""
+        private set
+
+    init {
+        while (reader.next()) {
+            when (reader.field) {
+                1 -> scheduledMs = reader.number
+                2 -> holder = reader.text()
+                3 -> epoch = reader.number
+                4 -> revision = reader.number
+                5 -> attempt = reader.number
+                6 -> startedMs = reader.number
+                7 -> endedMs = reader.number
+                8 -> status = reader.text()
+                9 -> error = reader.text()
+                10 -> skipReason = reader.text()
             }
         }
     }
@@ -555,6 +621,8 @@ internal class MembersResponseMessage(reader: Reader) {
     val members = mutableListOf<Reader>()
     var leader: Reader? = null
         private set
+    var unixTimeMs = 0L
+        private set
 
     init {
         while (reader.next()) {
@@ -562,6 +630,7 @@ internal class MembersResponseMessage(reader: Reader) {
                 1 -> header = reader.message()
                 2 -> members += reader.message()
                 3 -> leader = reader.message()
+                4 -> unixTimeMs = reader.number
             }
         }
     }
@@ -626,6 +695,8 @@ internal class OpenedMessage(reader: Reader) {
         private set
     var failure: Reader? = null
         private set
+    var lastRun: Reader? = null
+        private set
 
     init {
         while (reader.next()) {
@@ -638,6 +709,7 @@ internal class OpenedMessage(reader: Reader) {
                 6 -> kvs += reader.message()
                 7 -> key = reader.bytes()
                 8 -> failure = reader.message()
+                9 -> lastRun = reader.message()
             }
         }
     }
@@ -685,6 +757,8 @@ internal object OperationField {
     const val NEXT_NOTICE = 116
     const val GET_VALUES = 117
     const val WATCH_CACHE = 118
+    const val ONCE = 119
+    const val FINISH = 120
 }
 
 internal class OperationErrorMessage(reader: Reader) {
