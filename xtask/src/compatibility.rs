@@ -3,10 +3,12 @@
 //! etcd and Kubernetes are built from Go modules, in the versions that the `go.mod` files name, and kept in the cache
 //! directory. GO_JOBS limits the number of compilers.
 
+pub mod etcd;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use xshell::cmd;
 
 use crate::cargo::{self, Rocksdb};
@@ -92,53 +94,6 @@ pub fn upgrade(x: &Checkout, commit: &str) -> Result<()> {
     rust::build_binaries(x, "dev", &["d-engine"])?;
     let x = cargo::prepare(x, Rocksdb::Prebuilt)?.with("RELEASED_D_ENGINE", released);
     Ok(cmd!(x, "cargo test --workspace --test released upgrade -- --ignored").run()?)
-}
-
-/// Runs etcd's black-box tests, and then its robustness checks on three servers whose leaders are killed.
-pub fn etcd(x: &Checkout) -> Result<()> {
-    let (directory, jobs) = (cached(x, "ETCD_TESTS", "etcd-tests"), go_jobs(x));
-    let x = &with_server_on_path(x)?.at("tests/etcd");
-    if is_stale(x, &directory.join("common.test"), &["go.mod"]) {
-        x.create_dir(&directory)?;
-        cmd!(x, "go build -p {jobs} -o {directory}/etcdctl go.etcd.io/etcd/etcdctl/v3").run()?;
-        cmd!(x, "go test -p {jobs} -c -tags e2e -o {directory}/common.test go.etcd.io/etcd/tests/v3/common").run()?;
-    }
-    black_box_tests(x, &directory)?;
-    Ok(cmd!(x, "go test -count=1 -timeout 1h . -bin-dir {directory}").run()?)
-}
-
-/// The tests in the file `failing` must fail, and all others must pass.
-fn black_box_tests(x: &Checkout, directory: &Path) -> Result<()> {
-    let list = x.read_file("failing")?;
-    let failing: Vec<&str> = list.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
-    x.link(x.debug().join("d-engine"), directory.join("etcd"))?;
-    let source = PathBuf::from(cmd!(x, "go list -m -f '{{.Dir}}' go.etcd.io/etcd/tests/v3").read()?);
-    // With one member, and with three and TLS. Some tests give their tokens a TTL. The tests have deadlines of ten
-    // seconds, which a busy machine may miss.
-    let x = x.at(source.join("common")).with("E2E_TEST_MINIMAL", "true").with("ETCD_ALLOW_TOKENS_WITHOUT_TTL", "true");
-    let log_path = directory.join("blackbox.log");
-    let log = fs::File::create(&log_path)?;
-    let passes = |option: &str, pattern: &str| -> Result<bool> {
-        let tests = cmd!(x, "{directory}/common.test -test.v -test.timeout 1h -bin-dir {directory} {option} {pattern}");
-        Ok(std::process::Command::from(tests).stdout(log.try_clone()?).stderr(log.try_clone()?).status()?.success())
-    };
-
-    let mut as_expected = passes("-test.skip", &format!("^({})$", failing.join("|")))?;
-    let output = String::from_utf8_lossy(&fs::read(&log_path)?).into_owned();
-    let passed = output.lines().filter(|line| line.starts_with("--- PASS")).count();
-    println!("etcd's black-box tests: {passed} pass, {} are known not to; see {}", failing.len(), log_path.display());
-    for line in output.lines().filter(|line| line.starts_with("--- FAIL") || line.starts_with("panic")) {
-        println!("{line}");
-    }
-    // One by one: a test that fails late would end the others, too.
-    for test in failing {
-        if passes("-test.run", &format!("^{test}$"))? {
-            println!("{test} passes: take it off the list in tests/etcd/failing");
-            as_expected = false;
-        }
-    }
-    ensure!(as_expected, "the results of etcd's black-box tests differ from tests/etcd/failing");
-    Ok(())
 }
 
 /// Runs Kubernetes' storage tests, a kube-apiserver on three servers whose leaders are killed, and the Helm chart.

@@ -121,7 +121,10 @@ enum Task {
         targets: Vec<String>,
     },
     /// Runs etcd's own tests on d-engine
-    Etcd,
+    Etcd {
+        /// By default, all of them
+        suites: Vec<compatibility::etcd::Suite>,
+    },
     /// Runs Kubernetes' storage tests and a kube-apiserver on d-engine
     Kubernetes,
     /// Runs benchmarks
@@ -209,7 +212,7 @@ fn run(x: &Checkout, task: Task) -> Result<()> {
         Task::Targets { targets } => rust::check_targets(x, &targets),
         Task::Upgrade { commit } => compatibility::upgrade(x, &commit),
         Task::Fuzz { seconds, targets } => fuzz::run(x, seconds, &targets),
-        Task::Etcd => compatibility::etcd(x),
+        Task::Etcd { suites } => compatibility::etcd::run(x, &suites),
         Task::Kubernetes => compatibility::kubernetes(x),
         Task::Bench(task) => task.run(x),
         Task::C(task) => task.run(x),

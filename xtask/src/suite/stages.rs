@@ -95,7 +95,7 @@ pub const STAGES: &[Stage] = &[
     rotating("targets", 8, &[COMMON, CLIENT, &["server", "cli", "lead", "src"]], |x| rust::check_targets(x, &[])),
     rotating("swift", 6, &[COMMON, CLIENT, SWIFT], swift::test),
     Stage { name: "upgrade", set: ByName, start: Alone, run: upgrade },
-    Stage { name: "etcd", set: ByName, start: Alone, run: compatibility::etcd },
+    Stage { name: "etcd", set: ByName, start: Alone, run: |x| compatibility::etcd::run(x, &[]) },
     Stage { name: "guard", set: ByName, start: Alone, run: |x| rust::guard(x, &[]) },
     Stage { name: "fuzz", set: ByName, start: Alone, run: |x| fuzz::run(x, 10, &[]) },
     Stage { name: "packages", set: ByName, start: Alone, run: |x| package::release(x, None) },
