@@ -9,6 +9,9 @@ use super::validate::invalid;
 use super::{ConfigError, RaftNodeConfig};
 use crate::limits;
 
+/// The release of etcd whose API is served.
+pub(crate) const ETCD_VERSION: &str = "3.7.4";
+
 /// The peer address of an etcd member for which none is configured.
 pub const ETCD_PEER_ADDRESS_DEFAULT: &str = "localhost:2380";
 
@@ -39,7 +42,10 @@ pub struct EtcdConfig {
     /// The longest time between two progress notifications to a watch that asks for them.
     pub progress_interval: Duration,
     /// For this long after its start, a member of a cluster with several voters rejects `MemberAdd` and `MemberRemove`.
+    /// Unless it is zero, `MemberAdd` also needs enough reachable voters for a quorum of the larger cluster.
     pub member_change_delay: Duration,
+    /// Whether `/metrics` on the client port needs no permission.
+    pub public_metrics: bool,
     /// `access.token_ttl_ms`: a token expires this long after its login. Zero: never.
     pub token_ttl: Duration,
     /// `access.token_idle_timeout_ms`: a token expires on a member that has not seen it for this long. Zero: never.
@@ -50,6 +56,7 @@ pub struct EtcdConfig {
 
 /// A node in etcd mode sends etcd's clients snapshots in etcd's format, and converts a data directory that `etcdutl
 /// snapshot restore` has written. It needs `cluster.auto_node_id`, and the built-in log and store.
+/// `/health` on its monitoring port is etcd's.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct EtcdMode {
@@ -66,6 +73,7 @@ impl Default for EtcdConfig {
             txn_operations_max: limits::ETCD_TXN_OPERATIONS_DEFAULT,
             progress_interval: limits::ETCD_PROGRESS_INTERVAL_DEFAULT,
             member_change_delay: Duration::ZERO,
+            public_metrics: false,
             token_ttl: Duration::ZERO,
             token_idle_timeout: Duration::ZERO,
             mode: None,

@@ -43,6 +43,7 @@ enum Demand {
     ClientCertificates,
     AllowedClients,
     RevocationList,
+    PeerRevocationList,
     Tls13Only,
     Cluster,
     ExistingCluster,
@@ -85,14 +86,13 @@ fn check(mut config: RaftNodeConfig, variables: &[(String, String)]) -> Result<R
     for (name, value) in variables {
         if let Some(demand) = Demand::of(&name[PREFIX.len()..], value).filter(|demand| !demand.is_met_by(&config)) {
             let (key, asked, remedy) = demand.explained();
-            let conjunction = if matches!(demand, Demand::RevocationList) { "then" } else { "or" };
             return Err(ConfigError::Invalid {
                 place: Some(Place::Setting(name.clone())),
                 key,
                 problem: format!(
                     "this etcd variable asks for {asked}, but only `d-engine etcd` reads ETCD_* variables"
                 ),
-                remedy: format!("{remedy}, {conjunction} unset {name}"),
+                remedy: format!("{remedy}, or unset {name}"),
             });
         }
     }
@@ -118,7 +118,8 @@ impl Demand {
             "CLIENT_CERT_AUTH" if is_true => Self::ClientCertificates,
             "TRUSTED_CA_FILE" => Self::ClientCertificates,
             "CLIENT_CERT_ALLOWED_HOSTNAME" => Self::AllowedClients,
-            "CLIENT_CRL_FILE" | "PEER_CRL_FILE" => Self::RevocationList,
+            "CLIENT_CRL_FILE" => Self::RevocationList,
+            "PEER_CRL_FILE" => Self::PeerRevocationList,
             "TLS_MIN_VERSION" if value == "tls1.3" => Self::Tls13Only,
             "INITIAL_CLUSTER" if members.len() > 1 => Self::Cluster,
             "DISCOVERY" | "DISCOVERY_SRV" | "DISCOVERY_ENDPOINTS" => Self::Cluster,
@@ -136,10 +137,11 @@ impl Demand {
         // A node with data takes its members from there, as etcd does.
         let has_cluster = || cluster.initial_cluster.len() > 1 || cluster.db_root_dir.join(LOG_DIRECTORY).exists();
         match self {
-            Self::Tls => tls.is_on() && (!peer.is_separate() || peer.cert_file.is_some()),
+            Self::Tls => tls.is_on() && (!peer.is_separate() || peer.ca_file.is_some()),
             Self::ClientCertificates => tls.is_on() && !has_plain && tls.client_auth() == ClientAuth::Required,
             Self::AllowedClients => tls.is_on() && tls.access_file.is_some(),
-            Self::RevocationList => false,
+            Self::PeerRevocationList if peer.is_separate() => peer.crl_file.is_some(),
+            Self::RevocationList | Self::PeerRevocationList => tls.is_on() && config.tls_policy.crl_file.is_some(),
             Self::Tls13Only => config.tls_policy.tls12_cipher_suites.as_ref().is_some_and(Vec::is_empty),
             Self::Cluster => has_cluster(),
             Self::ExistingCluster => has_cluster() || cluster.initial_cluster_state == InitialClusterState::Existing,
@@ -159,11 +161,9 @@ impl Demand {
             Self::AllowedClients => {
                 ("tls.access_file", "a list of allowed clients", "configure TLS and list them in tls.access_file")
             }
-            Self::RevocationList => (
-                "tls",
-                "a certificate revocation list",
-                "such lists are not supported: replace the CA that issued the revoked certificates",
-            ),
+            Self::RevocationList | Self::PeerRevocationList => {
+                ("tls.crl_file", "a certificate revocation list", "set it (peer.crl_file for a separate peer port)")
+            }
             Self::Tls13Only => ("tls.tls12_cipher_suites", "TLS 1.3 only", "set it to an empty list"),
             Self::Cluster => ("cluster.initial_cluster", "a cluster of several members", MEMBERS),
             Self::ExistingCluster => ("cluster.initial_cluster", "joining an existing cluster", MEMBERS),

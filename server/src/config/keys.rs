@@ -57,6 +57,10 @@ keys! {
     "peer.allowed_common_names" => peer.allowed_common_names;
     "peer.allowed_hosts" => peer.allowed_hosts;
     "peer.verify_source" => peer.verify_source;
+    "peer.client_cert_file" => peer.client_cert_file;
+    "peer.client_key_file" => peer.client_key_file;
+    "peer.crl_file" => peer.crl_file;
+    "peer.self_signed" => peer.self_signed;
     "raft.read_consistency.default_policy" => raft.read_consistency.default_policy;
     "raft.read_consistency.lease_duration_ms" => raft.read_consistency.lease_duration;
     "raft.read_consistency.allow_client_override" => raft.read_consistency.allow_client_override;
@@ -85,6 +89,7 @@ keys! {
     "etcd.txn_operations_max" => etcd.txn_operations_max;
     "etcd.progress_interval_ms" => etcd.progress_interval;
     "etcd.member_change_delay_ms" => etcd.member_change_delay;
+    "etcd.public_metrics" => etcd.public_metrics;
     "tls.enabled" => tls.enabled;
     "tls.allow_plain" => tls.allow_plain;
     "tls.cert_file" => tls.cert_file;
@@ -97,6 +102,8 @@ keys! {
     "tls.reload_interval_ms" => tls.reload_interval;
     "tls.client_identity" => tls_policy.client_identity;
     "tls.tls12_cipher_suites" => tls_policy.tls12_cipher_suites;
+    "tls.crl_file" => tls_policy.crl_file;
+    "tls.self_signed" => tls_policy.self_signed;
     "access.audit_file" => access.audit_file;
     "access.audit" => access.audit_scope;
     "access.token_ttl_ms" => etcd.token_ttl;

@@ -38,8 +38,8 @@ use d_engine_proto::v1::Consistency;
 use serde::{Deserialize, Serialize};
 
 pub use error::ConfigError;
-pub(crate) use etcd::Profile;
 pub use etcd::{ETCD_PEER_ADDRESS_DEFAULT, EtcdConfig, EtcdMode, MemberConfig, MemberUrl};
+pub(crate) use etcd::{ETCD_VERSION, Profile};
 pub use in_force::Setting;
 pub use ports::{ClientIdentity, ExtraAddresses, PeerConfig, TLS12_CIPHER_SUITES, TlsPolicy};
 pub use source::Place;

@@ -9,7 +9,7 @@ use super::RaftNodeConfig;
 impl RaftNodeConfig {
     /// Makes the paths that a running node uses absolute: its application may change the working directory.
     pub(crate) fn resolve_paths(&mut self) {
-        let Self { cluster, tls, peer, access, .. } = self;
+        let Self { cluster, tls, tls_policy, peer, access, .. } = self;
         let files = [
             &mut tls.cert_file,
             &mut tls.key_file,
@@ -19,6 +19,10 @@ impl RaftNodeConfig {
             &mut peer.cert_file,
             &mut peer.key_file,
             &mut peer.ca_file,
+            &mut peer.client_cert_file,
+            &mut peer.client_key_file,
+            &mut peer.crl_file,
+            &mut tls_policy.crl_file,
             &mut access.audit_file,
             &mut access.jwt_key_file,
         ];

@@ -28,6 +28,15 @@ pub struct PeerConfig {
     /// Whether the certificate of a connecting peer must be valid for the host that it connects from, or for a host in
     /// `cluster.initial_cluster`.
     pub verify_source: bool,
+    /// PEM file with the certificate that this node presents when it connects to a peer. Unset: `cert_file`. If it is
+    /// set, the certificate of a connecting peer need not be valid for a server.
+    pub client_cert_file: Option<PathBuf>,
+    /// PEM file with the private key of that certificate.
+    pub client_key_file: Option<PathBuf>,
+    /// File with revocation lists for peer certificates, in DER or PEM.
+    pub crl_file: Option<PathBuf>,
+    /// Whether `cert_file` and `key_file` are generated if they do not exist, and no peer is authenticated.
+    pub self_signed: bool,
 }
 
 impl Default for PeerConfig {
@@ -40,6 +49,10 @@ impl Default for PeerConfig {
             allowed_common_names: Vec::new(),
             allowed_hosts: Vec::new(),
             verify_source: true,
+            client_cert_file: None,
+            client_key_file: None,
+            crl_file: None,
+            self_signed: false,
         }
     }
 }
@@ -73,6 +86,10 @@ pub struct TlsPolicy {
     /// The cipher suites that TLS 1.2 may use, by their IANA names. Unset: all that are implemented. Empty: only TLS 1.3
     /// is accepted.
     pub tls12_cipher_suites: Option<Vec<String>>,
+    /// File with certificate revocation lists, in DER or PEM.
+    pub crl_file: Option<PathBuf>,
+    /// Whether `tls.cert_file` and `tls.key_file` are generated if they do not exist.
+    pub self_signed: bool,
 }
 
 /// Which names in a client's certificate count as its user name.
@@ -112,7 +129,7 @@ impl RaftNodeConfig {
 }
 
 /// Checks the addresses, after `cluster.listen_address` has been filled in, and the keys that belong to a peer port.
-pub(super) fn validate(config: &RaftNodeConfig) -> Result<(), ConfigError> {
+pub(super) fn validate(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
     let first = [&config.cluster.listen_address, &config.monitoring.listen_address].into_iter().flatten();
     let mut taken: Vec<_> = first.filter_map(|address| Address::parse(address).ok()).collect();
     for (key, addresses) in config.address_lists() {
@@ -130,18 +147,45 @@ pub(super) fn validate(config: &RaftNodeConfig) -> Result<(), ConfigError> {
         let remedy = format!("choose from {}", TLS12_CIPHER_SUITES.join(", "));
         return Err(invalid(config, "tls.tls12_cipher_suites", format!("{unknown} is not implemented"), remedy));
     }
+    for (key, is_set, risk) in [
+        (
+            "tls.self_signed",
+            config.tls_policy.self_signed && config.tls.is_on(),
+            "clients cannot tell this node from an impostor",
+        ),
+        (
+            "peer.self_signed",
+            config.peer.self_signed,
+            "any host that reaches the peer port can read and write all keys",
+        ),
+    ] {
+        if is_set {
+            let origin = config.origin(key);
+            config
+                .warnings
+                .push(format!("{origin}: a self-signed certificate encrypts but does not authenticate, so {risk}"));
+        }
+    }
     peer_port(config)
 }
 
 fn peer_port(config: &RaftNodeConfig) -> Result<(), ConfigError> {
     let RaftNodeConfig { peer, tls, .. } = config;
     let first_set = |keys: &[(&'static str, bool)]| keys.iter().find(|(_, is_set)| *is_set).map(|(key, _)| *key);
-    let files =
-        [("peer.cert_file", &peer.cert_file), ("peer.key_file", &peer.key_file), ("peer.ca_file", &peer.ca_file)];
-    let tls_key = first_set(&files.map(|(key, file)| (key, file.is_some()))).or(first_set(&[
+    let verification = first_set(&[
+        ("peer.ca_file", peer.ca_file.is_some()),
         ("peer.allowed_common_names", !peer.allowed_common_names.is_empty()),
         ("peer.allowed_hosts", !peer.allowed_hosts.is_empty()),
-    ]));
+        ("peer.client_cert_file", peer.client_cert_file.is_some()),
+        ("peer.client_key_file", peer.client_key_file.is_some()),
+        ("peer.crl_file", peer.crl_file.is_some()),
+    ]);
+    let tls_key = first_set(&[
+        ("peer.cert_file", peer.cert_file.is_some()),
+        ("peer.key_file", peer.key_file.is_some()),
+        ("peer.self_signed", peer.self_signed),
+    ])
+    .or(verification);
     if !peer.is_separate() {
         let plain = [("cluster.plain_listen_addresses", !config.extra_addresses.plain.is_empty())];
         return tls_key.or(first_set(&plain)).map_or(Ok(()), |key| {
@@ -155,7 +199,21 @@ fn peer_port(config: &RaftNodeConfig) -> Result<(), ConfigError> {
         let problem = "peers have their own port, peer.listen_addresses, to which [tls] does not apply".to_owned();
         return Err(invalid(config, key, problem, "remove it, and set peer.cert_file, peer.key_file and peer.ca_file"));
     }
-    match (tls_key, first_set(&files.map(|(key, file)| (key, file.is_none())))) {
+    if let Some(key) = verification.filter(|_| peer.self_signed) {
+        let problem = "peers with self-signed certificates cannot be verified".to_owned();
+        return Err(invalid(config, key, problem, "remove the setting, or give the peers certificates from a CA"));
+    }
+    if peer.client_cert_file.is_some() != peer.client_key_file.is_some() {
+        let key = if peer.client_cert_file.is_some() { "peer.client_cert_file" } else { "peer.client_key_file" };
+        let problem = "a certificate and its private key belong together".to_owned();
+        return Err(invalid(config, key, problem, "set both peer.client_cert_file and peer.client_key_file"));
+    }
+    let missing = first_set(&[
+        ("peer.cert_file", peer.cert_file.is_none()),
+        ("peer.key_file", peer.key_file.is_none()),
+        ("peer.ca_file", peer.ca_file.is_none() && !peer.self_signed),
+    ]);
+    match (tls_key, missing) {
         (Some(set), Some(missing)) => {
             let remedy = "TLS for peers needs peer.cert_file, peer.key_file and peer.ca_file";
             Err(invalid(config, set, format!("{missing} is not set"), remedy))

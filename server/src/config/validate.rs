@@ -78,7 +78,7 @@ fn addresses(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
         None => listen.clone(),
     };
     if listen.is_any_port() {
-        if config.cluster.initial_cluster.len() > 1 {
+        if config.cluster.initial_cluster.len() > 1 && !config.peer.is_separate() {
             let key = stands_for(config, "cluster.listen_address");
             return Err(invalid(config, key, PORT_UNKNOWN.into(), PORT_REMEDY));
         }
@@ -277,6 +277,8 @@ fn tls(config: &RaftNodeConfig) -> Result<(), ConfigError> {
             ("tls.access_file", tls.access_file.is_some()),
             ("tls.peer_ca_file", tls.peer_ca_file.is_some()),
             ("tls.peer_name", tls.peer_name.is_some()),
+            ("tls.crl_file", config.tls_policy.crl_file.is_some()),
+            ("tls.self_signed", config.tls_policy.self_signed),
         ];
         return match others.into_iter().find(|(_, set)| *set && tls.enabled.is_none()) {
             Some((key, _)) => {
@@ -323,6 +325,10 @@ fn tls(config: &RaftNodeConfig) -> Result<(), ConfigError> {
             return needs("tls.client_ca_file", "tls.access_file needs a CA to verify client certificates", remedy);
         }
         _ => {}
+    }
+    if config.tls_policy.crl_file.is_some() && tls.client_ca_file.is_none() && tls.peer_ca_file.is_none() {
+        let remedy = "name the clients' CA, or remove the setting";
+        return needs("tls.crl_file", "without a CA, clients are not asked for a certificate", remedy);
     }
     let alone = config.cluster.initial_cluster.len() == 1;
     match (&tls.peer_ca_file, &tls.peer_name) {

@@ -27,8 +27,7 @@ use crate::storage::layout::{etcd_marker, has_node_data, replacement};
 pub fn check(config: &RaftNodeConfig) -> Result<Vec<String>, NodeError> {
     let config = &mut config.clone();
     config.resolve_paths();
-    crate::tls::check(&config.tls)?;
-    crate::tls::check_peer_port(config)?;
+    crate::tls::check_ports(config)?;
     if let Some(directory) = &config.cluster.log_dir {
         let remedy = "name a directory that this user can write, or remove the setting";
         may_use_directory(directory).map_err(|error| unwritable("cluster.log_dir", directory, &error, remedy))?;

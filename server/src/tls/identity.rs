@@ -85,7 +85,7 @@ impl Traffic {
 }
 
 /// What a verified certificate says of its holder.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Identity {
     /// The subject, as RFC 4514 writes it: `CN=reader,O=example`.
     pub(crate) subject: String,

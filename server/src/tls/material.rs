@@ -1,6 +1,7 @@
 //! The contents of the files, checked as a whole: a certificate without its key, or one that the peers would refuse,
 //! never comes into force.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,25 +11,32 @@ use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::server::{NoServerSessionStorage, VerifierBuilderError, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 use x509_cert::Certificate;
+use x509_cert::crl::CertificateList;
 use x509_cert::der::{DateTime, Decode};
 use x509_cert::time::{Time, Validity};
 
 use super::Rules;
 use super::identity::Identity;
 use super::peer_port::PeerRules;
+use super::provider::PROVIDER;
+use super::rejection::{Recording, Rejection};
+use super::self_signed::{AnyServer, Generated};
 use crate::config::{ClientAuth, TlsConfig};
 
 const CERT_FILE: &str = "tls.cert_file";
 const KEY_FILE: &str = "tls.key_file";
 const CLIENT_CA_FILE: &str = "tls.client_ca_file";
 const PEER_CA_FILE: &str = "tls.peer_ca_file";
+const CRL_FILE: &str = "tls.crl_file";
+const PEER_CLIENT_CERT_FILE: &str = "peer.client_cert_file";
+const PEER_CLIENT_KEY_FILE: &str = "peer.client_key_file";
 
 /// Why certificates cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -51,6 +59,8 @@ impl TlsError {
             _ if rules.peer_port.is_none() => return self,
             CERT_FILE => "peer.cert_file",
             KEY_FILE => "peer.key_file",
+            CRL_FILE => "peer.crl_file",
+            PEER_CLIENT_CERT_FILE | PEER_CLIENT_KEY_FILE => return self,
             _ => "peer.ca_file",
         };
         let remedy = match self.remedy {
@@ -58,6 +68,15 @@ impl TlsError {
             remedy => remedy,
         };
         Self { key, remedy, problem: self.problem.replace(CERT_FILE, "peer.cert_file"), ..self }
+    }
+
+    /// The same error about the certificate with which this node connects to peers.
+    fn of_peer_client(self) -> Self {
+        let (key, remedy) = match self.key {
+            KEY_FILE => (PEER_CLIENT_KEY_FILE, "name the PEM file with the private key of peer.client_cert_file"),
+            _ => (PEER_CLIENT_CERT_FILE, self.remedy),
+        };
+        Self { key, remedy, problem: self.problem.replace(CERT_FILE, PEER_CLIENT_CERT_FILE), ..self }
     }
 
     /// Identifies a failure: its message without the current time.
@@ -74,26 +93,60 @@ pub(super) struct Contents {
     key: Vec<u8>,
     client_ca: Option<Vec<u8>>,
     peer_ca: Option<Vec<u8>>,
+    crl: Option<Vec<u8>>,
+    /// The certificate and the key with which this node connects to peers, if they are separate.
+    peer_client: Option<(Vec<u8>, Vec<u8>)>,
 }
 
 impl Contents {
-    pub(super) fn read(config: &TlsConfig) -> Result<Self, TlsError> {
-        let read = |key: &'static str, path: &Option<PathBuf>| match path {
-            None => Ok(None),
-            Some(path) => std::fs::read(path).map(text::pem).map(Some).map_err(|error| TlsError {
-                key,
-                path: path.clone(),
-                problem: format!("cannot be read: {error}"),
-                remedy: "name a PEM file that this user can read",
-            }),
-        };
+    pub(super) fn read(config: &TlsConfig, rules: &Rules) -> Result<Self, TlsError> {
+        let pem = |key: &'static str, path: &Option<PathBuf>| read(key, path).map(|bytes| bytes.map(text::pem));
         Ok(Self {
-            certificate: read(CERT_FILE, &config.cert_file)?.unwrap_or_default(),
-            key: read(KEY_FILE, &config.key_file)?.unwrap_or_default(),
-            client_ca: read(CLIENT_CA_FILE, &config.client_ca_file)?,
-            peer_ca: read(PEER_CA_FILE, &config.peer_ca_file)?,
+            certificate: pem(CERT_FILE, &config.cert_file)?.unwrap_or_default(),
+            key: pem(KEY_FILE, &config.key_file)?.unwrap_or_default(),
+            client_ca: pem(CLIENT_CA_FILE, &config.client_ca_file)?,
+            peer_ca: pem(PEER_CA_FILE, &config.peer_ca_file)?,
+            crl: read(CRL_FILE, &rules.policy.crl_file)?,
+            peer_client: match &rules.peer_port {
+                Some(peers) => pem(PEER_CLIENT_CERT_FILE, &peers.client_cert_file)?
+                    .zip(pem(PEER_CLIENT_KEY_FILE, &peers.client_key_file)?),
+                None => None,
+            },
         })
     }
+
+    /// As [`read`](Self::read), but generates a self-signed certificate that is missing.
+    fn read_or_generate(config: &TlsConfig, rules: &Rules, purpose: Purpose) -> Result<Self, TlsError> {
+        let files = config.cert_file.as_ref().zip(config.key_file.as_ref());
+        let Some((cert_file, key_file)) = files.filter(|(file, _)| rules.policy.self_signed && !file.exists()) else {
+            return Self::read(config, rules);
+        };
+        let failed = |error: std::io::Error| {
+            let remedy = "let this user write the directory, and delete a key file that has no certificate";
+            wrong(CERT_FILE, &config.cert_file, format!("cannot be generated: {error}"), remedy)
+        };
+        let generated = Generated::new(&rules.own_hosts, key_file).map_err(failed)?;
+        if purpose == Purpose::Serve {
+            generated.save(cert_file, key_file).map_err(failed)?;
+        }
+        let others = Self::read(&TlsConfig { cert_file: None, key_file: None, ..config.clone() }, rules)?;
+        Ok(Self { certificate: generated.certificate.into_bytes(), key: generated.key.into_bytes(), ..others })
+    }
+}
+
+/// Why the files are read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Serve,
+    /// No file may be created.
+    Check,
+}
+
+fn read(key: &'static str, path: &Option<PathBuf>) -> Result<Option<Vec<u8>>, TlsError> {
+    let content = path.as_ref().map(std::fs::read).transpose();
+    content.map_err(|error| {
+        wrong(key, path, format!("cannot be read: {error}"), "name a PEM file that this user can read")
+    })
 }
 
 /// Certificates that have been checked and can come into force.
@@ -101,6 +154,8 @@ pub(super) struct Material {
     pub(super) contents: Contents,
     /// For connections that come in.
     pub(super) server: Arc<ServerConfig>,
+    /// The verifier of `server`; `None` if it asks for no certificate.
+    verifier: Option<Arc<dyn ClientCertVerifier>>,
     /// For connections to members and from them.
     pub(super) members: Option<Members>,
     /// Of this node's certificate.
@@ -111,29 +166,27 @@ pub(super) struct Material {
 pub(super) struct Members {
     pub(super) outgoing: Arc<ClientConfig>,
     pub(super) proof: Proof,
-    incoming: Arc<dyn ClientCertVerifier>,
 }
 
 /// What shows that a certificate from the peers' CA is that of a member.
 pub(super) enum Proof {
-    /// It carries `tls.peer_name`.
-    Name(ServerName<'static>),
+    /// It carries `tls.peer_name`. The verifier knows only the peers' CA.
+    Name(ServerName<'static>, Arc<dyn ClientCertVerifier>),
     /// It satisfies the rules of a separate peer port.
     Rules(PeerRules, Arc<RootCertStore>),
+    /// Nothing does, with `peer.self_signed`.
+    None,
 }
 
 impl Material {
     /// Reads the files, and checks them.
-    pub(super) fn read(config: &TlsConfig, rules: &Rules) -> Result<Self, TlsError> {
-        Contents::read(config).and_then(|contents| Self::make(contents, config, rules)).map_err(|error| error.on(rules))
+    pub(super) fn read(config: &TlsConfig, rules: &Rules, purpose: Purpose) -> Result<Self, TlsError> {
+        let contents = Contents::read_or_generate(config, rules, purpose);
+        contents.and_then(|contents| Self::make(contents, config, rules)).map_err(|error| error.on(rules))
     }
 
     pub(super) fn make(contents: Contents, config: &TlsConfig, rules: &Rules) -> Result<Self, TlsError> {
-        #[allow(
-            deprecated,
-            reason = "rustls 0.23.48 advises against ring, which a program builds without further tools"
-        )]
-        let mut provider = rustls::crypto::ring::default_provider();
+        let mut provider = PROVIDER.clone();
         let mut versions = vec![&TLS13, &TLS12];
         if let Some(allowed) = &rules.policy.tls12_cipher_suites {
             provider.cipher_suites.retain(|suite| {
@@ -144,18 +197,24 @@ impl Material {
             }
         }
         let provider = Arc::new(provider);
-        let key = certified_key(&contents, config, &provider)?;
+        let key = certified_key(&contents.certificate, &contents.key, config, &provider)?;
+        let verifiers = Verifiers::new(contents.crl.as_deref(), rules, &provider)?;
         let validity = validity(&key, config)?;
         let client_roots = contents.client_ca.as_deref().map(|pem| roots(pem, CLIENT_CA_FILE, &config.client_ca_file));
         let client_roots = client_roots.transpose()?;
         let members = match (&contents.peer_ca, &config.peer_name, &rules.peer_port) {
             (Some(pem), _, Some(rules)) => {
                 let roots = roots(pem, PEER_CA_FILE, &config.peer_ca_file)?;
-                Some((members_of_peer_port(&roots, rules, &key, config, &provider)?, roots))
+                Some((members_of_peer_port(&roots, rules, &key, &contents, config, &verifiers)?, roots))
             }
             (Some(pem), Some(name), None) => {
                 let roots = roots(pem, PEER_CA_FILE, &config.peer_ca_file)?;
-                Some((members(&roots, name, &key, config, &provider)?, roots))
+                Some((members(&roots, name, &key, config, &verifiers)?, roots))
+            }
+            (None, _, Some(_)) if rules.policy.self_signed => {
+                let outgoing = client_config(Arc::new(AnyServer), &key, &provider)
+                    .map_err(|error| wrong(CERT_FILE, &config.cert_file, error.to_string(), FRESH))?;
+                Some((Members { outgoing, proof: Proof::None }, RootCertStore::empty()))
             }
             _ => None,
         };
@@ -170,23 +229,18 @@ impl Material {
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&versions)
             .map_err(|error| wrong(CERT_FILE, &config.cert_file, error.to_string(), FRESH))?;
-        let builder = if shown_by.is_empty() {
-            builder.with_no_client_auth()
-        } else {
-            let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(shown_by), provider);
-            let verifier =
-                if config.client_auth() == ClientAuth::Required { verifier } else { verifier.allow_unauthenticated() };
-            let verifier = verifier
-                .build()
-                .map_err(|error| wrong(CLIENT_CA_FILE, &config.client_ca_file, error.to_string(), FRESH))?;
-            builder.with_client_cert_verifier(verifier)
+        let verifier =
+            (!shown_by.is_empty()).then(|| verifiers.incoming(&shown_by, config.client_auth())).transpose()?;
+        let builder = match &verifier {
+            Some(verifier) => builder.with_client_cert_verifier(Arc::new(Recording(Arc::clone(verifier)))),
+            None => builder.with_no_client_auth(),
         };
         let mut server = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
         server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
         let members = members.map(|(members, _)| members);
-        Ok(Self { contents, server: Arc::new(server), members, validity })
+        Ok(Self { contents, server: Arc::new(server), verifier, members, validity })
     }
 
     /// When the certificate expires, for people.
@@ -194,9 +248,12 @@ impl Material {
         self.validity.not_after.to_string()
     }
 
-    /// The same in seconds since 1970.
+    /// When the first of this port's certificates expires, in seconds since 1970.
     pub(super) fn expiry_seconds(&self) -> u64 {
-        self.validity.not_after.to_unix_duration().as_secs()
+        let pem = self.contents.peer_client.as_ref().map(|(certificate, _)| certificate);
+        let peer_client = pem.and_then(|pem| Certificate::from_der(&CertificateDer::from_pem_slice(pem).ok()?).ok());
+        let end = |validity: Validity| validity.not_after.to_unix_duration().as_secs();
+        end(self.validity).min(peer_client.map_or(u64::MAX, |leaf| end(leaf.tbs_certificate.validity)))
     }
 
     /// Refuses a new certificate that is not valid yet: clients would refuse it, so the old one stays in force. If only
@@ -217,9 +274,10 @@ impl Material {
         let (leaf, intermediates) = chain.split_first()?;
         let mut identity = Identity::of(leaf)?;
         identity.is_member = self.members.as_ref().is_some_and(|members| {
+            let Proof::Name(name, verifier) = &members.proof else { return false };
             // The handshake also accepts what the CA of clients issued.
-            let issued = members.incoming.verify_client_cert(leaf, intermediates, UnixTime::now()).is_ok();
-            issued && matches!(&members.proof, Proof::Name(name) if identity.carries(&name.to_str()))
+            verifier.verify_client_cert(leaf, intermediates, UnixTime::now()).is_ok()
+                && identity.carries(&name.to_str())
         });
         Some(identity)
     }
@@ -228,12 +286,23 @@ impl Material {
     pub(super) fn check_peer(&self, chain: &[CertificateDer<'_>]) -> Result<(), String> {
         match self.members.as_ref().map(|members| &members.proof) {
             Some(Proof::Rules(rules, roots)) => rules.check(chain, roots, self.server.crypto_provider()),
+            Some(Proof::None) => Ok(()),
             _ => Err("this is not a port for peers".to_owned()),
         }
+    }
+
+    /// Checks the chain in a PEM file as a handshake would. A port that asks for no certificate accepts every chain.
+    pub(super) fn check_client(&self, file: &Path) -> Result<(), TlsError> {
+        const KEY: &str = "client certificate";
+        let file = Some(file.to_owned());
+        let chain = certificates(&text::pem(read(KEY, &file)?.unwrap_or_default()), KEY, &file)?;
+        let rejection = self.verifier.as_deref().and_then(|verifier| Rejection::predict(verifier, &chain));
+        rejection.map_or(Ok(()), |Rejection { problem, remedy }| Err(wrong(KEY, &file, problem, remedy)))
     }
 }
 
 const MATCHING_KEY: &str = "name the PEM file with the private key that belongs to tls.cert_file";
+const VALID_CRL: &str = "name a version 2 CRL in DER or PEM, which `openssl ca -gencrl` writes if `crlnumber` is set";
 const FRESH: &str = "create new certificates, as docs/operating/tls.md shows";
 const TIMELY: &str = "create new certificates, as docs/operating/tls.md shows, or correct this machine's clock";
 
@@ -290,13 +359,14 @@ fn roots(pem: &[u8], key: &'static str, path: &Option<PathBuf>) -> Result<RootCe
 }
 
 fn certified_key(
-    contents: &Contents,
+    certificate: &[u8],
+    key: &[u8],
     config: &TlsConfig,
     provider: &CryptoProvider,
 ) -> Result<Arc<CertifiedKey>, TlsError> {
-    let chain = certificates(&contents.certificate, CERT_FILE, &config.cert_file)?;
+    let chain = certificates(certificate, CERT_FILE, &config.cert_file)?;
     let no_key = |problem| wrong(KEY_FILE, &config.key_file, problem, MATCHING_KEY);
-    let key = PrivateKeyDer::from_pem_slice(&contents.key)
+    let key = PrivateKeyDer::from_pem_slice(key)
         .map_err(|error| no_key(format!("the file contains no usable private key: {error}")))?;
     CertifiedKey::from_der(chain, key, provider).map(Arc::new).map_err(|error| {
         no_key(match error {
@@ -327,7 +397,7 @@ fn members(
     peer_name: &str,
     key: &Arc<CertifiedKey>,
     config: &TlsConfig,
-    provider: &Arc<CryptoProvider>,
+    verifiers: &Verifiers,
 ) -> Result<Members, TlsError> {
     let unfit = |problem: String| {
         let remedy = "every member needs a certificate for the name tls.peer_name from a CA in tls.peer_ca_file, with \
@@ -335,7 +405,7 @@ fn members(
         wrong(CERT_FILE, &config.cert_file, problem, remedy)
     };
     let name = ServerName::try_from(peer_name.to_owned()).map_err(|error| unfit(error.to_string()))?;
-    let (incoming, outgoing) = verifiers(&Arc::new(roots.clone()), config, provider)?;
+    let (incoming, outgoing) = (verifiers.incoming(roots, ClientAuth::Required)?, verifiers.outgoing(roots)?);
 
     let (leaf, intermediates) = key.cert.split_first().ok_or_else(|| unfit("it is empty".to_owned()))?;
     let now = UnixTime::now();
@@ -356,8 +426,8 @@ fn members(
         return Err(unfit(format!("peers would reject it: {peer_name} is not among its names")));
     }
 
-    let outgoing = client_config(outgoing, key, provider).map_err(|error| unfit(error.to_string()))?;
-    Ok(Members { outgoing, proof: Proof::Name(name), incoming })
+    let outgoing = client_config(outgoing, key, &verifiers.provider).map_err(|error| unfit(error.to_string()))?;
+    Ok(Members { outgoing, proof: Proof::Name(name, incoming) })
 }
 
 /// As [`members`], for a separate peer port.
@@ -365,46 +435,104 @@ fn members_of_peer_port(
     roots: &RootCertStore,
     rules: &PeerRules,
     key: &Arc<CertifiedKey>,
+    contents: &Contents,
     config: &TlsConfig,
-    provider: &Arc<CryptoProvider>,
+    verifiers: &Verifiers,
 ) -> Result<Members, TlsError> {
     let unfit = |problem: String| {
         let remedy = "every member needs a certificate for its peer host from a CA in peer.ca_file, with the extended \
                       key usages serverAuth and clientAuth";
         wrong(CERT_FILE, &config.cert_file, format!("peers would reject it: {problem}"), remedy)
     };
-    let roots = Arc::new(roots.clone());
-    let (incoming, outgoing) = verifiers(&roots, config, provider)?;
-    rules.check(&key.cert, &roots, provider).map_err(unfit)?;
-    if let Some((leaf, intermediates)) = key.cert.split_first() {
-        incoming.verify_client_cert(leaf, intermediates, UnixTime::now()).map_err(|error| unfit(error.to_string()))?;
-    }
-    let outgoing = client_config(outgoing, key, provider).map_err(|error| unfit(error.to_string()))?;
-    Ok(Members { outgoing, proof: Proof::Rules(rules.clone(), roots), incoming })
+    let provider = &verifiers.provider;
+    let incoming = verifiers.incoming(roots, ClientAuth::Required)?;
+    let check_as_client = |key: &CertifiedKey| match Rejection::predict(&*incoming, &key.cert) {
+        Some(rejection) => Err(rejection.problem),
+        None => key.cert.first().map_or(Ok(()), |leaf| rules.check_names(leaf)),
+    };
+    rules.check(&key.cert, roots, provider).map_err(unfit)?;
+    let client_key = match &contents.peer_client {
+        None => check_as_client(key).map(|()| Arc::clone(key)).map_err(unfit)?,
+        Some((certificate, key)) => {
+            let (cert_file, key_file) = (rules.client_cert_file.clone(), rules.client_key_file.clone());
+            let files = TlsConfig { cert_file, key_file, ..TlsConfig::default() };
+            let key = certified_key(certificate, key, &files, provider).map_err(TlsError::of_peer_client)?;
+            check_as_client(&key).map_err(|problem| {
+                let remedy = "name a certificate from a CA in peer.ca_file, with the extended key usage clientAuth";
+                wrong(PEER_CLIENT_CERT_FILE, &files.cert_file, format!("peers would reject it: {problem}"), remedy)
+            })?;
+            key
+        }
+    };
+    let outgoing =
+        client_config(verifiers.outgoing(roots)?, &client_key, provider).map_err(|error| unfit(error.to_string()))?;
+    Ok(Members { outgoing, proof: Proof::Rules(rules.clone(), Arc::new(roots.clone())) })
 }
 
-/// The verifiers for peers that connect to this node, and for those that it connects to.
-fn verifiers(
-    roots: &Arc<RootCertStore>,
-    config: &TlsConfig,
-    provider: &Arc<CryptoProvider>,
-) -> Result<(Arc<dyn ClientCertVerifier>, Arc<WebPkiServerVerifier>), TlsError> {
-    let untrusted = |problem: String| wrong(PEER_CA_FILE, &config.peer_ca_file, problem, FRESH);
-    let incoming = WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), Arc::clone(provider));
-    let incoming = incoming.build().map_err(|error| untrusted(error.to_string()))?;
-    let outgoing = WebPkiServerVerifier::builder_with_provider(Arc::clone(roots), Arc::clone(provider));
-    Ok((incoming, outgoing.build().map_err(|error| untrusted(error.to_string()))?))
+/// Builds the verifiers of a port, all with its revocation lists. As in etcd, a CA needs no list, and a list does not
+/// expire.
+struct Verifiers {
+    provider: Arc<CryptoProvider>,
+    crls: Vec<CertificateRevocationListDer<'static>>,
+    crl_file: Option<PathBuf>,
+}
+
+impl Verifiers {
+    fn new(crl: Option<&[u8]>, rules: &Rules, provider: &Arc<CryptoProvider>) -> Result<Self, TlsError> {
+        let crl_file = rules.policy.crl_file.clone();
+        let pem = text::pem(crl.unwrap_or_default().to_vec());
+        let crls: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(&pem).collect();
+        let mut crls =
+            crls.map_err(|error| wrong(CRL_FILE, &crl_file, format!("the file is not valid PEM: {error}"), VALID_CRL))?;
+        if crls.is_empty() {
+            crls.extend(crl.map(|der| CertificateRevocationListDer::from(der.to_vec())));
+        }
+        // rustls consults only the first list of a CA, so one that was appended would silently revoke nothing.
+        let lists = crls.iter().filter_map(|crl| CertificateList::from_der(crl).ok());
+        let mut seen = BTreeSet::new();
+        let mut issuers = lists.map(|list| list.tbs_cert_list.issuer.to_string());
+        if let Some(issuer) = issuers.find(|issuer| !seen.insert(issuer.clone())) {
+            let problem = format!("the file has several lists of the CA `{issuer}`");
+            return Err(wrong(CRL_FILE, &crl_file, problem, "keep only the newest list of each CA"));
+        }
+        Ok(Self { provider: Arc::clone(provider), crls, crl_file })
+    }
+
+    fn incoming(&self, roots: &RootCertStore, auth: ClientAuth) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
+        let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots.clone()), Arc::clone(&self.provider));
+        let builder = if auth == ClientAuth::Required { builder } else { builder.allow_unauthenticated() };
+        builder
+            .with_crls(self.crls.clone())
+            .allow_unknown_revocation_status()
+            .build()
+            .map_err(|error| self.unusable(&error))
+    }
+
+    fn outgoing(&self, roots: &RootCertStore) -> Result<Arc<WebPkiServerVerifier>, TlsError> {
+        let builder = WebPkiServerVerifier::builder_with_provider(Arc::new(roots.clone()), Arc::clone(&self.provider));
+        builder
+            .with_crls(self.crls.clone())
+            .allow_unknown_revocation_status()
+            .build()
+            .map_err(|error| self.unusable(&error))
+    }
+
+    /// The CAs have been checked by now, so only a list can be at fault.
+    fn unusable(&self, error: &VerifierBuilderError) -> TlsError {
+        wrong(CRL_FILE, &self.crl_file, error.to_string(), VALID_CRL)
+    }
 }
 
 /// For connections to peers.
 fn client_config(
-    verifier: Arc<WebPkiServerVerifier>,
+    verifier: Arc<dyn ServerCertVerifier>,
     key: &Arc<CertifiedKey>,
     provider: &Arc<CryptoProvider>,
 ) -> Result<Arc<ClientConfig>, rustls::Error> {
     let mut config = ClientConfig::builder_with_provider(Arc::clone(provider))
         .with_protocol_versions(&[&TLS13])?
-        .with_webpki_verifier(verifier)
+        .dangerous()
+        .with_custom_certificate_verifier(verifier)
         .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(key))));
     config.alpn_protocols = vec![b"h2".to_vec()];
     config.resumption = Resumption::disabled();

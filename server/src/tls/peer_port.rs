@@ -4,10 +4,12 @@
 //! from the CA that also issues the certificates of clients. So the CA alone does not make a peer:
 //!
 //! - The certificate must also be valid for a server, as that of every member is. Those of clients usually are not.
+//!   This cannot be required if members connect with a separate client certificate.
 //! - It must have one of the allowed names, if any are configured.
 //! - It must be valid for a host in `cluster.initial_cluster`, or for the host that it connects from.
 
 use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use d_engine_common::net;
@@ -34,6 +36,8 @@ pub(super) struct PeerRules {
     allowed_hosts: Vec<String>,
     /// The hosts of the initial members; `None` if the source of a connection is not verified.
     member_hosts: Option<Vec<String>>,
+    pub(super) client_cert_file: Option<PathBuf>,
+    pub(super) client_key_file: Option<PathBuf>,
 }
 
 impl PeerRules {
@@ -43,6 +47,8 @@ impl PeerRules {
             allowed_common_names: config.peer.allowed_common_names.clone(),
             allowed_hosts: config.peer.allowed_hosts.clone(),
             member_hosts: config.peer.verify_source.then(|| hosts.collect()),
+            client_cert_file: config.peer.client_cert_file.clone(),
+            client_key_file: config.peer.client_key_file.clone(),
         }
     }
 
@@ -58,6 +64,11 @@ impl PeerRules {
         let algorithms = provider.signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, UnixTime::now(), algorithms)
             .map_err(|error| format!("it is not a server certificate from peer.ca_file: {error}"))?;
+        self.check_names(leaf)
+    }
+
+    /// Checks only that a certificate has one of the allowed names.
+    pub(super) fn check_names(&self, leaf: &CertificateDer<'_>) -> Result<(), String> {
         let common_name = Identity::of(leaf).and_then(|identity| identity.common_name);
         if !self.allowed_common_names.is_empty()
             && !common_name.is_some_and(|name| self.allowed_common_names.contains(&name))

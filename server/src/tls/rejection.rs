@@ -1,0 +1,165 @@
+//! Explains why a client's certificate is rejected: its subject, the reason and the remedy. Only rustls decides whether
+//! a handshake succeeds.
+
+use std::cell::Cell;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::pki_types::{CertificateDer, UnixTime, alg_id};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use x509_cert::der::Decode;
+use x509_cert::der::asn1::{Any, UintRef};
+use x509_cert::ext::pkix::BasicConstraints;
+use x509_cert::name::Name;
+use x509_cert::{Certificate, TbsCertificate, Version};
+
+use super::material::in_words;
+use super::provider::PROVIDER;
+
+/// The sizes of an RSA modulus that `ring` verifies.
+const RSA_BYTES: RangeInclusive<usize> = 256..=1024;
+/// A client that is not authenticated chooses the names that are logged.
+const NAME_CHARACTERS_MAX: usize = 256;
+
+const REISSUE: &str = "issue a version 3 certificate with `basicConstraints=CA:FALSE` and \
+                       `extendedKeyUsage=clientAuth`, for example with `openssl x509 -req -extfile FILE`";
+const NEW_KEY: &str = "issue a certificate for a new key: RSA with 2048 to 8192 bits, P-256, P-384, P-521 or Ed25519";
+
+tokio::task_local! {
+    /// rustls does not return the certificate of a handshake that failed, and its verifier serves all connections.
+    static PRESENTED: Cell<Option<CertificateDer<'static>>>;
+}
+
+/// Runs a handshake, and also returns the certificate that a [`Recording`] verifier saw in it.
+pub(super) async fn with_presented<T>(handshake: impl Future<Output = T>) -> (T, Option<CertificateDer<'static>>) {
+    PRESENTED.scope(Cell::new(None), async { (handshake.await, PRESENTED.with(Cell::take)) }).await
+}
+
+/// Why a certificate is rejected.
+pub(super) struct Rejection {
+    pub(super) problem: String,
+    pub(super) remedy: &'static str,
+}
+
+impl Rejection {
+    /// Explains an error of rustls.
+    pub(super) fn of(leaf: &CertificateDer<'_>, error: &Error) -> Self {
+        let Ok(Certificate { tbs_certificate: leaf, .. }) = Certificate::from_der(leaf) else {
+            return Self { problem: "it is not a well-formed X.509 certificate".to_owned(), remedy: REISSUE };
+        };
+        let (reason, remedy) = unsupported(&leaf).unwrap_or_else(|| unverified(&leaf, error));
+        Self { problem: format!("subject {}: {reason}", shown(&leaf.subject)), remedy }
+    }
+
+    /// What a handshake would say about a chain, if the client has its private key.
+    pub(super) fn predict(verifier: &dyn ClientCertVerifier, chain: &[CertificateDer<'_>]) -> Option<Self> {
+        let (leaf, intermediates) = chain.split_first()?;
+        let error = verifier.verify_client_cert(leaf, intermediates, UnixTime::now()).err().or_else(|| {
+            // rustls looks at the client's own key only when it verifies the signature of the handshake.
+            unsupported(&Certificate::from_der(leaf).ok()?.tbs_certificate)?;
+            Some(CertificateError::BadSignature.into())
+        })?;
+        Some(Self::of(leaf, &error))
+    }
+}
+
+/// What rustls rejects whichever CA has signed it.
+fn unsupported(leaf: &TbsCertificate) -> Option<(String, &'static str)> {
+    if leaf.version != Version::V3 {
+        return Some(("it has X.509 version 1 or 2, which cannot be verified".to_owned(), REISSUE));
+    }
+    if matches!(leaf.get::<BasicConstraints>(), Ok(Some((_, BasicConstraints { ca: true, .. })))) {
+        return Some(("it is a CA certificate, which cannot identify a client".to_owned(), REISSUE));
+    }
+    let key = &leaf.subject_public_key_info;
+    let algorithm = Any::encode_from(&key.algorithm).ok()?;
+    if algorithm.value() == &*alg_id::RSA_ENCRYPTION {
+        let numbers = Vec::<UintRef<'_>>::from_der(key.subject_public_key.raw_bytes()).ok()?;
+        let bytes = numbers.first()?.as_bytes().len();
+        return (!RSA_BYTES.contains(&bytes)).then(|| (format!("its RSA key has {} bits", 8 * bytes), NEW_KEY));
+    }
+    let known = PROVIDER.signature_verification_algorithms.all;
+    let is_known = known.iter().any(|known| algorithm.value() == &*known.public_key_alg_id());
+    (!is_known).then(|| ("the type of its key is not supported".to_owned(), NEW_KEY))
+}
+
+fn unverified(leaf: &TbsCertificate, error: &Error) -> (String, &'static str) {
+    let issuer = shown(&leaf.issuer);
+    let Error::InvalidCertificate(error) = error else {
+        let reason = format!("the revocation list for its issuer {issuer} cannot be used: {error}");
+        return (reason, "install a list that this CA has signed");
+    };
+    match error {
+        CertificateError::UnknownIssuer => (
+            format!("its issuer {issuer} is not trusted"),
+            "add that CA to this port's CA file, or append the intermediate CAs to the client's certificate file",
+        ),
+        CertificateError::Revoked => ("it or its issuer is revoked".to_owned(), "issue a certificate for a new key"),
+        CertificateError::ExpiredContext { .. } | CertificateError::NotValidYetContext { .. } => {
+            (in_words(error), "renew the certificate, or correct this machine's clock")
+        }
+        CertificateError::BadSignature => (
+            format!("the signature of its issuer {issuer}, or that of the client, is not valid"),
+            "check that the trusted CA of that name has issued it, and that an RSA CA has at least 2048 bits",
+        ),
+        CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+        | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => (
+            "it or its issuer is signed with an algorithm that is not supported, such as SHA-1".to_owned(),
+            "sign it again with SHA-256",
+        ),
+        error => (in_words(error), REISSUE),
+    }
+}
+
+fn shown(name: &Name) -> String {
+    let name: String = name.to_string().chars().take(NAME_CHARACTERS_MAX).collect();
+    format!("`{}`", d_engine_common::text::visible(&name))
+}
+
+/// Leaves every decision to another verifier, and records the certificate for [`with_presented`].
+#[derive(Debug)]
+pub(super) struct Recording(pub(super) Arc<dyn ClientCertVerifier>);
+
+impl ClientCertVerifier for Recording {
+    fn client_auth_mandatory(&self) -> bool {
+        self.0.client_auth_mandatory()
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.0.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        let _ = PRESENTED.try_with(|presented| presented.set(Some(leaf.clone().into_owned())));
+        self.0.verify_client_cert(leaf, intermediates, now)
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.0.verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.0.verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_verify_schemes()
+    }
+}

@@ -1,0 +1,112 @@
+//! Self-signed certificates, which encrypt a connection but authenticate neither end.
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, PKCS_ECDSA_P256_SHA256};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{DigitallySignedStruct, Error, SignatureScheme};
+
+use super::peer_port::host_of;
+use super::provider::PROVIDER;
+use crate::config::{MemberUrl, RaftNodeConfig};
+use crate::storage::create_durably;
+
+/// A certificate that does not expire, and its private key, in PEM.
+pub(super) struct Generated {
+    pub(super) certificate: String,
+    pub(super) key: String,
+}
+
+impl Generated {
+    /// Uses the key in `key_file` if there is one, such as that of a start that was interrupted.
+    pub(super) fn new(hosts: &[String], key_file: &Path) -> io::Result<Self> {
+        let key = match fs::read_to_string(key_file) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256),
+            pem => KeyPair::from_pem(&pem?),
+        };
+        let key = key.map_err(io::Error::other)?;
+        let mut parameters = CertificateParams::new(hosts).map_err(io::Error::other)?;
+        // No common name, which would be a user name wherever the certificate is trusted.
+        parameters.distinguished_name = DistinguishedName::new();
+        parameters.distinguished_name.push(DnType::OrganizationName, "d-engine");
+        let certificate = parameters.self_signed(&key).map_err(io::Error::other)?;
+        Ok(Self { certificate: certificate.pem(), key: key.serialize_pem() })
+    }
+
+    /// The key goes first, so that no crash leaves a certificate without it.
+    pub(super) fn save(&self, cert_file: &Path, key_file: &Path) -> io::Result<()> {
+        create(key_file, &self.key, 0o600)?;
+        create(cert_file, &self.certificate, 0o644)
+    }
+}
+
+/// Creates a file atomically and durably, unless it exists.
+fn create(path: &Path, content: &str, mode: u32) -> io::Result<()> {
+    let path = std::path::absolute(path)?;
+    let Some(directory) = path.parent().filter(|_| !path.exists()) else { return Ok(()) };
+    create_durably(directory)?;
+    let unfinished = path.with_added_extension("tmp");
+    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&unfinished)?;
+    file.write_all(content.as_bytes())?;
+    file.sync_all()?;
+    fs::rename(&unfinished, &path)?;
+    fs::File::open(directory)?.sync_all()
+}
+
+/// The hosts by which a node may be reached, so that a client can trust the generated certificate itself.
+pub(super) fn hosts(node: &RaftNodeConfig) -> Vec<String> {
+    let cluster = &node.cluster;
+    let own = cluster.initial_cluster.iter().filter(|member| member.id == cluster.node_id).map(|own| &own.address);
+    let addresses = own.chain(&cluster.listen_address).chain(&cluster.advertise_address);
+    let urls = node.member.client_urls.iter().filter_map(|url| Some(MemberUrl::parse(url).ok()?.address));
+    let addresses = addresses.chain(&node.extra_addresses.client).cloned().chain(urls);
+    let mut hosts: Vec<String> = addresses.map(|address| host_of(&address).to_owned()).collect();
+    hosts.extend(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
+    hosts.sort_unstable();
+    hosts.dedup();
+    hosts
+}
+
+/// Accepts every server that has the key of its certificate. Only for `peer.self_signed`.
+#[derive(Debug)]
+pub(super) struct AnyServer;
+
+impl ServerCertVerifier for AnyServer {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, certificate, signature, &PROVIDER.signature_verification_algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signature, &PROVIDER.signature_verification_algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        PROVIDER.signature_verification_algorithms.supported_schemes()
+    }
+}
