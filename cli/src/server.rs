@@ -267,6 +267,14 @@ pub(crate) fn serve(config: &RaftNodeConfig, startup: &Startup, format: OutputFo
             error => Failure::Server(format!("stopped after a fatal error: {error}")),
         })
     });
+    let ended = match ended {
+        // As etcd does, so that a supervisor does not restart the member, and with the words that scripts look for.
+        Err(Failure::Removed(reason)) if startup.is_etcd => {
+            tracing::warn!(reason, "the member has been permanently removed from the cluster");
+            Ok(())
+        }
+        ended => ended,
+    };
     // Before the runtime ends, which sends the last spans.
     drop(export);
     // Threads that a fault left behind, that still load the data, or that wait for a hung disk must not keep the process
@@ -310,10 +318,15 @@ fn restart() {
     }
 }
 
-/// Logs the line that scripts and test frameworks for etcd wait for.
+/// Logs the lines that scripts and test frameworks for etcd wait for.
 async fn log_when_ready(engine: Engine) {
     while engine.problem().is_some() {
         tokio::time::sleep(READY_PERIOD).await;
+    }
+    // Bitnami's scripts take this line as proof that the member was not removed, which a connection alone is not.
+    let consensus = engine.consensus();
+    if consensus.membership().voters().any(|voter| voter != consensus.node_id()) {
+        tracing::info!("established TCP streaming connection with remote peer");
     }
     tracing::info!("ready to serve client requests");
 }

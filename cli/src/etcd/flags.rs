@@ -26,7 +26,7 @@ pub(super) struct Flag {
 
 /// Names, separated by spaces. A `?` marks a boolean. `allow-tokens-without-ttl` is d-engine's own, and cancels a TTL for as
 /// long as the cluster has members whose tokens cannot expire.
-const FLAGS: [(Treatment, &str); 6] = [
+const FLAGS: [(Treatment, &str); 4] = [
     (
         Translated,
         "force-new-cluster? wal-dir \
@@ -37,6 +37,7 @@ const FLAGS: [(Treatment, &str); 6] = [
          auto-compaction-mode auto-compaction-retention watch-progress-notify-interval corrupt-check-time cert-file \
          key-file trusted-ca-file client-cert-auth? auto-tls? peer-cert-file peer-key-file peer-trusted-ca-file \
          peer-client-cert-auth? peer-auto-tls? peer-cert-allowed-cn peer-cert-allowed-hostname \
+         peer-client-cert-file peer-client-key-file client-crl-file peer-crl-file \
          peer-skip-client-san-verification? cipher-suites tls-min-version tls-max-version host-whitelist \
          enable-grpc-gateway? auth-token auth-token-ttl allow-tokens-without-ttl? bcrypt-cost log-level log-format debug? \
          enable-distributed-tracing? distributed-tracing-address distributed-tracing-sampling-rate",
@@ -61,24 +62,10 @@ const FLAGS: [(Treatment, &str); 6] = [
     ),
     (
         Unsupported(
-            "certificate revocation lists are not supported; replace the CA that issued the revoked certificates, and \
-             remove this setting",
-        ),
-        "client-crl-file peer-crl-file",
-    ),
-    (
-        Unsupported(
             "clients cannot be restricted by host name; give the allowed clients a CA of their own, or set \
              --client-cert-auth and list their common names in tls.access_file, and remove this setting",
         ),
         "client-cert-allowed-hostname",
-    ),
-    (
-        Unsupported(
-            "a member uses one certificate in both directions; give --peer-cert-file the extended key usages \
-             serverAuth and clientAuth, and remove this setting",
-        ),
-        "peer-client-cert-file peer-client-key-file",
     ),
     (Unsupported("d-engine is not a proxy; point the clients at the members"), "proxy"),
 ];

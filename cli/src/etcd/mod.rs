@@ -16,8 +16,10 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use clap::Args;
+use d_engine_common::text;
 use d_engine_server::config::RaftNodeConfig;
 use d_engine_server::services::ETCD_VERSION;
+use d_engine_server::tls::check_client_certificate;
 
 use crate::args::OutputFormat;
 use crate::failure::Failure;
@@ -32,6 +34,8 @@ Run a server that takes etcd's flags, ETCD_* variables and YAML file
 The binary also runs this command when it is called `etcd`. The settings are translated into d-engine's configuration: \
 add --check-config to print the result and exit. A flag that has no meaning in d-engine is ignored with a warning. A \
 flag that affects safety or security and cannot be honoured stops the start.
+
+--check-client-cert FILE implies --check-config, and fails if the server would reject the client certificate in FILE.
 
 The server converts a data directory that `etcdutl snapshot restore` has written. It rejects one on which etcd has run: \
 restore a snapshot instead.";
@@ -74,9 +78,22 @@ pub(crate) fn run(args: EtcdArgs, format: OutputFormat) -> Result<(), Failure> {
         Task::Serve | Task::CheckConfig => {
             let base = RaftNodeConfig::new().map_err(|error| Failure::Usage(format!("configuration: {error}")))?;
             let config = translate::translate(&settings, base)?;
+            check_client_certificates(&settings, &config)?;
             server::serve(&config, &startup(&settings, task)?, format)
         }
     }
+}
+
+fn check_client_certificates(settings: &Settings, config: &RaftNodeConfig) -> Result<(), Failure> {
+    for file in &settings.client_certificates {
+        if config.tls.client_ca_file.is_none() {
+            let problem = "clients are not asked for a certificate; that needs an https URL and --trusted-ca-file";
+            return Err(Failure::Usage(format!("--check-client-cert: {problem}")));
+        }
+        check_client_certificate(config, file).map_err(|error| Failure::Server(error.to_string()))?;
+        output::message(&format!("d-engine: the client certificate {} is accepted", text::path(file)));
+    }
+    Ok(())
 }
 
 /// What the flags say beyond the configuration.
@@ -107,8 +124,8 @@ fn help() -> String {
         names.iter().map(|name| format!("  --{name}\n")).collect::<String>()
     };
     format!(
-        "{ABOUT}\n\nUsage: d-engine etcd [--check-config] [FLAG]...\n\nTranslated; docs/guides/etcd-binary.md has the \
-         details:\n{}\nIgnored:\n{}\nNot supported:\n{}",
+        "{ABOUT}\n\nUsage: d-engine etcd [--check-config] [--check-client-cert FILE]... [FLAG]...\n\n\
+         Translated; docs/guides/etcd-binary.md has the details:\n{}\nIgnored:\n{}\nNot supported:\n{}",
         list(|treatment| treatment == Treatment::Translated),
         list(|treatment| treatment == Treatment::Ignored),
         list(|treatment| matches!(treatment, Treatment::Unsupported(_))),

@@ -3,13 +3,14 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 
 use d_engine_common::{secret, text};
 use d_engine_server::config::MemberUrl;
 use serde_json::{Map, Value};
+use serde_saphyr::DuplicateKeyPolicy;
 
 use super::flags::{self, Flag};
 use crate::failure::Failure;
@@ -53,14 +54,8 @@ impl Given {
 
     /// A duration such as `5s`, or nanoseconds as the file has them.
     pub(super) fn duration(&self) -> Result<Duration, Failure> {
-        let is_zero = self.value.contains('0') && !self.value.contains(|digit| matches!(digit, '1'..='9'));
-        match self.value.parse() {
-            Ok(nanoseconds) => Ok(Duration::from_nanos(nanoseconds)),
-            Err(_) if is_zero => Ok(Duration::ZERO),
-            Err(_) => {
-                text::parse_duration(&self.value).map_err(|_| self.invalid("a duration such as 500ms, 5s or 1h30m"))
-            }
-        }
+        let duration = self.value.parse().ok().map(Duration::from_nanos).or_else(|| go_duration(&self.value));
+        duration.ok_or_else(|| self.invalid("a duration such as 500ms, 0.5h or 1h30m"))
     }
 
     pub(super) fn list(&self) -> impl Iterator<Item = &str> {
@@ -81,6 +76,8 @@ pub(super) struct Settings {
     given: BTreeMap<&'static str, Given>,
     /// About what was set and has no effect in etcd either.
     pub(super) warnings: Vec<String>,
+    /// The files of `--check-client-cert`.
+    pub(super) client_certificates: Vec<PathBuf>,
 }
 
 /// What the command line asks for besides settings.
@@ -102,7 +99,7 @@ impl Settings {
         let conflict = settings.read_variables(variables);
         let Some(file) = settings.given.remove("config-file") else { return conflict.map(|()| (task, settings)) };
         let replaced: Vec<_> = settings.all().map(|given| given.origin.as_str()).collect();
-        let mut from_file = Self::default();
+        let mut from_file = Self { client_certificates: settings.client_certificates.clone(), ..Self::default() };
         if !replaced.is_empty() {
             let (file, replaced) = (&file.origin, replaced.join(", "));
             from_file
@@ -153,6 +150,12 @@ impl Settings {
                 ("h" | "help", _) => return Ok(Task::Help),
                 ("version", _) => return Ok(Task::Version),
                 ("check-config", _) => task = Task::CheckConfig,
+                ("check-client-cert", _) => {
+                    let file = value.or_else(|| arguments.next());
+                    self.client_certificates
+                        .push(file.ok_or_else(|| Failure::Usage(format!("--{name} needs a file")))?.into());
+                    task = Task::CheckConfig;
+                }
                 (_, None) => return Err(Failure::Usage(format!("--{name} is not a flag of etcd: see --help"))),
                 (_, Some(flag)) => {
                     let value = value.or_else(|| if flag.is_switch { Some("true") } else { arguments.next() });
@@ -193,13 +196,18 @@ impl Settings {
         let shown = text::path(Path::new(&file.value));
         let bytes = std::fs::read(&file.value).map_err(|error| file.error(format!("cannot read {shown}: {error}")))?;
         let content = text::decode(&bytes).map_err(|error| file.error(format!("cannot read {shown}: {error}")))?;
-        let document: Option<Map<String, Value>> = serde_saphyr::from_str(&content).map_err(|error| {
+        let options = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::LastWins };
+        let documents = serde_saphyr::from_str_multiple_with_options(&content, options);
+        let documents: Vec<Map<String, Value>> = documents.map_err(|error| {
             // Further lines quote the file, which may contain a password.
             let error = error.to_string();
             file.error(format!("{shown} is not a valid YAML mapping: {}", error.lines().next().unwrap_or_default()))
         })?;
+        if documents.len() > 1 {
+            self.warnings.push(format!("{shown}: as in etcd, only the first YAML document counts"));
+        }
         let mut unknown = Vec::new();
-        for (key, name, value) in entries(document.unwrap_or_default()) {
+        for (key, name, value) in entries(documents.into_iter().next().unwrap_or_default()) {
             let origin = format!("{shown}: {key}");
             match (name.as_deref().and_then(flags::find), as_argument(&value)) {
                 (Some(flag), Some(value)) => self.set(flag, &value, origin),
@@ -226,6 +234,32 @@ impl Settings {
     }
 }
 
+/// A duration in Go's syntax: numbers, which may have a fraction, each with its unit.
+fn go_duration(text: &str) -> Option<Duration> {
+    let is_numeric = |character: char| character.is_ascii_digit() || character == '.';
+    let (mut rest, mut total) = (text.strip_prefix('+').unwrap_or(text), Duration::ZERO);
+    loop {
+        let (number, after) = rest.split_at(rest.find(|character| !is_numeric(character))?);
+        let (unit, after) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
+        let seconds = match unit.trim().to_lowercase().as_str() {
+            "ns" => 1e-9,
+            "us" | "\u{b5}s" | "\u{3bc}s" => 1e-6,
+            "ms" => 1e-3,
+            "s" => 1.0,
+            "m" => 60.0,
+            "h" => 3600.0,
+            // Not in Go, but in d-engine's own durations.
+            "d" => 86_400.0,
+            _ => return None,
+        };
+        total = total.checked_add(Duration::try_from_secs_f64(number.parse::<f64>().ok()? * seconds).ok()?)?;
+        if after.is_empty() {
+            return Some(total);
+        }
+        rest = after;
+    }
+}
+
 /// The entries of the file: each with its dotted key, and the name of its flag.
 fn entries(document: Map<String, Value>) -> Vec<(String, Option<String>, Value)> {
     let mut entries = Vec::new();
@@ -235,6 +269,7 @@ fn entries(document: Map<String, Value>) -> Vec<(String, Option<String>, Value)>
                 entries.extend(section.into_iter().map(|(name, value)| {
                     let flag = match (*prefix, name.as_str()) {
                         ("", "allowed-hostname") => "client-cert-allowed-hostname".to_owned(),
+                        ("", "crl-file") => "client-crl-file".to_owned(),
                         (_, "allowed-cn" | "allowed-hostname") => format!("{prefix}cert-{name}"),
                         _ => format!("{prefix}{name}"),
                     };
@@ -254,6 +289,8 @@ fn as_argument(value: &Value) -> Option<String> {
     match value {
         Value::Null => Some(String::new()),
         Value::String(text) => Some(text.clone()),
+        // Helm writes a large integer with an exponent. Rust prints it with neither that nor a fraction.
+        Value::Number(number) if number.is_f64() => number.as_f64().map(|number| number.to_string()),
         Value::Bool(_) | Value::Number(_) => Some(value.to_string()),
         Value::Array(items) => Some(items.iter().map(as_argument).collect::<Option<Vec<_>>>()?.join(",")),
         Value::Object(_) => None,

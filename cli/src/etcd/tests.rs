@@ -3,6 +3,7 @@
 use super::*;
 
 const TLS: &str = "--listen-client-urls=https://10.0.0.2:2379 --cert-file=s.crt --key-file=s.key";
+const PEER_AUTO_TLS: &str = "--listen-peer-urls=https://127.0.0.1:2380 --peer-auto-tls";
 
 /// The command line of a control plane node that has joined, as kubeadm writes it.
 const KUBEADM: &str = "--advertise-client-urls=https://10.0.0.2:2379 --cert-file=/pki/server.crt \
@@ -101,6 +102,15 @@ fn values_keep_their_meaning_in_etcd() {
         ("--auth-token=jwt,priv-key=a.pem,sign-method=RS256,ttl=10m", "access.token_ttl_ms", "600000"),
         ("--auth-token=jwt,ttl=10m --allow-tokens-without-ttl", "access.token_ttl_ms", "0"),
         ("--auth-token-ttl=60", "access.token_idle_timeout_ms", "60000"),
+        ("--auto-compaction-retention=0.5h", "raft.state_machine.history.retention_ms", "1800000"),
+        ("--auto-compaction-retention=1m.3s2000us", "raft.state_machine.history.retention_ms", "60302"),
+        ("--auto-compaction-retention=0s", "raft.state_machine.history.retention_ms", "0"),
+        (&format!("{TLS} --auto-tls"), "tls.self_signed", "false"),
+        (
+            "--name=a --initial-cluster=a=http://a:1,b=http://b:1 --listen-client-urls=http://localhost:0",
+            "cluster.listen_address",
+            r#""127.0.0.1:0""#,
+        ),
         ("--quota-backend-bytes=-1", "store.max_bytes", "0"),
         ("ETCD_QUOTA_BACKEND_BYTES=0", "store.max_bytes", "2147483648"),
         ("ETCD_MAX_REQUEST_BYTES=10485760", "etcd.request_bytes_max", "10485760"),
@@ -126,9 +136,16 @@ fn values_keep_their_meaning_in_etcd() {
 }
 
 #[test]
+fn a_request_limit_above_the_maximum_is_lowered_with_a_warning() {
+    let config = translated("--max-request-bytes=33554432").unwrap();
+    assert_keys(&config, &[("etcd.request_bytes_max", "10485760")]);
+    assert_eq!(config.warnings, ["--max-request-bytes: the effective limit is 10485760 bytes, not 33554432"]);
+}
+
+#[test]
 fn what_cannot_be_honoured_stops_the_start_and_is_named() {
     for (line, named) in [
-        ("ETCD_CLIENT_CRL_FILE=crl.pem", "ETCD_CLIENT_CRL_FILE"),
+        (&format!("{TLS} ETCD_CLIENT_CRL_FILE=crl.pem"), "ETCD_CLIENT_CRL_FILE"),
         ("--discovery-srv=example.org", "--discovery-srv"),
         ("--auth-token-ttl=1m", "--auth-token-ttl"),
         ("--auth-token=jwt,pub-key=a.pem,ttl=300", "--auth-token"),
@@ -138,7 +155,11 @@ fn what_cannot_be_honoured_stops_the_start_and_is_named() {
         ("--listen-metrics-urls=https://127.0.0.1:2381", "--listen-metrics-urls"),
         ("--listen-client-urls=unix://etcd.sock:0", "Unix sockets"),
         ("--listen-client-urls=https://127.0.0.1:2379", "--cert-file"),
-        ("--listen-client-urls=https://127.0.0.1:2379 --auto-tls", "--auto-tls"),
+        (&format!("{PEER_AUTO_TLS} --peer-client-cert-auth"), "cannot authenticate"),
+        (&format!("{PEER_AUTO_TLS} --peer-trusted-ca-file=ca.crt"), "--peer-trusted-ca-file"),
+        (&format!("{PEER_AUTO_TLS} --peer-cert-allowed-cn=a"), "--peer-cert-allowed-cn"),
+        ("--auto-compaction-retention=0.5", "a duration"),
+        ("--auto-compaction-retention=-1h", "a duration"),
         (&format!("{TLS} --client-cert-auth"), "--trusted-ca-file"),
         (&format!("{TLS} --client-cert-auth true"), "`true` is not a flag"),
         ("--listen-peer-urls=https://127.0.0.1:2380 --peer-cert-file=a --peer-key-file=b", "--peer-trusted-ca-file"),
@@ -150,7 +171,7 @@ fn what_cannot_be_honoured_stops_the_start_and_is_named() {
         ("--name=c --initial-cluster=a=http://a:1,b=http://b:1", "no member is named `c`"),
         ("--name=a --initial-cluster=a=http://10.0.0.1:1 --initial-advertise-peer-urls=http://10.0.0.2:1", "same URL"),
         ("--name=a ETCD_NAME=b", "ETCD_NAME"),
-        ("--max-request-bytes=10485761", "--max-request-bytes"),
+        ("--max-request-bytes=1", "--max-request-bytes"),
         ("--listen-peer-urls=http://localhost:2379", "--listen-peer-urls"),
         ("--client-cert-aut", "--client-cert-aut is not a flag"),
     ] {
@@ -191,10 +212,13 @@ fn a_file_replaces_flags_and_variables() {
     assert_keys(&config, &expected);
     let warnings = config.warnings.join("\n");
     assert!(warnings.contains("ignoring --name") && warnings.contains("ignoring snapshot-cuont"), "{warnings}");
+    let generated = "---\nname: first\nquota-backend-bytes: 8.589934592e+09\nname: last\n---\n";
+    assert_keys(&with_file(generated).unwrap(), &[("cluster.name", r#""last""#), ("store.max_bytes", "8589934592")]);
     assert_keys(&with_file("# nothing\n").unwrap(), &[("cluster.name", r#""default""#)]);
     for (content, named) in [
         ("client-transport-security:\n  allowed-cn: [a]\n", "client-transport-security.allowed-cn"),
         ("discovery-config:\n  endpoints: [a]\n", "discovery-config"),
+        ("snapshot-count: 1.5\n", "a whole number"),
         ("name: [a\n", "YAML"),
     ] {
         let error = with_file(content).map(drop).unwrap_err();

@@ -2,7 +2,7 @@
 //! `--check-config` and errors name the flag.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use d_engine_server::limits::{self, HEARTBEAT_MS_MIN, HEARTBEATS_PER_ELECTION_MI
 use d_engine_server::storage::has_member_data;
 use d_engine_server::tls::peer_port_trusts_client_ca;
 use serde_json::{Value, json};
+use socket2::{Domain, Socket, Type};
 
 use super::flags::Treatment;
 use super::sources::{Given, Settings};
@@ -28,6 +29,34 @@ const REVISION_COMPACTION_PERIOD: Duration = Duration::from_secs(300);
 const HEALTH_INTERVAL_MS: u64 = 5000;
 /// The cost of d-engine's password hashes, which is etcd's default.
 const BCRYPT_COST: u32 = 10;
+
+/// The flags for the certificate of a port, each with its key in the configuration.
+struct CertificateFlags {
+    auto_tls: (&'static str, &'static str),
+    /// Also with the path in the data directory at which etcd generates the file, and scripts look for it.
+    files: [(&'static str, &'static str, &'static str); 2],
+}
+
+const CLIENT_CERTIFICATE: CertificateFlags = CertificateFlags {
+    auto_tls: ("auto-tls", "tls.self_signed"),
+    files: [
+        ("cert-file", "tls.cert_file", "fixtures/client/cert.pem"),
+        ("key-file", "tls.key_file", "fixtures/client/key.pem"),
+    ],
+};
+const PEER_CERTIFICATE: CertificateFlags = CertificateFlags {
+    auto_tls: ("peer-auto-tls", "peer.self_signed"),
+    files: [
+        ("peer-cert-file", "peer.cert_file", "fixtures/peer/cert.pem"),
+        ("peer-key-file", "peer.key_file", "fixtures/peer/key.pem"),
+    ],
+};
+
+#[derive(PartialEq, Eq)]
+enum Certificate {
+    Given,
+    SelfSigned,
+}
 
 /// The validated configuration: `base` with etcd's settings on top. etcd's defaults replace only d-engine's defaults.
 pub(super) fn translate(settings: &Settings, base: RaftNodeConfig) -> Result<RaftNodeConfig, Failure> {
@@ -59,11 +88,11 @@ pub(super) fn translate(settings: &Settings, base: RaftNodeConfig) -> Result<Raf
     mode.force_new_cluster = settings.switched_on("force-new-cluster")?.is_some();
     mode.wal_directory = settings.get("wal-dir").map(|given| given.value.as_str().into());
     if peer_port_trusts_client_ca(&config) {
-        warnings.push(
-            "clients and peers have the same CA, so a client certificate that is also a server certificate for its \
-             host is accepted on the peer port; to prevent that, list the members in --peer-cert-allowed-cn"
-                .to_owned(),
-        );
+        let kind = if config.peer.client_cert_file.is_some() { "valid" } else { "a server certificate" };
+        warnings.push(format!(
+            "clients and peers have the same CA, so a client certificate that is also {kind} for its host is accepted \
+             on the peer port; to prevent that, list the members in --peer-cert-allowed-cn"
+        ));
     }
     warnings.extend(ignored.iter().map(|origin| format!("ignoring {origin}, which has no effect in d-engine")));
     config.warnings.extend(warnings.iter().map(|warning| d_engine_common::text::visible(warning)));
@@ -135,10 +164,17 @@ impl<'a> Translation<'a> {
         Ok(())
     }
 
+    fn name(&self) -> &'a str {
+        self.get("name").map_or("default", |name| &name.value)
+    }
+
+    fn data_directory(&self) -> String {
+        self.get("data-dir").map_or_else(|| format!("{}.etcd", self.name()), |given| given.value.clone())
+    }
+
     /// The name, the data directory, the initial cluster and the peer port.
     fn members(&mut self) -> Result<(), Failure> {
-        let name = self.get("name").map_or("default", |name| &name.value);
-        let directory = self.get("data-dir").map_or_else(|| format!("{name}.etcd"), |given| given.value.clone());
+        let (name, directory) = (self.name(), self.data_directory());
         // As in etcd, the flags for bootstrapping may be outdated once a member has data.
         let has_data = has_member_data(Path::new(&directory));
         self.set("name", "cluster.name", name);
@@ -243,7 +279,14 @@ impl<'a> Translation<'a> {
         self.set(LISTEN, "peer.listen_addresses", listen_addresses(&urls));
         if !is_tls {
             self.ignore_without_https(
-                &["peer-cert-file", "peer-trusted-ca-file", "peer-client-cert-auth", "peer-auto-tls"],
+                &[
+                    "peer-cert-file",
+                    "peer-trusted-ca-file",
+                    "peer-client-cert-auth",
+                    "peer-auto-tls",
+                    "peer-client-cert-file",
+                    "peer-crl-file",
+                ],
                 LISTEN,
             )?;
             let is_local =
@@ -255,9 +298,14 @@ impl<'a> Translation<'a> {
             }
             return Ok(());
         }
-        self.require_files(LISTEN, "peer-auto-tls", &["peer-cert-file", "peer-key-file", "peer-trusted-ca-file"])?;
-        self.copy("peer-cert-file", "peer.cert_file");
-        self.copy("peer-key-file", "peer.key_file");
+        if self.certificate(LISTEN, &PEER_CERTIFICATE)? == Certificate::Given {
+            self.require_file(LISTEN, "peer-trusted-ca-file")?;
+        } else if let Some(given) = self.settings.switched_on("peer-client-cert-auth")? {
+            return Err(given.error("--peer-auto-tls cannot authenticate peers; remove one of the two"));
+        }
+        self.copy("peer-client-cert-file", "peer.client_cert_file");
+        self.copy("peer-client-key-file", "peer.client_key_file");
+        self.copy("peer-crl-file", "peer.crl_file");
         self.copy("peer-trusted-ca-file", "peer.ca_file");
         for (flag, key) in [
             ("peer-cert-allowed-cn", "peer.allowed_common_names"),
@@ -293,8 +341,10 @@ impl<'a> Translation<'a> {
             self.set(LISTEN, "cluster.extra_listen_addresses", others);
         }
         if !is_tls {
-            return self
-                .ignore_without_https(&["cert-file", "trusted-ca-file", "client-cert-auth", "auto-tls"], LISTEN);
+            return self.ignore_without_https(
+                &["cert-file", "trusted-ca-file", "client-cert-auth", "auto-tls", "client-crl-file"],
+                LISTEN,
+            );
         }
 
         match with_tls.iter().filter(|address| plain.contains(address)).count() {
@@ -310,9 +360,8 @@ impl<'a> Translation<'a> {
             self.warnings.push(format!("clients need neither TLS nor a certificate on {}", plain.join(", ")));
         }
         self.set(LISTEN, "cluster.plain_listen_addresses", plain);
-        self.require_files(LISTEN, "auto-tls", &["cert-file", "key-file"])?;
-        self.copy("cert-file", "tls.cert_file");
-        self.copy("key-file", "tls.key_file");
+        self.certificate(LISTEN, &CLIENT_CERTIFICATE)?;
+        self.copy("client-crl-file", "tls.crl_file");
         // As in etcd, a CA alone makes certificates mandatory, and only --client-cert-auth makes their names count.
         self.copy("trusted-ca-file", "tls.client_ca_file");
         let identity = match self.settings.switched_on("client-cert-auth")? {
@@ -329,15 +378,26 @@ impl<'a> Translation<'a> {
         Ok(())
     }
 
-    /// Checks that the files for the https URLs in the flag `listen` are named.
-    fn require_files(&self, listen: &str, auto_tls: &str, files: &[&str]) -> Result<(), Failure> {
-        let Some(missing) = files.iter().find(|flag| self.get(flag).is_none()) else { return Ok(()) };
-        Err(match self.settings.switched_on(auto_tls)? {
-            Some(given) => {
-                given.error(format!("certificates are not generated; create them, and set --{}", files.join(", --")))
+    /// Sets the certificate for the https URLs in the flag `listen`. As in etcd, files take precedence over auto-TLS.
+    fn certificate(&mut self, listen: &str, flags: &CertificateFlags) -> Result<Certificate, Failure> {
+        let (auto_tls, self_signed) = flags.auto_tls;
+        let has_files = flags.files.iter().any(|(flag, ..)| self.get(flag).is_some());
+        if has_files || self.settings.switched_on(auto_tls)?.is_none() {
+            for (flag, key, _) in flags.files {
+                self.require_file(listen, flag)?;
+                self.copy(flag, key);
             }
-            None => self.error(listen, &format!("https needs --{missing}")),
-        })
+            return Ok(Certificate::Given);
+        }
+        self.set(auto_tls, self_signed, true);
+        for (_, key, generated) in flags.files {
+            self.set(auto_tls, key, format!("{}/{generated}", self.data_directory()));
+        }
+        Ok(Certificate::SelfSigned)
+    }
+
+    fn require_file(&self, listen: &str, flag: &str) -> Result<(), Failure> {
+        self.get(flag).map(drop).ok_or_else(|| self.error(listen, &format!("https needs --{flag}")))
     }
 
     /// Warns of TLS settings for a port whose URLs are all http. etcd ignores them, too.
@@ -472,8 +532,12 @@ impl<'a> Translation<'a> {
     fn requests(&mut self) -> Result<(), Failure> {
         const PROGRESS: &str = "watch-progress-notify-interval";
         self.set("max-txn-ops", "etcd.txn_operations_max", self.number("max-txn-ops")?.unwrap_or(128));
-        if let Some(bytes) = self.number("max-request-bytes")? {
-            self.set("max-request-bytes", "etcd.request_bytes_max", bytes);
+        if let Some(given) = self.get("max-request-bytes") {
+            let (bytes, max) = (given.number::<usize>()?, limits::ETCD_REQUEST_BYTES_MAX);
+            if bytes > max {
+                self.warnings.push(format!("{}: the effective limit is {max} bytes, not {bytes}", given.origin));
+            }
+            self.set("max-request-bytes", "etcd.request_bytes_max", bytes.min(max));
         }
         if let Some(streams) = self.number("max-concurrent-streams")?.filter(|streams| *streams != 0) {
             let streams = streams.min(limits::STREAMS_PER_CONNECTION_DEFAULT.into());
@@ -490,7 +554,9 @@ impl<'a> Translation<'a> {
     fn monitoring(&mut self) -> Result<(), Failure> {
         const LISTEN: &str = "listen-metrics-urls";
         const TRACING: &str = "enable-distributed-tracing";
-        self.keys.push((DEFAULT.to_owned(), "monitoring.etcd_metrics", true.into()));
+        for key in ["monitoring.etcd_metrics", "etcd.public_metrics"] {
+            self.keys.push((DEFAULT.to_owned(), key, true.into()));
+        }
         let urls = self.urls(LISTEN)?.unwrap_or_default();
         if urls.iter().any(|url| url.is_tls) {
             let problem = "the metrics port has no TLS; use an http URL on a loopback address, or scrape /metrics on a client URL";
@@ -521,17 +587,29 @@ fn may_be_same(one: &MemberUrl, other: &MemberUrl) -> bool {
     one == other || has_name && one.is_tls == other.is_tls && port(one) == port(other)
 }
 
-/// The addresses of these URLs, each once. Like etcd, the server takes `localhost` for its IPv4 address.
+/// The addresses of these URLs, each once. Like etcd, the server takes `localhost` for its IPv4 address, and
+/// `0.0.0.0` for all addresses of both protocols.
 fn listen_addresses(urls: &[MemberUrl]) -> Vec<String> {
     let mut addresses = Vec::new();
     for MemberUrl { address, .. } in urls {
-        let address =
-            address.strip_prefix("localhost:").map_or_else(|| address.clone(), |port| format!("127.0.0.1:{port}"));
+        let address = match address.rsplit_once(':') {
+            Some(("localhost", port)) => format!("127.0.0.1:{port}"),
+            Some(("0.0.0.0", port)) if has_dual_stack() => format!("[::]:{port}"),
+            _ => address.clone(),
+        };
         if !addresses.contains(&address) {
             addresses.push(address);
         }
     }
     addresses
+}
+
+/// Whether this machine can listen on `[::]`, and then also accepts IPv4.
+fn has_dual_stack() -> bool {
+    Socket::new(Domain::IPV6, Type::STREAM, None).is_ok_and(|socket| {
+        matches!(socket.only_v6(), Ok(false))
+            && socket.bind(&SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)).into()).is_ok()
+    })
 }
 
 /// At most what TOML's integers hold, so that validation can name the range.

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use d_engine_proto::NodeId;
+use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use super::handle::Consensus;
@@ -42,6 +43,26 @@ impl Consensus {
             .raft
             .with_raft_state(|state| reported(state.membership_state.effective(), state.membership_state.committed()));
         members.await.unwrap_or_else(|_| self.reported_members())
+    }
+
+    /// How many of these voters respond to this node now, including itself.
+    pub(crate) async fn count_responding_voters(&self, members: &ReportedMembers) -> usize {
+        let mut responses = Vec::new();
+        for (id, reported) in members {
+            if reported.is_voter {
+                responses.push(self.responds(*id, &reported.member));
+            }
+        }
+        join_all(responses).await.into_iter().filter(|responds| *responds).count()
+    }
+
+    async fn responds(&self, id: NodeId, member: &Member) -> bool {
+        if id == self.node_id() {
+            return true;
+        }
+        let peers = &self.inner.peers;
+        let hello = peers.hello(id.get(), &peers.address_of(id.get(), member), Vec::new(), None).await;
+        hello.is_ok_and(|hello| (hello.node_id, hello.incarnation) == (id.get(), member.incarnation))
     }
 
     /// Whether this node is about to become a voter, even if its addition is not committed yet.

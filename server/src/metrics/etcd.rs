@@ -15,7 +15,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use prost_reflect::{DescriptorPool, MethodDescriptor};
 
 use super::{Metrics, add, add_with};
-use crate::config::RaftNodeConfig;
+use crate::config::{ETCD_VERSION, RaftNodeConfig};
 
 /// gRPC's status codes as Go names them, in the order of their numbers.
 const CODES: [&str; 17] = [
@@ -67,6 +67,9 @@ static METHODS: LazyLock<BTreeMap<&'static str, GrpcMethod>> = LazyLock::new(|| 
 #[derive(Debug)]
 pub(crate) struct EtcdMetrics {
     has_leader: Gauge,
+    is_learner: Gauge,
+    puts: Counter,
+    deletes: Counter,
     leader_changes: Counter,
     /// The latest term whose leader this node has known.
     leader_term: AtomicU64,
@@ -135,7 +138,16 @@ impl Metrics {
         let fsync = self.log_write_duration.clone();
         registry.register("etcd_disk_wal_fsync_duration_seconds", "Latency of a write to the log, with fsync", fsync);
         let handling: Family<GrpcMethod, Histogram> = Family::new_with_constructor(|| Histogram::new(HANDLING_SECONDS));
+        let minor_version = ETCD_VERSION.rsplit_once('.').map_or(ETCD_VERSION, |(minor, _)| minor);
+        for (label, version) in [("server_version", ETCD_VERSION), ("cluster_version", minor_version)] {
+            let family: Family<[(&str, &str); 1], Gauge> =
+                add(registry, &format!("etcd_{label}"), "Version of etcd's API");
+            family.get_or_create(&[(label, version)]).set(1);
+        }
         let etcd = EtcdMetrics {
+            is_learner: add(registry, "etcd_server_is_learner", "1 while this node is a learner, otherwise 0"),
+            puts: add(registry, "etcd_mvcc_put", "Keys that this node has written"),
+            deletes: add(registry, "etcd_mvcc_delete", "Keys that this node has deleted"),
             has_leader: add(registry, "etcd_server_has_leader", "1 while this node knows a leader, otherwise 0"),
             leader_changes: add(registry, "etcd_server_leader_changes_seen", "New leaders seen by this node"),
             leader_term: AtomicU64::new(0),
@@ -168,6 +180,13 @@ impl EtcdMetrics {
         if term.is_some_and(|term| self.leader_term.fetch_max(term, Ordering::Relaxed) < term) {
             self.leader_changes.inc();
         }
+    }
+
+    /// Sets the values that are read at the time of a scrape, and for which the released `Figures` has no field.
+    pub(crate) fn refresh(&self, is_learner: bool, (puts, deletes): (u64, u64)) {
+        self.is_learner.set(i64::from(is_learner));
+        self.puts.inner().fetch_max(puts, Ordering::Relaxed);
+        self.deletes.inner().fetch_max(deletes, Ordering::Relaxed);
     }
 
     pub(crate) fn call_started(&self, method: GrpcMethod) {

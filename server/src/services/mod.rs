@@ -36,6 +36,7 @@ pub use etcd::VERSION as ETCD_VERSION;
 pub use listener::{bind, raise_open_files_limit};
 pub use server::{serve, serve_peers};
 
+pub(crate) use etcd::probes as etcd_probes;
 pub(crate) use in_process::{InProcessRequest, InProcessResponse, InProcessServices};
 pub(crate) use listener::Listener;
 pub(crate) use server::{Socket, serve_clients, serve_only_peers};

@@ -445,7 +445,10 @@ async fn a_right_ends_everywhere_at_once() {
     assert!(created.created && !created.canceled);
     for _ in 0..2 {
         let refused = next().await;
-        assert_eq!((refused.canceled, &*refused.cancel_reason), (true, "etcdserver: permission denied"));
+        assert_eq!(
+            (refused.canceled, &*refused.cancel_reason),
+            (true, "rpc error: code = PermissionDenied desc = etcdserver: permission denied")
+        );
     }
 
     manage(&root, &Change::TakeRole("a".to_owned(), "a".to_owned())).await.unwrap();

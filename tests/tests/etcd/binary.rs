@@ -1,5 +1,8 @@
 //! The binary in place of etcd's: started with etcd's flags, and managed through etcd's member calls.
 
+mod certificates;
+mod launchers;
+
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::process::{Command, Output};

@@ -65,3 +65,17 @@ async fn base64_may_contain_line_breaks() {
     let (_, found) = post(address, "/v3/kv/range", "", &json!({ "key": "Zm9v" })).await;
     assert_eq!(found["kvs"][0]["value"], "YmFyYmF6");
 }
+
+#[tokio::test]
+async fn maintenance_and_election_responses_are_those_of_etcd() {
+    let cluster = Cluster::start(1).await;
+    let address = cluster.nodes()[0].address;
+    let call = async |path: &str| post(address, &format!("/v3/{path}"), "", &json!({})).await.1;
+    let (keys, whole) = (call("maintenance/hashkv").await, call("maintenance/hash").await);
+    assert_eq!((&keys["compact_revision"], &keys["hash"]), (&json!("-1"), &whole["hash"]));
+    assert_eq!(call("maintenance/defragment").await, json!({}));
+    assert_eq!(call("maintenance/downgrade").await["message"], "etcdserver: invalid downgrade target version");
+    for path in ["election/proclaim", "election/resign"] {
+        assert_eq!(call(path).await["message"], r#""leader" field must be provided"#);
+    }
+}

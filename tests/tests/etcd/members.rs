@@ -8,7 +8,7 @@ use d_engine_client::{Client as NativeClient, KeyRange, Member, NodeId};
 use d_engine_proto::etcd::request_op::Request as Op;
 use d_engine_proto::v3electionpb::election_client::ElectionClient;
 use d_engine_proto::v3electionpb::{CampaignRequest, LeaderRequest};
-use d_engine_proto::{EncodedCodec, Revision, etcd};
+use d_engine_proto::{Revision, etcd};
 use d_engine_tests::cluster::Cluster;
 use d_engine_tests::wait;
 use tokio::sync::mpsc;
@@ -69,22 +69,6 @@ async fn a_request_that_is_too_large_is_not_taken_for_one_of_a_revision_that_is_
     assert_eq!(kv.range(get(large)).await.unwrap_err().code(), Code::ResourceExhausted);
     let future = etcd::RangeRequest { revision: 1000, ..get("k") };
     assert_eq!(kv.range(future).await.unwrap_err().code(), Code::OutOfRange);
-}
-
-/// `etcdctl` shows nothing but this text.
-#[tokio::test]
-async fn a_call_that_is_not_served_is_told_what_to_use_instead() {
-    let cluster = Cluster::start(1).await;
-    let address = format!("http://{}", cluster.nodes()[0].address);
-    let mut client = tonic::client::Grpc::new(Endpoint::from_shared(address).unwrap().connect_lazy());
-    let instead = [("Maintenance/Hash", "d-engine check"), ("Maintenance/Downgrade", "snapshot")];
-    for (call, instead) in instead {
-        client.ready().await.unwrap();
-        let path = format!("/etcdserverpb.{call}").parse().unwrap();
-        let refused = client.unary(tonic::Request::new(vec![]), path, EncodedCodec).await.unwrap_err();
-        assert_eq!(refused.code(), Code::Unimplemented);
-        assert!(refused.message().contains(instead), "{call}: {refused}");
-    }
 }
 
 #[tokio::test]

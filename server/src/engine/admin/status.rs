@@ -147,6 +147,9 @@ impl Engine {
     /// The values for a scrape of the metrics.
     #[must_use]
     pub fn figures(&self) -> Figures {
+        if let Some(etcd) = self.inner.metrics.etcd() {
+            etcd.refresh(self.inner.consensus.role() == Role::Learner, self.inner.kv.changed_keys());
+        }
         let store = self.inner.kv.current();
         Figures {
             revision: store.revision(),

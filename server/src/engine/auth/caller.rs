@@ -142,6 +142,9 @@ impl Caller {
                 rejection.log(self.address());
                 Denied::Token
             }),
+            Claim::Certificate(identity) if identity.common_name.is_none() && identity.names.is_empty() => {
+                Err(Denied::Nobody)
+            }
             Claim::Certificate(identity) => {
                 let mut names = identity.common_name.iter().chain(&identity.names);
                 let user = names.find_map(|name| access.user(name));

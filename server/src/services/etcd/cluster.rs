@@ -43,6 +43,7 @@ impl Cluster for Etcd {
         let peer_address = peer_url(&request.get_ref().peer_ur_ls)?.address;
         check_unused(&before, &peer_address)?;
         self.check_settled(&before)?;
+        self.check_spare_voter(&before).await?;
         let (id, promotable) = (fastrand::u32(DRAWN_IDS), !request.get_ref().is_learner);
         let placement = v1::MemberPlacement { id, peer_address: peer_address.clone(), is_new: true, promotable };
         if let Err(error) = engine.audit(CHANGE, engine.place_member_anywhere(placement, deadline).await) {
@@ -84,9 +85,11 @@ impl Cluster for Etcd {
         let (Call { engine, deadline }, mut membership) = self.begin_change(&request).await?;
         let MemberUrl { is_tls, address: peer_address } = peer_url(&request.get_ref().peer_ur_ls)?;
         if self.settings.peer_port_has_tls.is_some_and(|has_tls| has_tls != is_tls) {
-            return Err(Status::failed_precondition(
-                "etcdserver: all peers use one scheme: to change it, restart all members with the new one",
-            ));
+            // In etcd, this update is the first step of a migration to TLS. Here the membership records no scheme.
+            tracing::warn!(
+                peer_address,
+                "the scheme of a peer URL changes only when all members restart with the new one"
+            );
         }
         let (id, ReportedMember { member, .. }) = find(&membership, request.get_ref().id)?;
         if member.peer_address != peer_address {
@@ -190,6 +193,17 @@ impl Etcd {
     fn check_settled(&self, membership: &ReportedMembers) -> Result<(), Status> {
         let is_early = self.started.elapsed() < self.settings.limits.member_change_delay;
         if is_early && count_voters(membership) > 1 { Err(status(UNHEALTHY)) } else { Ok(()) }
+    }
+
+    /// etcd's strict check: the voters that respond must be a quorum even with one more voter that is down. A single
+    /// voter could never grow by that rule.
+    async fn check_spare_voter(&self, membership: &ReportedMembers) -> Result<(), Status> {
+        let voters = count_voters(membership);
+        let is_exempt = voters == 1 || self.settings.limits.member_change_delay.is_zero();
+        if is_exempt || 2 * self.gate.trusted().consensus().count_responding_voters(membership).await > voters + 1 {
+            return Ok(());
+        }
+        Err(status(UNHEALTHY))
     }
 
     /// The members, once this node has applied a change that the leader has committed.

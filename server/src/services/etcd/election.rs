@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use super::error::{KEY_NOT_PROVIDED, status, to_status};
+use super::error::to_status;
 use super::queue::{as_is, created, delete, if_created, one, step_deadline};
 use super::translate::key_value;
 use super::{Call, Etcd, header};
@@ -44,7 +44,7 @@ impl Election for Etcd {
     async fn proclaim(&self, request: Request<ProclaimRequest>) -> Result<Response<ProclaimResponse>, Status> {
         let call = self.begin(&request).await?;
         let ProclaimRequest { leader, value } = request.into_inner();
-        let leader = leader.ok_or_else(|| status(KEY_NOT_PROVIDED))?;
+        let leader = leader.ok_or_else(missing_leader)?;
         Ok(Response::new(ProclaimResponse { header: call.proclaim_as(&leader, value).await? }))
     }
 
@@ -79,7 +79,7 @@ impl Election for Etcd {
 
     async fn resign(&self, request: Request<ResignRequest>) -> Result<Response<ResignResponse>, Status> {
         let Call { engine, deadline } = self.begin(&request).await?;
-        let leader = request.into_inner().leader.ok_or_else(|| status(KEY_NOT_PROVIDED))?;
+        let leader = request.into_inner().leader.ok_or_else(missing_leader)?;
         let plan = if_created(&leader.key, leader.rev.cast_unsigned(), delete(&leader.key));
         let (head, _) = engine.plan(plan, deadline).await.map_err(to_status)?;
         Ok(Response::new(ResignResponse { header: header(head) }))
@@ -94,6 +94,10 @@ impl Call {
         let (head, reply) = self.engine.plan(plan, step_deadline()).await.map_err(to_status)?;
         if reply.succeeded { Ok(header(head)) } else { Err(Status::unknown("election: not leader")) }
     }
+}
+
+fn missing_leader() -> Status {
+    Status::unknown(r#""leader" field must be provided"#)
 }
 
 type Answers = mpsc::Sender<Result<LeaderResponse, Status>>;

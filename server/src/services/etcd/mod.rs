@@ -9,7 +9,7 @@
 //! lock, election ── queue ───────────────────────► Engine
 //!
 //! gateway: all of these as JSON over HTTP/1.1
-//! scrape: the metrics
+//! scrape, probes: the metrics and the health checks
 //! ```
 
 mod auth;
@@ -21,12 +21,12 @@ mod kv;
 mod lease;
 mod lock;
 mod maintenance;
+pub(crate) mod probes;
 mod queue;
 mod range;
 mod rules;
 mod scrape;
 mod translate;
-mod unsupported;
 mod watch;
 
 use std::sync::Arc;
@@ -59,7 +59,7 @@ pub(super) use error::{to_status, too_many_entries};
 pub(super) use gateway::is_gateway;
 
 /// The release of etcd whose API this is. Clients decide by it what they can use.
-pub const VERSION: &str = "3.7.4";
+pub const VERSION: &str = crate::config::ETCD_VERSION;
 /// What its stored data would be compatible with.
 const STORAGE_VERSION: &str = "3.7.0";
 
@@ -116,7 +116,7 @@ pub(super) fn add(
     let services = add_services(Routes::default(), etcd.clone()).into_axum_router();
     let services = services.layer(from_fn_with_state(Arc::clone(metrics), observe_etcd));
     let gateway = gateway::router(Routes::from(services), gate.clone(), &etcd.settings);
-    let scrape = scrape::route(gate.clone(), Arc::clone(metrics));
+    let scrape = scrape::route(gate.clone(), Arc::clone(metrics), &etcd.settings);
     Routes::from(add_services(routes, etcd).into_axum_router().merge(gateway).merge(scrape))
 }
 
@@ -131,7 +131,7 @@ fn add_services(routes: Routes, etcd: Arc<Etcd>) -> Routes {
         .add_service(AuthServer::from_arc(etcd.clone()).max_decoding_message_size(bytes_max))
         .add_service(LockServer::from_arc(etcd.clone()).max_decoding_message_size(bytes_max))
         .add_service(ElectionServer::from_arc(etcd).max_decoding_message_size(bytes_max));
-    Routes::from(unsupported::add(routes.into_axum_router()).route("/etcdserverpb.KV/Range", range))
+    Routes::from(routes.into_axum_router().route("/etcdserverpb.KV/Range", range))
 }
 
 impl Etcd {
@@ -155,11 +155,6 @@ impl Etcd {
         }
         .boxed()
     }
-}
-
-/// Whether `/health` with this query only asks if the node is alive, which needs no quorum.
-pub(super) fn asks_for_life(query: Option<&str>) -> bool {
-    query.is_some_and(|query| query.split('&').any(|part| part == "serializable=true"))
 }
 
 /// Whether this node has failed or stopped. It must not answer "no leader" then: clients would give up instead of

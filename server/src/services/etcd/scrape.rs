@@ -9,13 +9,19 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 
+use super::Settings;
 use crate::engine::Engine;
 use crate::metrics::{CONTENT_TYPE, Figures, Metrics};
 use crate::services::gate::Gate;
 use crate::state_machine::kv::Need;
 
-pub(super) fn route(gate: Gate, metrics: Arc<Metrics>) -> Router {
+pub(super) fn route(gate: Gate, metrics: Arc<Metrics>, settings: &Settings) -> Router {
+    let is_public = settings.limits.public_metrics;
     let scrape = move |request: Request| async move {
+        // No series names a user or a key.
+        if is_public {
+            return answer(gate.trusted(), &metrics);
+        }
         let engine = gate.engine_with(request.headers(), request.extensions());
         // The metrics tell of everybody's keys and calls.
         match engine.audit("Metrics", engine.permit_diagnostics(Need::Admin)) {

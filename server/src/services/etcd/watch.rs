@@ -182,7 +182,9 @@ impl Session {
             if code(&error) == Some(ErrorCode::Unavailable) {
                 return Err(status(TIMED_OUT));
             }
-            let refused = refused(self, to_status(error).message().to_owned());
+            // Go's text of a gRPC error, with which etcd's clients compare the whole reason.
+            let denial = to_status(error);
+            let refused = refused(self, format!("rpc error: code = {:?} desc = {}", denial.code(), denial.message()));
             self.ready.push_back(refused);
             return Ok(());
         }

@@ -67,6 +67,8 @@ pub struct KvStateMachine {
     /// Whether the switch is not off: asked before every write, too.
     has_users: AtomicBool,
     expired: AtomicU64,
+    puts: AtomicU64,
+    deletes: AtomicU64,
     /// The state that is to be compared with that of other members, until it is taken.
     check: Mutex<Option<(LogIndex, Arc<Store>)>>,
     check_asked: Notify,
@@ -133,6 +135,8 @@ impl KvStateMachine {
             access,
             has_users,
             expired,
+            puts: AtomicU64::new(0),
+            deletes: AtomicU64::new(0),
             check,
             check_asked,
         })
@@ -272,6 +276,11 @@ impl KvStateMachine {
         self.expired.load(Ordering::Relaxed)
     }
 
+    /// How many keys were put and how many deleted since the node started, those of replayed entries included.
+    pub(crate) fn changed_keys(&self) -> (u64, u64) {
+        (self.puts.load(Ordering::Relaxed), self.deletes.load(Ordering::Relaxed))
+    }
+
     /// Follows the error because of which nothing more can be written to the history; `None` while there is none. Ends
     /// when a snapshot is installed: another call follows the history that it brings.
     #[must_use]
@@ -361,6 +370,9 @@ impl StateMachine for KvStateMachine {
             self.due.send_replace(due);
         }
         self.expired.fetch_add(expired as u64, Ordering::Relaxed);
+        let puts = changes.iter().filter(|change| change.after().is_some()).count();
+        self.puts.fetch_add(puts as u64, Ordering::Relaxed);
+        self.deletes.fetch_add((changes.len() - puts) as u64, Ordering::Relaxed);
         self.submit_to_history(Submission { changes, records, state })?;
         // After a crash, only a leader can tell this node that its last entries were committed. Until then it serves
         // eventual reads by the permissions on its disk, so those must not be left to gather in memory.

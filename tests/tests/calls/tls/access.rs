@@ -252,7 +252,7 @@ async fn generated_stubs_and_clients_of_etcd_may_do_the_same() {
     let create = tokio_stream::once(etcd::WatchRequest { request_union: Some(Action::CreateRequest(create)) });
     let mut answers = WatchClient::new(channel).watch(create).await.unwrap().into_inner();
     let answer = answers.message().await.unwrap().unwrap();
-    assert!(answer.canceled && answer.cancel_reason == FORBIDDEN, "{answer:?}");
+    assert!(answer.canceled && answer.cancel_reason.ends_with(FORBIDDEN), "{answer:?}");
 
     // The gateway's JSON has keys in base64: team/a and other/a.
     for (shown, call, body, code) in [

@@ -196,7 +196,9 @@ fn cases(method: &str) -> Vec<Case> {
         "etcdserverpb.Maintenance/Alarm" => {
             vec![case(Rule::Diagnostics, json!({})), case(Rule::Applied, json!({ "action": "DEACTIVATE" }))]
         }
-        "etcdserverpb.Maintenance/HashKV" => vec![case(Rule::Applied, json!({}))],
+        "etcdserverpb.Maintenance/Downgrade" | "etcdserverpb.Maintenance/Hash" | "etcdserverpb.Maintenance/HashKV" => {
+            vec![case(Rule::Applied, json!({}))]
+        }
         "etcdserverpb.Maintenance/MoveLeader" => one(json!({ "targetID": 99 })),
         "etcdserverpb.Auth/AuthDisable" => vec![disruptive(current(json!({})))],
         "etcdserverpb.Auth/AuthStatus" => vec![case(Rule::Open, json!({}))],

@@ -1,0 +1,37 @@
+//! etcd's health checks, which the client port and the monitoring port both serve.
+
+use axum::Json;
+use axum::http::{StatusCode, Uri, header};
+use axum::response::{IntoResponse, Response};
+use serde_json::json;
+
+/// The response to `/health`, `/livez` or `/readyz`. `fault` is why the node cannot go on, and `problem` why it does not
+/// serve now.
+pub(crate) fn respond(uri: &Uri, fault: Option<&str>, problem: Option<&str>) -> Response {
+    // A member that finds its data corrupt stops, so that is a fault.
+    let checks = [("serializable_read", fault), ("data_corruption", fault), ("linearizable_read", fault.or(problem))];
+    let checks = if is_liveness(uri) { &checks[..1] } else { &checks[..] };
+    let failure = checks.iter().find_map(|(_, failure)| *failure);
+    let body = if uri.path() == "/health" {
+        Json(json!({ "health": failure.is_none().to_string(), "reason": failure.unwrap_or_default() })).into_response()
+    } else {
+        let is_verbose = parameters(uri).any(|parameter| parameter.split('=').next() == Some("verbose"));
+        let lines = checks.iter().filter(|_| is_verbose).map(|(name, failure)| match failure {
+            None => format!("[+]{name} ok\n"),
+            Some(failure) => format!("[-]{name} failed: {failure}\n"),
+        });
+        format!("{}{}\n", lines.collect::<String>(), failure.unwrap_or("ok")).into_response()
+    };
+    let status = if failure.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    (status, [(header::CACHE_CONTROL, "no-store")], body).into_response()
+}
+
+/// Whether a request only asks if the node is alive, which needs no quorum.
+pub(crate) fn is_liveness(uri: &Uri) -> bool {
+    uri.path() == "/livez"
+        || uri.path() == "/health" && parameters(uri).any(|parameter| parameter == "serializable=true")
+}
+
+fn parameters(uri: &Uri) -> impl Iterator<Item = &str> {
+    uri.query().unwrap_or_default().split('&')
+}
