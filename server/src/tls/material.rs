@@ -243,17 +243,25 @@ impl Material {
         Ok(Self { contents, server: Arc::new(server), verifier, members, validity })
     }
 
-    /// When the certificate expires, for people.
-    pub(super) fn expiry(&self) -> String {
-        self.validity.not_after.to_string()
-    }
-
-    /// When the first of this port's certificates expires, in seconds since 1970.
-    pub(super) fn expiry_seconds(&self) -> u64 {
+    /// When the first of this port's certificates expires, and its setting unless it is the server certificate.
+    pub(super) fn first_expiry(&self) -> (Time, Option<&'static str>) {
         let pem = self.contents.peer_client.as_ref().map(|(certificate, _)| certificate);
         let peer_client = pem.and_then(|pem| Certificate::from_der(&CertificateDer::from_pem_slice(pem).ok()?).ok());
-        let end = |validity: Validity| validity.not_after.to_unix_duration().as_secs();
-        end(self.validity).min(peer_client.map_or(u64::MAX, |leaf| end(leaf.tbs_certificate.validity)))
+        let server = self.validity.not_after;
+        match peer_client.map(|leaf| leaf.tbs_certificate.validity.not_after) {
+            Some(end) if end.to_unix_duration() < server.to_unix_duration() => (end, Some(PEER_CLIENT_CERT_FILE)),
+            _ => (server, None),
+        }
+    }
+
+    /// That time, for people.
+    pub(super) fn expiry(&self) -> String {
+        self.first_expiry().0.to_string()
+    }
+
+    /// The same in seconds since 1970.
+    pub(super) fn expiry_seconds(&self) -> u64 {
+        self.first_expiry().0.to_unix_duration().as_secs()
     }
 
     /// Refuses a new certificate that is not valid yet: clients would refuse it, so the old one stays in force. If only

@@ -29,6 +29,7 @@ impl OwnCertificates {
     pub(crate) fn expired(&self) -> Option<String> {
         self.0.iter().find_map(|(Port { key, callers, .. }, tls)| {
             let material = tls.in_force.load();
+            let key = material.first_expiry().1.unwrap_or(*key);
             (material.expiry_seconds() < UnixTime::now().as_secs()).then(|| {
                 format!(
                     "the certificate from {key} expired at {}, so {callers} cannot connect: renew it",
@@ -68,13 +69,16 @@ impl Port {
     fn clients(config: &RaftNodeConfig) -> Self {
         let urls = config.member.client_urls.iter().filter_map(|url| url.strip_prefix("https://"));
         let addresses = urls.chain(config.cluster.advertise_address.as_deref());
-        let hosts = addresses.map(|address| host_of(address).to_owned()).collect();
+        // Callers usually do not verify a self-signed certificate.
+        let hosts =
+            addresses.filter(|_| !config.tls_policy.self_signed).map(|address| host_of(address).to_owned()).collect();
         Self { key: "tls.cert_file", callers: "clients", hosts }
     }
 
     fn peers(config: &RaftNodeConfig) -> Self {
         let own = config.cluster.initial_cluster.iter().filter(|member| member.id == config.cluster.node_id);
-        let hosts = own.map(|member| host_of(&member.address).to_owned()).collect();
+        let hosts =
+            own.filter(|_| !config.peer.self_signed).map(|member| host_of(&member.address).to_owned()).collect();
         Self { key: "peer.cert_file", callers: "peers", hosts }
     }
 

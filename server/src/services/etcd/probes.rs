@@ -5,8 +5,8 @@ use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
 
-/// The response to `/health`, `/livez` or `/readyz`. `fault` is why the node cannot go on, and `problem` why it does not
-/// serve now.
+/// The response to `/health`, `/livez` or `/readyz`. `fault` is why the node cannot go on, and `problem` why it does
+/// not serve now.
 pub(crate) fn respond(uri: &Uri, fault: Option<&str>, problem: Option<&str>) -> Response {
     // A member that finds its data corrupt stops, so that is a fault.
     let checks = [("serializable_read", fault), ("data_corruption", fault), ("linearizable_read", fault.or(problem))];

@@ -4,6 +4,7 @@ use std::process::{Command, Output};
 
 use d_engine_tests::cluster::process::d_engine;
 use d_engine_tests::wait::{self, PATIENCE};
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::{Members, put};
 
@@ -159,7 +160,7 @@ async fn peers_connect_with_a_separate_certificate_unless_it_is_revoked() {
     members.rejects(2381, "early", "`CN=early`: it or its issuer is revoked").await;
     members.accepts(2381, "late").await;
     members.revoke("late");
-    members.running[&1].signal(rustix::process::Signal::HUP);
+    kill_process(Pid::from_raw(members.running[&1].id().cast_signed()).unwrap(), Signal::HUP).unwrap();
     members.logs(1, "reloaded the TLS certificates").await;
     members.rejects(2381, "late", "`CN=late`: it or its issuer is revoked").await;
 }
