@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// ClaimOption is an option of a lock and of a campaign.
+// ClaimOption is an option of a lock, a campaign and a scheduled job.
 type ClaimOption func(*claim)
 
 // WithHolderTTL sets the TTL after which another client can acquire the lock or the leadership if this process dies.
@@ -38,6 +38,8 @@ type claim struct {
 	permits *uint64
 	// Whether it does not wait for others: it fails, or has no handle, if somebody holds the lock.
 	now, atOnce bool
+	// Of a scheduled job.
+	overlap, takeover bool
 }
 
 func newClaim(name string, value []byte, options []ClaimOption) *claim {

@@ -44,11 +44,13 @@ type opened struct {
 	ttl      time.Duration
 	kvs      []*KeyValue
 	key      string
+	// Its reason is empty for the winner.
+	lastRun Skipped
 }
 
 func (o *opened) read(b []byte) error {
 	m, err := readOpened(b)
 	o.handle, o.revision, o.epoch = handle(m.handle), Revision(m.revision), m.epoch
 	o.lease, o.ttl, o.key = LeaseID(m.lease), fromMilliseconds(m.ttlMs), string(m.key)
-	return cmp.Or(err, readAll(m.kvs, &o.kvs))
+	return cmp.Or(err, readAll(m.kvs, &o.kvs), o.lastRun.read(m.lastRun))
 }

@@ -10,6 +10,7 @@ import { bounds, type Keys } from "./keys.js";
 import { checked } from "./names.js";
 import type { Stats } from "./native.js";
 import { logNotices } from "./notices.js";
+import { type JobRun, type OnceOptions, once, type Skipped } from "./once.js";
 import {
   type CallOptions,
   type ClientOptions,
@@ -327,6 +328,18 @@ export class Client implements AsyncDisposable {
    */
   async withLock<T>(name: Bytes, work: Work<Lock, T>, options: LockOptions = {}): Promise<T> {
     return await during(await this.lock(name, options), work);
+  }
+
+  /**
+   * Claims a job for the time for which it was `scheduled`. One caller wins that time, and no caller wins an earlier one
+   * afterwards. All replicas must pass the same time: take it from the schedule, not from the clock.
+   *
+   * It fails with `FailedPrecondition` if the time is more than a minute ahead of the cluster's clock. After an error
+   * with an unknown outcome, the time may have been won, and that run is abandoned.
+   */
+  async once(name: string, scheduled: Date, options: OnceOptions = {}): Promise<JobRun | Skipped> {
+    checkCallOptions(options);
+    return await once(this.#scope, name, scheduled, options);
   }
 
   /** The election with this name. It sends no request. */

@@ -137,12 +137,17 @@ export class Held implements AsyncDisposable {
    * call it again to retry.
    */
   async release(options: CallOptions = {}): Promise<void> {
+    await this.endWith(() => this.#ask(pb.requests.release, options));
+  }
+
+  /** @internal Sends a request that releases this. */
+  protected async endWith(request: () => Promise<void>): Promise<void> {
     const { native, handle } = this.#resource;
     const wasHeld = this.isHeld;
     // The work must be told to stop before another client can take over.
     if (wasHeld) this.#ended.abort(endError(undefined));
     try {
-      await this.#ask(pb.requests.release, options);
+      await request();
     } catch (error) {
       this.#abandon();
       const loss = native.holdError(handle);

@@ -41,6 +41,7 @@ export type {
 export { type CampaignOptions, FencingToken, Held, KeptLease, Lock, type LockOptions, type Work } from "./held.js";
 export type { Keys } from "./keys.js";
 export type { CacheState, HoldState, LossReason, Stats } from "./native.js";
+export { JobRun, type OnceOptions, type RunRecord, type Skipped } from "./once.js";
 export type { CallOptions, ClientOptions, Logger, ReadOptions } from "./options.js";
 export type { DeleteOptions, IncrementOptions, PutOptions, RangeOptions, Relation, Txn } from "./txn.js";
 export { Condition, Operation } from "./txn.js";

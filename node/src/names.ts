@@ -18,6 +18,7 @@ const FRESHNESS = /^(consisten|lineari[sz]able|quorum)/;
 const BOUND = /^(min|max)(imum|value)?$|^(limit|by|delta|initial(value)?)$/;
 const FILTER = /^(no|only)(put|delete)s?$|^(put|delete)s?only$|^(only|filters?)$/;
 const PERMITS = /^(max)?(permits?|holders)$|^(limit|concurrency)$/;
+const RUN_POLICY = /overlap|takeover/;
 const NO_WAIT = /^(timeout|(no)?wait|blocking|now|ifavailable)$/;
 
 interface Rule {
@@ -44,6 +45,7 @@ const RULES = {
   "a new lease": call({ known: ["id"], rejected: [LEASE] }),
   "a lock": call({ ...campaign, known: ["ttlMs", "permits", "label", "value"] }),
   "a campaign": call(campaign),
+  once: call({ known: ["ttlMs", "label", "overlap", "takeover"], rejected: [...campaign.rejected, RUN_POLICY] }),
   put: call(put),
   increment: call(increment),
   compareAndSwap: call({ ...put, known: ["lease"] }),

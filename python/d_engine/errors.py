@@ -15,7 +15,7 @@ FutureRevision not applied
 
 from typing import Literal
 
-from d_engine.answers import CompareAndSwapResponse, GetResponse, RangeResponse, TxnResponse
+from d_engine.answers import CompareAndSwapResponse, GetResponse, RangeResponse, Skipped, TxnResponse
 
 Outcome = Literal["not applied", "applied", "unknown"]
 """Whether a failed request took effect.
@@ -263,7 +263,7 @@ def _has_written(answer: object) -> bool:
             return answer.succeeded
         case TxnResponse():
             return any(_has_written(result) for result in answer.results)
-        case GetResponse() | RangeResponse():
+        case GetResponse() | RangeResponse() | Skipped():
             return False
         case _:
             # Also a deletion that found nothing: the key does not exist now.

@@ -4,12 +4,14 @@ from d_engine.aio.cache import Cache
 from d_engine.aio.client import Client, connect
 from d_engine.aio.election import Election, Leadership, Observer
 from d_engine.aio.held import KeptLease, LockGuard
+from d_engine.aio.once import JobRun
 from d_engine.aio.watch import SnapshotWatch, Watch
 
 __all__ = [
     "Cache",
     "Client",
     "Election",
+    "JobRun",
     "KeptLease",
     "Leadership",
     "LockGuard",

@@ -149,12 +149,12 @@ class Held(AsyncUsage):
         """
         await self._guard()._release(timeout)
 
-    async def _release(self, timeout: Duration | None) -> None:
+    async def _release(self, timeout: Duration | None, request: "_native.Request[None] | None" = None) -> None:
         handle = self._own.handle
         was_released = handle.hold_state() == "released"
         self._must_reacquire = True
         try:
-            await self._calls.call(_native.release(handle), timeout)
+            await self._calls.call(request or _native.release(handle), timeout)
         except Error as error:
             if loss := handle.hold_error():
                 raise loss from None

@@ -5,12 +5,14 @@ from d_engine.blocking.cache import Cache
 from d_engine.blocking.client import Client, connect
 from d_engine.blocking.election import Election, Leadership, Observer
 from d_engine.blocking.held import KeptLease, LockGuard
+from d_engine.blocking.once import JobRun
 from d_engine.blocking.watch import SnapshotWatch, Watch
 
 __all__ = [
     "Cache",
     "Client",
     "Election",
+    "JobRun",
     "KeptLease",
     "Leadership",
     "LockGuard",

@@ -3,14 +3,17 @@
 
 from collections.abc import Iterator, Callable, Iterable, Sequence
 from contextlib import suppress
+from datetime import datetime
 from types import TracebackType
-from typing import Literal, ParamSpec, Self
+from typing import Literal, ParamSpec, Self, cast
 
 from d_engine import _native
+from d_engine._calls import Opened, unix_ms
 from d_engine._calls import calls_of
 from d_engine.blocking.cache import Cache
 from d_engine.blocking.election import Election
 from d_engine.blocking.held import KeptLease, LockGuard, forget_lost
+from d_engine.blocking.once import JobRun
 from d_engine.blocking.watch import SnapshotWatch, Watch
 from d_engine.answers import (
     CompareAndSwapResponse,
@@ -26,6 +29,7 @@ from d_engine.answers import (
     Members,
     PutResponse,
     RevokeLeaseResponse,
+    Skipped,
     Stats,
     Status,
     TxnResponse,
@@ -461,6 +465,36 @@ class Client:
         Threads or tasks that share the result, or call a function that it decorates, each get a permit of their own.
         """
         return LockGuard.open(self._calls, _native.lock(name, None, ttl, False, permits, label), timeout)
+
+    def once(
+        self,
+        name: str,
+        scheduled: datetime | float,
+        *,
+        ttl: Duration | None = None,
+        label: str = "",
+        overlap: bool = False,
+        takeover: bool = False,
+        timeout: Duration | None = None,
+    ) -> JobRun | Skipped:
+        """Claims a job for the time for which it was `scheduled`: a datetime with a time zone, or Unix time in seconds.
+
+        One caller wins that time, and no caller wins an earlier one afterwards. All replicas must pass the same time,
+        to the millisecond: take it from the schedule, not from the clock.
+
+        - `ttl`, `label`: as for `lock`.
+        - `overlap`: start even while a run for an earlier time is in progress.
+        - `takeover`: wait while the winner of this time is running, and take over if it ends without a result.
+        - `timeout`: the timeout of the whole claim. By default, only its requests have timeouts.
+
+        It raises `FailedPrecondition` if the time is more than a minute ahead of the cluster's clock. After a
+        cancellation or an unknown outcome, the time may have been won, and that run is abandoned.
+        """
+        request = _native.once(name, unix_ms(scheduled), ttl, label, overlap, takeover)
+        opened = self._calls.call(request, timeout)
+        if isinstance(opened, Skipped):
+            return opened
+        return JobRun(self._calls, cast("_native.Request[Opened]", request), timeout, opened)
 
     def election(self, name: Data) -> Election:
         """The election with this name. No request is sent yet."""

@@ -150,12 +150,12 @@ class Held(Usage):
         """
         self._guard()._release(timeout)
 
-    def _release(self, timeout: Duration | None) -> None:
+    def _release(self, timeout: Duration | None, request: "_native.Request[None] | None" = None) -> None:
         handle = self._own.handle
         was_released = handle.hold_state() == "released"
         self._must_reacquire = True
         try:
-            self._calls.call(_native.release(handle), timeout)
+            self._calls.call(request or _native.release(handle), timeout)
         except Error as error:
             if loss := handle.hold_error():
                 raise loss from None

@@ -74,6 +74,11 @@ final class Held: Sendable {
     }
 
     func release(_ timeout: Duration? = nil) async throws {
+        try await end(with: .release, timeout) { $0.handle(handle: handle) }
+    }
+
+    /// Sends a request that releases this.
+    func end(with operation: OperationField, _ timeout: Duration?, _ request: (inout Writer) -> Void) async throws {
         let wasReleased = state == .released
         defer {
             client.core.calls.letGo(handle)
@@ -83,9 +88,7 @@ final class Held: Sendable {
             }
         }
         do {
-            let _: Done = try await client.call(.release, timeout: timeout, cancellable: false) {
-                $0.handle(handle: handle)
-            }
+            let _: Done = try await client.call(operation, timeout: timeout, cancellable: false, request)
         } catch let error as DEngineError {
             if let lossError {
                 throw lossError

@@ -72,7 +72,7 @@ extension Client {
 public final class Lock: Sendable {
     let held: Held
 
-    fileprivate init(_ client: Client, _ opened: Opened) {
+    init(_ client: Client, _ opened: Opened) {
         held = Held(client, opened)
     }
 

@@ -12,6 +12,8 @@ struct Opened {
     var key = Data()
     /// Of a read of a cache: the error that has ended the cache.
     var failure: DEngineError?
+    /// Of a claim of a scheduled time: the job's last run, and why the caller has not won.
+    var lastRun: (RunRecord, SkipReason?)?
 
     /// Of a watch, which has no token: the revision after which it starts.
     var revision: UInt64 { token.revision }
@@ -28,6 +30,10 @@ extension Opened: Message {
         ttl = .milliseconds(opened.ttlMs)
         keyValues = try KeyValue.all(reading: opened.kvs)
         key = opened.key
+        if let bytes = opened.lastRun {
+            let last = try LastRunMessage(bytes)
+            lastRun = (RunRecord(last), SkipReason(rawValue: last.skipReason))
+        }
         if let bytes = opened.failure {
             failure = try DEngineError(reading: bytes)
         }

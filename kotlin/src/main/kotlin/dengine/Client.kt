@@ -18,6 +18,7 @@ import dengine.internal.generated.OperationField.LEASE_REVOKE
 import dengine.internal.generated.OperationField.LEASE_TIME_TO_LIVE
 import dengine.internal.generated.OperationField.LOCK
 import dengine.internal.generated.OperationField.MEMBERS
+import dengine.internal.generated.OperationField.ONCE
 import dengine.internal.generated.OperationField.PUT
 import dengine.internal.generated.OperationField.RANGE
 import dengine.internal.generated.OperationField.STATUS
@@ -41,6 +42,7 @@ import kotlinx.coroutines.coroutineScope
 import kotlinx.coroutines.flow.Flow
 import kotlinx.coroutines.flow.emitAll
 import kotlinx.coroutines.flow.flow
+import java.time.Instant
 import kotlin.time.Duration
 import kotlin.time.Duration.Companion.seconds
 
@@ -432,6 +434,26 @@ public class Client private constructor(internal val queue: Queue, private val n
         val request = claiming(name.encodeToByteArray(), ttl = ttl, atOnce = true, permits = permits, label = label)
         return opened(LOCK, timeout, request).takeIf { it.handle != 0L }?.let(::held)
     }
+
+    /**
+     * Claims a job for the time for which it was [scheduled]. One caller wins that time, and no caller wins an earlier one
+     * afterwards. All replicas must pass the same time, to the millisecond: take it from the schedule, not from the clock.
+     *
+     * [ttl] and [label] are those of [lock]. With [overlap], the run starts even while one for an earlier time is in progress.
+     * With [takeover], this waits while the winner of this time is running, and takes over if it ends without a result.
+     *
+     * It fails with [ErrorKind.FAILED_PRECONDITION] if the time is more than a minute ahead of the cluster's clock. After a
+     * cancellation or an unknown outcome, the time may have been won, and that run is abandoned.
+     */
+    public suspend fun once(
+        name: String,
+        scheduled: Instant,
+        ttl: Duration? = null,
+        timeout: Duration? = null,
+        label: String = "",
+        overlap: Boolean = false,
+        takeover: Boolean = false,
+    ): OnceResult = opened(ONCE, timeout, claimingRun(name, scheduled, ttl, label, overlap, takeover)).onceResult(this)
 
     /**
      * Runs [work] under a lock. If the lock is lost meanwhile, the work is cancelled, and this fails with

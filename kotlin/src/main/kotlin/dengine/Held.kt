@@ -66,10 +66,13 @@ public abstract class Held internal constructor(internal val resource: Resource)
      * Releases it, and returns once others can have it. If the coroutine is cancelled, it is released in the
      * background. After an error, another call tries again.
      */
-    internal suspend fun giveUp(timeout: Duration?) {
+    internal suspend fun giveUp(timeout: Duration?): Unit = endWith { resource.ask(RELEASE, timeout, {}) }
+
+    /** Sends a [request] that releases it. */
+    internal suspend fun endWith(request: suspend () -> Unit) {
         val wasReleased = state == HoldState.RELEASED
         try {
-            resource.ask(RELEASE, timeout, {})
+            request()
         } catch (failed: DEngineException) {
             query(Library::holdError)?.let { throw it }
             if (!wasReleased || failed.kind != ErrorKind.CLOSED) throw failed

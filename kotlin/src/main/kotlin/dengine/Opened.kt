@@ -1,6 +1,7 @@
 package dengine
 
 import dengine.internal.Reader
+import dengine.internal.generated.LastRunMessage
 import dengine.internal.generated.OpenedMessage
 
 /** A resource that the library has opened. */
@@ -16,6 +17,8 @@ internal class Opened(
     val key: ByteArray = ByteArray(0),
     /** Of a read of a cache: the error that has ended the cache. */
     val failure: DEngineException? = null,
+    /** Of a claim of a scheduled time. */
+    val lastRun: LastRunMessage? = null,
 ) {
     val token get() = FencingToken(epoch, revision)
 
@@ -24,5 +27,6 @@ internal class Opened(
 }
 
 internal fun Reader.opened(): Opened = OpenedMessage(this).run {
-    Opened(handle, revision, epoch, lease, ttlMs, kvs.keyValues(), key.toByteArray(), failure?.error())
+    val last = lastRun?.let(::LastRunMessage)
+    Opened(handle, revision, epoch, lease, ttlMs, kvs.keyValues(), key.toByteArray(), failure?.error(), last)
 }

@@ -18,6 +18,7 @@ import dengine.SwapResponse
 import dengine.TxnResponse
 import kotlinx.coroutines.flow.toList
 import java.time.Duration
+import java.time.Instant
 import java.util.Optional
 import java.util.concurrent.CompletableFuture
 import kotlin.time.toKotlinDuration
@@ -205,6 +206,15 @@ public class DEngineAsyncClient internal constructor(private val client: Client,
     ): CompletableFuture<Optional<HeldLock>> = future(discard = { it.ifPresent(Hold::discard) }) {
         Optional.ofNullable(options.tryLock(client, name, waitTime, timeout))
     }
+
+    /** See [DEngineClient.once]. */
+    @JvmOverloads
+    public fun once(
+        name: String,
+        scheduled: Instant,
+        options: OnceOptions = OnceOptions.builder().build(),
+    ): CompletableFuture<RunClaim> =
+        future(discard = { it.run.ifPresent(Hold::discard) }) { options.claim(client, name, scheduled, timeout) }
 
     /** See [DEngineClient.campaign]. */
     @JvmOverloads

@@ -22,6 +22,7 @@ import dengine.pagesBlocking
 import dengine.wait
 import kotlinx.coroutines.flow.toList
 import java.time.Duration
+import java.time.Instant
 import java.util.Optional
 import java.util.stream.Stream
 import kotlin.streams.asStream
@@ -220,6 +221,17 @@ public class DEngineClient internal constructor(private val client: Client, priv
         val lock = wait { options.tryLock(client, name, waitTime, timeout) }
         return Optional.ofNullable(lock?.also { it.held.holder = client.holder(name) })
     }
+
+    /**
+     * Claims a job for the time for which it was [scheduled]. One caller wins that time, and no caller wins an earlier one
+     * afterwards. All replicas must pass the same time, to the millisecond: take it from the schedule, not from the clock.
+     *
+     * It fails with `FAILED_PRECONDITION` if the time is more than a minute ahead of the cluster's clock. After an interrupt or
+     * an unknown outcome, the time may have been won, and that run is abandoned.
+     */
+    @JvmOverloads
+    public fun once(name: String, scheduled: Instant, options: OnceOptions = OnceOptions.builder().build()): RunClaim =
+        wait { options.claim(client, name, scheduled, timeout) }
 
     /** Waits until this candidate is elected, by default without a timeout. Other clients can see its [value]. */
     @JvmOverloads

@@ -1,0 +1,152 @@
+package dengine
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"time"
+)
+
+// WithOverlap lets a run start while runs for earlier times are in progress. It applies only to [Client.Once].
+func WithOverlap() ClaimOption {
+	return func(c *claim) { c.overlap = true }
+}
+
+// WithTakeover waits while the winner of the same time is running, and takes over if that run is abandoned. The work
+// may then be done more than once. It applies only to [Client.Once].
+func WithTakeover() ClaimOption {
+	return func(c *claim) { c.takeover = true }
+}
+
+// RunStatus is the status of a run.
+type RunStatus string
+
+const (
+	// RunRunning means that the winner holds its lease, and has not finished.
+	RunRunning RunStatus = "running"
+	// RunSucceeded means that the run finished without an error.
+	RunSucceeded RunStatus = "succeeded"
+	// RunFailed means that the run finished with an error.
+	RunFailed RunStatus = "failed"
+	// RunAbandoned means that the winner died, lost its lease or released it without a result.
+	RunAbandoned RunStatus = "abandoned"
+)
+
+// RunRecord is the last run of a job.
+type RunRecord struct {
+	Scheduled time.Time
+	// Holder is the user, host, process and label of the winner.
+	Holder string
+	Token  Token
+	// Attempt is 1, plus the number of takeovers.
+	Attempt int
+	// Started and Ended are measured by the cluster's clock. Ended is zero if the run has not finished.
+	Started, Ended time.Time
+	Status         RunStatus
+	// Error says why the run failed, cut after 400 characters.
+	Error string
+}
+
+// SkipReason says why a caller has not won a scheduled time.
+type SkipReason string
+
+const (
+	// SkipTaken means that this time was already won.
+	SkipTaken SkipReason = "taken"
+	// SkipSuperseded means that a later time was already won.
+	SkipSuperseded SkipReason = "superseded"
+	// SkipRunning means that a run for an earlier time is in progress.
+	SkipRunning SkipReason = "running"
+)
+
+// Skipped is the error of [Client.Once] for a caller that must not run the job. Check for it with errors.As.
+type Skipped struct {
+	Reason SkipReason
+	// Record is the job's last run, which names the winner.
+	Record RunRecord
+}
+
+func (s *Skipped) Error() string {
+	scheduled := s.Record.Scheduled.UTC().Format(time.RFC3339Nano)
+	return fmt.Sprintf("the job was skipped (%s): the run for %s was won by %s", s.Reason, scheduled, s.Record.Holder)
+}
+
+// JobRun is a run that this process has won. It is held like a lock until it finishes. Releasing it first abandons it,
+// so a deferred Release covers a panic.
+type JobRun struct {
+	*Lock
+	// Record is the record of this run as it started.
+	Record RunRecord
+}
+
+// Once claims a job for the time for which it was scheduled. One caller wins that time, and no caller wins an earlier
+// one afterwards. The others get a [*Skipped] error. All replicas must pass the same time, to the millisecond: take it
+// from the schedule, not from the clock.
+//
+// It fails with ErrFailedPrecondition if the time is more than a minute ahead of the cluster's clock. After an error with
+// an unknown outcome, the time may have been won, and that run is abandoned. [WithPermits] is rejected.
+func (c *Client) Once(ctx context.Context, name string, scheduled time.Time, options ...ClaimOption) (*JobRun, error) {
+	claim := newClaim(name, nil, options)
+	if claim.permits != nil {
+		return nil, &Error{Code: ErrInvalidArgument, Outcome: NotApplied, Message: "a job has no permits: use WithOverlap"}
+	}
+	request := appending(func(b []byte) []byte {
+		// The library rejects 0.
+		unixMs := uint64(max(scheduled.UnixMilli(), 0))
+		return appendClaimRun(b, name, unixMs, claim.ttl, claim.label, claim.overlap, claim.takeover)
+	})
+	var opened opened
+	if err := c.wait(ctx, operationOnce, request, &opened); err != nil {
+		return nil, err
+	}
+	if opened.handle == 0 {
+		return nil, &opened.lastRun
+	}
+	held, err := c.hold(&opened)
+	if err != nil {
+		return nil, err
+	}
+	return &JobRun{&Lock{held}, opened.lastRun.Record}, nil
+}
+
+// Finish records that the run has succeeded or, unless failure is nil, has failed, and releases it. It does so even if
+// the context has ended. Only the first call records. It fails with ErrLeaseNotFound if the run had been lost. After any
+// error, the run is no longer held, and may count as abandoned.
+func (r *JobRun) Finish(ctx context.Context, failure error) error {
+	text := ""
+	if failure != nil {
+		text = failure.Error()
+	}
+	request := appending(func(b []byte) []byte { return appendFinishRun(b, uint64(r.held.handle), failure != nil, text) })
+	// The context may be that of the run, which ends as soon as the library has the request.
+	detached := context.WithoutCancel(ctx)
+	if deadline, ok := ctx.Deadline(); ok && ctx.Err() == nil {
+		var cancel context.CancelFunc
+		detached, cancel = context.WithDeadline(detached, deadline)
+		defer cancel()
+	}
+	err := r.held.client.call(detached, operationFinish, request, nothing{})
+	if r.IsHeld() {
+		// The queue has not taken the call.
+		_ = r.Release(detached)
+	}
+	return cmp.Or(r.held.native.err(), err)
+}
+
+func (s *Skipped) read(b []byte) error {
+	m, err := readLastRun(b)
+	s.Reason = SkipReason(m.skipReason)
+	s.Record = RunRecord{
+		Scheduled: time.UnixMilli(int64(m.scheduledMs)),
+		Holder:    string(m.holder),
+		Token:     Token{Epoch: m.epoch, Revision: Revision(m.revision)},
+		Attempt:   int(m.attempt),
+		Started:   time.UnixMilli(int64(m.startedMs)),
+		Status:    RunStatus(m.status),
+		Error:     string(m.error),
+	}
+	if m.endedMs != 0 {
+		s.Record.Ended = time.UnixMilli(int64(m.endedMs))
+	}
+	return err
+}

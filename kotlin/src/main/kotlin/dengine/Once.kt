@@ -1,0 +1,145 @@
+package dengine
+
+import dengine.internal.Request
+import dengine.internal.generated.LastRunMessage
+import dengine.internal.generated.OperationField.FINISH
+import dengine.internal.generated.claimRun
+import dengine.internal.generated.finishRun
+import kotlinx.coroutines.NonCancellable
+import kotlinx.coroutines.currentCoroutineContext
+import kotlinx.coroutines.isActive
+import kotlinx.coroutines.withContext
+import java.time.Instant
+import kotlin.time.Duration
+
+/** The result of [Client.once]. */
+public sealed interface OnceResult {
+    /** The job's last run. For the winner, that is its own run as it started. */
+    public val record: RunRecord
+}
+
+/** The caller must not run the job. */
+public data class Skipped internal constructor(
+    /** Why it has not won. */
+    val reason: SkipReason,
+    override val record: RunRecord,
+) : OnceResult
+
+/** A run that this process has won. It is held like a lock until it finishes. Releasing or closing it first abandons it. */
+public class JobRun internal constructor(resource: Resource, opened: Opened, override val record: RunRecord) :
+    Lock(resource, opened.token, opened.lease, opened.stillHeld),
+    OnceResult {
+    /**
+     * Runs [work], and finishes the run with its result. If the run is lost meanwhile, the work is cancelled, and this fails with
+     * [ErrorKind.LEASE_NOT_FOUND]. It also fails if a success could not be recorded. Cancelling the coroutine abandons the run.
+     */
+    public suspend fun <T> execute(work: suspend (JobRun) -> T): T = during {
+        checkBeforeWork()
+        val done = runCatching { work(this) }
+        if (done.isSuccess || currentCoroutineContext().isActive) withContext(NonCancellable) { finishAfterWork(done) }
+        done.getOrThrow()
+    }
+
+    /**
+     * Records that the run has succeeded, or failed with [error], and releases it. Only the first call records. [timeout] is 5
+     * seconds unless set. It fails with [ErrorKind.LEASE_NOT_FOUND] if the run was lost. After any error, the run is no longer
+     * held, and may count as abandoned.
+     */
+    public suspend fun finish(error: String? = null, timeout: Duration? = null) {
+        endWith { resource.ask(FINISH, timeout, {}) { finishRun(it, error != null, error.orEmpty().encodeToByteArray()) } }
+    }
+
+    internal fun checkBeforeWork() {
+        failWorkIfLost()
+        check(isHeld) { "this run has ended: call once() again for the next scheduled time" }
+    }
+
+    internal suspend fun finishAfterWork(done: Result<*>) {
+        val failure = done.exceptionOrNull()
+        try {
+            finish(failure?.toString())
+        } catch (unrecorded: DEngineException) {
+            if (failure != null) return failure.addSuppressed(unrecorded)
+            failWorkIfLost()
+            throw unrecorded
+        }
+    }
+}
+
+/** Why a caller has not won a scheduled time. */
+public enum class SkipReason {
+    /** This time was already won. */
+    TAKEN,
+
+    /** A later time was already won. */
+    SUPERSEDED,
+
+    /** A run for an earlier time is in progress. */
+    RUNNING,
+}
+
+/** The status of a run. */
+public enum class RunStatus {
+    /** Its winner holds its lease, and has not finished. */
+    RUNNING,
+
+    /** It finished without an error. */
+    SUCCEEDED,
+
+    /** It finished with an error. */
+    FAILED,
+
+    /** Its winner died, lost its lease or released it without a result. */
+    ABANDONED,
+}
+
+/** The last run of a job. Its start and end are measured by the cluster's clock. */
+public data class RunRecord internal constructor(
+    /** The time for which it was scheduled. */
+    val scheduled: Instant,
+    /** The user, host, process and label of its winner. */
+    val holder: String,
+    /** The winner's fencing token. */
+    val token: FencingToken,
+    /** 1, plus the number of takeovers. */
+    val attempt: Int,
+    /** When this attempt started. */
+    val started: Instant,
+    /** When it finished, or `null` if it is running or was abandoned. */
+    val ended: Instant?,
+    /** Its status when the record was read. */
+    val status: RunStatus,
+    /** Why it failed, cut after 400 characters. Empty unless it failed. */
+    val error: String,
+)
+
+internal fun claimingRun(
+    name: String,
+    scheduled: Instant,
+    ttl: Duration?,
+    label: String,
+    overlap: Boolean,
+    takeover: Boolean,
+): Request = {
+    // The library rejects a time of 0, and takes a TTL of 0 for the default.
+    val scheduledMillis = runCatching { scheduled.toEpochMilli() }.getOrDefault(0).coerceAtLeast(0)
+    val ttlMillis = ttl?.inWholeMilliseconds?.coerceAtLeast(1) ?: 0
+    claimRun(name.encodeToByteArray(), scheduledMillis, ttlMillis, label.encodeToByteArray(), overlap, takeover)
+}
+
+internal fun Opened.onceResult(client: Client): OnceResult {
+    val last = checkNotNull(lastRun)
+    if (handle == 0L) return Skipped(SkipReason.valueOf(last.skipReason.uppercase()), last.record())
+    return JobRun(Resource(client, handle), this, last.record())
+}
+
+private fun LastRunMessage.record(): RunRecord = RunRecord(
+    Instant.ofEpochMilli(scheduledMs),
+    holder,
+    FencingToken(epoch, revision),
+    attempt.toInt(),
+    Instant.ofEpochMilli(startedMs),
+    endedMs.takeIf { it != 0L }?.let(Instant::ofEpochMilli),
+    RunStatus.valueOf(status.uppercase()),
+    error,
+)

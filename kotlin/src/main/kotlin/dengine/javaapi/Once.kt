@@ -1,0 +1,99 @@
+package dengine.javaapi
+
+import dengine.Client
+import dengine.JobRun
+import dengine.OnceResult
+import dengine.RunRecord
+import dengine.SkipReason
+import dengine.Skipped
+import dengine.wait
+import java.time.Duration
+import java.time.Instant
+import java.util.Optional
+import java.util.concurrent.CompletableFuture
+
+/** The result of [DEngineClient.once]. */
+public class RunClaim internal constructor(result: OnceResult) {
+    /** The run, if the caller has won. */
+    public val run: Optional<HeldRun> = Optional.ofNullable((result as? JobRun)?.let(::HeldRun))
+
+    /** Why the caller must not run the job. It is empty if the caller has won. */
+    public val skipReason: Optional<SkipReason> = Optional.ofNullable((result as? Skipped)?.reason)
+
+    /** The job's last run. For the winner, that is its own run as it started. */
+    public val record: RunRecord = result.record
+}
+
+/** A run that this process has won. It is held like a lock until it finishes. Releasing or closing it first abandons it. */
+public class HeldRun internal constructor(private val run: JobRun) : HeldLock(run) {
+    /**
+     * Runs [work] on this thread, and finishes the run with its result. It fails with `LEASE_NOT_FOUND` if the run was lost, and
+     * also if a success could not be recorded.
+     */
+    public fun execute(work: Runnable): Unit = use {
+        run.checkBeforeWork()
+        val done = runCatching(work::run)
+        // An interrupt would keep the result from being recorded.
+        val wasInterrupted = Thread.interrupted()
+        try {
+            wait { run.finishAfterWork(done) }
+        } finally {
+            if (wasInterrupted) Thread.currentThread().interrupt()
+        }
+        done.getOrThrow()
+    }
+
+    /**
+     * Records that the run has succeeded, or failed with [error], and releases it. Only the first call records. The [timeout] is
+     * 5 seconds by default. It fails with `LEASE_NOT_FOUND` if the run was lost. After any error, the run is no longer held, and
+     * may count as abandoned.
+     */
+    @JvmOverloads
+    public fun finish(error: String? = null, timeout: Duration? = null): Unit = wait { run.finish(error, timeout.kotlin) }
+
+    /** Like [finish], with a future. */
+    @JvmOverloads
+    public fun finishAsync(error: String? = null): CompletableFuture<Void?> = completion { run.finish(error) }
+}
+
+/** The options of [DEngineClient.once]. */
+public class OnceOptions private constructor(
+    private val ttl: Duration?,
+    private val label: String,
+    private val overlap: Boolean,
+    private val takeover: Boolean,
+) {
+    /** Builds immutable [OnceOptions]. */
+    public class Builder internal constructor() {
+        private var ttl: Duration? = null
+        private var label: String = ""
+        private var overlap: Boolean = false
+        private var takeover: Boolean = false
+
+        /** The time after which the run counts as abandoned if this process dies. Default: 10 seconds. */
+        public fun ttl(ttl: Duration): Builder = apply { this.ttl = ttl }
+
+        /** Text of up to 256 bytes that other clients see beside the winner's host and process ID. */
+        public fun label(label: String): Builder = apply { this.label = label }
+
+        /** Whether to start even while a run for an earlier time is in progress. Default: false. */
+        public fun overlap(overlap: Boolean): Builder = apply { this.overlap = overlap }
+
+        /** Whether to wait while the winner of this time is running, and take over if it ends without a result. Default: false. */
+        public fun takeover(takeover: Boolean): Builder = apply { this.takeover = takeover }
+
+        /** Returns the options. */
+        public fun build(): OnceOptions = OnceOptions(ttl, label, overlap, takeover)
+    }
+
+    @JvmSynthetic
+    internal suspend fun claim(client: Client, name: String, scheduled: Instant, timeout: Duration?): RunClaim =
+        RunClaim(client.once(name, scheduled, ttl.kotlin, timeout.kotlin, label, overlap, takeover))
+
+    /** Creates options. */
+    public companion object {
+        /** Returns a builder with the defaults. */
+        @JvmStatic
+        public fun builder(): Builder = Builder()
+    }
+}

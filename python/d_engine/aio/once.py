@@ -1,0 +1,64 @@
+"""A run of a scheduled job that this process has won."""
+
+from contextlib import suppress
+from types import TracebackType
+from typing import Literal, Self, cast
+
+from d_engine import _native
+from d_engine.aio.held import LockGuard
+from d_engine.answers import RunRecord
+from d_engine.errors import Error
+from d_engine.types import Duration
+
+
+class JobRun(LockGuard):
+    """A run that this process has won. It is held like a lock until it finishes.
+
+    One `with` block does the work, and records on exit whether it raised an `Exception`. The block raises
+    `LeaseNotFound` if the run was lost, and the error of `finish` if its success could not be recorded. A run that is
+    interrupted, cancelled or released is abandoned, so that another replica can take it over.
+    """
+
+    _was_entered = False
+
+    def __bool__(self) -> Literal[True]:
+        return True
+
+    @property
+    def record(self) -> RunRecord:
+        """The record of this run as it started."""
+        return cast("RunRecord", self._own.record)
+
+    async def finish(self, error: BaseException | str | None = None, *, timeout: Duration | None = None) -> None:
+        """Records that the run has succeeded, or failed with `error`, and releases it. Only the first call records.
+
+        It raises `LeaseNotFound` if the run was lost. After any error, the run is no longer held, and may count as
+        abandoned. The default timeout is 5 seconds.
+        """
+        text = f"{type(error).__name__}: {error}" if isinstance(error, BaseException) else error
+        failure = None if text is None else text.encode(errors="backslashreplace")
+        await self._release(timeout, _native.finish(self._own.handle, failure))
+
+    async def __aenter__(self) -> Self:
+        if self._was_entered or self.state == "released":
+            raise RuntimeError("a run can be used only once: call `once` again for the next scheduled time")
+        self._was_entered = True
+        if self.state == "lost":
+            with suppress(Error):
+                await self._release(0)
+            self._check_loss("before the block began")
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        try:
+            if error is None or isinstance(error, Exception):
+                await self.finish(error)
+            else:
+                await self.release()
+        except Error:
+            # If the block failed, its own error says more.
+            if error is None:
+                self._check_loss("before the block ended")
+                raise
