@@ -28,6 +28,7 @@ use crate::lease::LeaseCommand;
 use crate::lock::{ElectArgs, LockArgs};
 use crate::manual::ManualCommand;
 use crate::member::MemberCommand;
+use crate::once::{JobsArgs, OnceArgs};
 use crate::password;
 use crate::server::ServerArgs;
 use crate::snapshot::SnapshotCommand;
@@ -74,6 +75,10 @@ pub(crate) enum Command {
     Lock(LockArgs),
     /// Campaign in a leader election and stay leader while a command runs, or until Ctrl-C
     Elect(ElectArgs),
+    /// Run a scheduled command on only one of the machines that start it
+    Once(OnceArgs),
+    /// List scheduled jobs with their last runs
+    Jobs(JobsArgs),
     /// Run and terminate the command of a lock or an election
     #[command(hide = true)]
     Supervise(SuperviseArgs),

@@ -7,13 +7,14 @@ use std::ffi::OsString;
 use std::io::IsTerminal;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::pin::pin;
-use std::process::{Child, ExitCode, ExitStatus};
+use std::process::{Child, ExitStatus};
 use std::time::Duration;
 
 use clap::Args;
 use d_engine_cli_common::supervisor::{self, adopt_orphans, deadline, end, kill_descendants};
 use d_engine_client::FencingToken;
 use d_engine_common::text::parse_duration;
+use futures_util::FutureExt;
 use rustix::process::{Pid, Signal, getpid, kill_process, kill_process_group};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -44,18 +45,20 @@ pub(crate) struct WorkArgs {
 /// How the command ended.
 #[derive(Debug)]
 pub(crate) enum End {
-    /// By itself, or because this program was asked to end.
-    Finished(ExitCode),
+    /// By itself, with this exit code.
+    Finished(u8),
+    /// After this program was asked to end.
+    Interrupted(u8),
     /// It was ended because the lock or the leadership was lost.
     Lost,
 }
 
 impl WorkArgs {
     /// Runs the command, and ends it once `lost` is ready, or the time that was last `remaining` has passed.
-    /// The command finds the token in its environment, and the name of the lock or election in `variable`.
+    /// The command finds the token and the `variables` in its environment.
     pub(crate) async fn run(
         &self,
-        (variable, name): (&str, &str),
+        variables: &[(&str, &str)],
         token: FencingToken,
         remaining: impl Fn() -> Duration,
         lost: impl Future<Output = ()>,
@@ -75,13 +78,13 @@ impl WorkArgs {
             .map_err(Failure::io("cannot find the d-engine binary"))?;
         let (mut deadline, channel) = deadline::Sender::open(std::io::stdin(), &remaining)
             .map_err(Failure::io("cannot pass the lock's deadline on"))?;
-        supervisor.env("D_ENGINE_FENCING_TOKEN", token.to_string()).env(variable, name).stdin(channel);
+        supervisor.env("D_ENGINE_FENCING_TOKEN", token.to_string()).envs(variables.iter().copied()).stdin(channel);
         if !shares_group {
             supervisor.process_group(0);
         }
         let mut supervisor = supervisor.spawn().map_err(Failure::io("cannot start a process"))?;
         let mut lost = pin!(lost);
-        let mut is_lost = false;
+        let (mut is_lost, mut is_interrupted) = (false, false);
         let status = loop {
             if let Some(status) = supervisor.try_wait().map_err(Failure::io("cannot wait for the command"))? {
                 break status;
@@ -97,10 +100,13 @@ impl WorkArgs {
                     end(&supervisor);
                 }
                 () = next(&mut pauses) => pause_with(&supervisor),
-                // Ctrl-C has reached the command too, which decides for itself what to do.
-                signal = signals.next() => if !shares_group || !KEYBOARD_SIGNALS.contains(&signal) {
-                    end(&supervisor);
-                },
+                signal = signals.next() => {
+                    is_interrupted = true;
+                    // Ctrl-C has reached the command too, which decides for itself what to do.
+                    if !shares_group || !KEYBOARD_SIGNALS.contains(&signal) {
+                        end(&supervisor);
+                    }
+                }
             }
         };
         if status.code().is_none() {
@@ -109,14 +115,17 @@ impl WorkArgs {
         }
         // It may have been lost while this program was stopped, when its timers did not run.
         is_lost |= deadline.has_passed() || remaining().is_zero();
-        Ok(if is_lost { End::Lost } else { End::Finished(exit_code(status)) })
+        // systemd signals all processes of a service at once, so the command may have been the first to react.
+        is_interrupted |= signals.next().now_or_never().is_some();
+        let ended = if is_interrupted { End::Interrupted } else { End::Finished };
+        Ok(if is_lost { End::Lost } else { ended(exit_code(status)) })
     }
 }
 
 /// The exit code that a shell gives to this status.
-fn exit_code(status: ExitStatus) -> ExitCode {
+fn exit_code(status: ExitStatus) -> u8 {
     let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
-    ExitCode::from(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX))
+    code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX)
 }
 
 async fn next(signals: &mut Option<tokio::signal::unix::Signal>) {

@@ -267,9 +267,9 @@ impl<H: Held> Holding<'_, H> {
             }
         } else {
             let remaining = || self.held.remaining();
-            match work.run((self.variable, self.name), token, remaining, self.held.lost(), signals).await? {
+            match work.run(&[(self.variable, self.name)], token, remaining, self.held.lost(), signals).await? {
                 End::Lost => return Err(self.lost()),
-                End::Finished(code) => code,
+                End::Finished(code) | End::Interrupted(code) => code.into(),
             }
         };
         let lost = self.lost();

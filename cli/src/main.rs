@@ -25,6 +25,7 @@ mod lock;
 mod logging;
 mod manual;
 mod member;
+mod once;
 mod otlp;
 mod output;
 mod password;
@@ -112,6 +113,8 @@ fn run(command: Command, args: &ClientArgs) -> Result<ExitCode, Failure> {
         Command::Lease(command) => block_on(lease::run(command, args)),
         Command::Lock(lock) => return block_on(lock::lock(lock, args)),
         Command::Elect(elect) => return block_on(lock::elect(elect, args)),
+        Command::Once(once) => return block_on(once::once(once, args)),
+        Command::Jobs(jobs) => block_on(once::jobs(jobs, args)),
         Command::Supervise(work) => return block_on(async { Ok(supervisor::run(work).await?) }),
         Command::Compact(compact) => block_on(compact::run(compact, args)).map_err(Failure::after_write),
         Command::Check => block_on(check::run(args)),

@@ -8,6 +8,7 @@
 //!   cluster    the members, and charts of what they do
 //!   keys       keys by folder and as a list; a key with its history; changes of keys
 //!   claims     leases, and the locks and elections built on them
+//!   jobs       scheduled jobs with their last runs
 //!   access     users and roles, and which keys the user may read
 //!   revisions  when a revision was the current one
 //!   live       streams of parts of a page, each with bounded memory
@@ -26,6 +27,7 @@ mod clock;
 mod cluster;
 mod failure;
 mod guard;
+mod jobs;
 mod keys;
 mod live;
 mod page;
@@ -99,6 +101,7 @@ impl Console {
             .merge(cluster::routes())
             .merge(keys::routes())
             .merge(claims::routes())
+            .merge(jobs::routes())
             .merge(access::routes())
             .layer(map_response_with_state(self.app.clone(), failure::rejection_as_page))
             .with_state(self.app);

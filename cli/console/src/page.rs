@@ -17,18 +17,20 @@ pub(crate) enum Place {
     Cluster,
     Keys,
     Locks,
+    Jobs,
     Leases,
     Users,
 }
 
 impl Place {
-    const ALL: [Self; 5] = [Self::Cluster, Self::Keys, Self::Locks, Self::Leases, Self::Users];
+    const ALL: [Self; 6] = [Self::Cluster, Self::Keys, Self::Locks, Self::Jobs, Self::Leases, Self::Users];
 
     pub(crate) fn address(self) -> &'static str {
         match self {
             Self::Cluster => "./",
             Self::Keys => "keys",
             Self::Locks => "locks",
+            Self::Jobs => "jobs",
             Self::Leases => "leases",
             Self::Users => "users",
         }
@@ -39,6 +41,7 @@ impl Place {
             Self::Cluster => "Cluster",
             Self::Keys => "Keys",
             Self::Locks => "Locks",
+            Self::Jobs => "Jobs",
             Self::Leases => "Leases",
             Self::Users => "Users",
         }

@@ -11,6 +11,7 @@ mod keys;
 mod leases;
 mod locks;
 mod manual;
+mod once;
 mod process;
 mod semaphores;
 mod shell;

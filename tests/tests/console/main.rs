@@ -6,6 +6,7 @@ mod cluster;
 mod counters;
 mod folders;
 mod isolation;
+mod jobs;
 mod keys;
 mod locks;
 mod semaphores;

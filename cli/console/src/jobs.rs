@@ -1,0 +1,113 @@
+//! Scheduled jobs, each with its last run.
+
+use std::time::{Duration, SystemTime};
+
+use axum::Router;
+use axum::extract::{Query, State};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use d_engine_client::RunRecord;
+use jiff::Zoned;
+use maud::{Markup, html};
+use serde::Deserialize;
+
+use crate::app::App;
+use crate::failure::Failure;
+use crate::live::Live;
+use crate::page::{Place, key_bytes, layout, link, name};
+
+const SHOWN_MAX: usize = 500;
+const PACE: Duration = Duration::from_secs(2);
+
+pub(crate) fn routes() -> Router<App> {
+    Router::new().route("/jobs", get(page)).route("/jobs-live", get(live))
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+struct Asked {
+    prefix: String,
+    namespace: String,
+}
+
+/// `GET /jobs`
+async fn page(State(app): State<App>, Query(asked): Query<Asked>) -> Response {
+    let jobs = list(&app, &asked).await;
+    let body = html! {
+        h1 { "Scheduled jobs" }
+        div.actions {
+            form.find action="jobs" role="search" {
+                input #prefix type="search" name="prefix" value=(asked.prefix) placeholder="Prefix of job names"
+                    aria-label="Prefix of job names" autocomplete="off" accesskey="f";
+                input #namespace type="search" name="namespace" value=(asked.namespace) placeholder="Namespace"
+                    aria-label="Namespace of the clients" autocomplete="off";
+                button { "Search" }
+            }
+        }
+        (jobs)
+    };
+    let live = link("jobs-live", &[("prefix", &asked.prefix), ("namespace", &asked.namespace)]);
+    layout(&app, "Jobs", Place::Jobs, Some(&live), &body).into_response()
+}
+
+/// `GET /jobs-live`
+async fn live(State(app): State<App>, Query(asked): Query<Asked>) -> Response {
+    app.streams.serve(Updates { app: app.clone(), asked })
+}
+
+struct Updates {
+    app: App,
+    asked: Asked,
+}
+
+impl Live for Updates {
+    async fn next(&mut self) -> Option<Markup> {
+        tokio::time::sleep(PACE).await;
+        Some(list(&self.app, &self.asked).await)
+    }
+}
+
+async fn list(app: &App, asked: &Asked) -> Markup {
+    let found = app.client.namespace(key_bytes(&asked.namespace)).jobs(&asked.prefix).await;
+    html! {
+        section #jobs {
+            @match found {
+                Ok(jobs) if jobs.is_empty() => { p.empty { "No job found. If its clients use a namespace, enter it above." } }
+                Ok(jobs) => {
+                    table.locks {
+                        thead { tr {
+                            @for title in ["Name", "Scheduled", "Result", "Started", "Ended", "Holder"] { th scope="col" { (title) } }
+                        } }
+                        tbody { @for (job, last) in jobs.iter().take(SHOWN_MAX) { (row(job, last)) } }
+                    }
+                    @if jobs.len() > SHOWN_MAX { p.hint { "Only the first " (SHOWN_MAX) " jobs are shown. Search for a prefix." } }
+                }
+                Err(error) => {
+                    @if error.is_permission_denied() { p { "Enter a prefix or a namespace that you have permission to read." } }
+                    (Failure::from(error).notice())
+                }
+            }
+        }
+    }
+}
+
+fn row(job: &str, last: &RunRecord) -> Markup {
+    html! {
+        tr {
+            th scope="row" { (name(job.as_bytes())) }
+            td data-name="Scheduled" { (local(last.scheduled)) }
+            td.wraps data-name="Result" {
+                (last.status.name())
+                @if last.attempt > 1 { " (attempt " (last.attempt) ")" }
+                @if !last.error.is_empty() { small { (last.error) } }
+            }
+            td data-name="Started" { (local(last.started)) }
+            td data-name="Ended" { @if let Some(ended) = last.ended { (local(ended)) } }
+            td.wraps data-name="Holder" { (last.holder) small { "token " (last.token.to_string()) } }
+        }
+    }
+}
+
+fn local(time: SystemTime) -> String {
+    Zoned::try_from(time).map(|time| time.strftime("%Y-%m-%d %H:%M:%S").to_string()).unwrap_or_default()
+}

@@ -1,0 +1,159 @@
+//! `d-engine once` and `d-engine jobs`: run a command on one of the machines that start it, and list the last runs.
+
+use std::process::ExitCode;
+use std::time::{Duration, SystemTime};
+
+use clap::{ArgGroup, Args};
+use d_engine_client::{ErrorKind, JobRun, OnceResult, RunRecord, SkipReason};
+use d_engine_common::text::{parse_duration, visible};
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use crate::args::{ClientArgs, OutputFormat};
+use crate::failure::Failure;
+use crate::guarded::{End, WorkArgs};
+use crate::signals::EndSignals;
+use crate::{output, table};
+
+const EXIT_CODES: &str = "\
+Exit codes:
+  the exit code of COMMAND, or 128 + n if signal n terminated it or interrupted the wait
+  0         also if the run was skipped
+  7         the run's lease was lost; COMMAND was terminated
+  126, 127  COMMAND could not be run, or was not found
+Other failures have the exit codes that `d-engine --help` lists.";
+
+#[derive(Debug, Args)]
+#[command(after_help = EXIT_CODES, group = ArgGroup::new("schedule").required(true))]
+#[command(mut_arg("command", |command| command.required(true)))]
+pub(crate) struct OnceArgs {
+    /// Name of the job; its keys have the prefix once/NAME@
+    name: String,
+    /// Run at most once in each period of this length, counted from 1970 in UTC; this does not repeat the command
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, group = "schedule")]
+    every: Option<Duration>,
+    /// Run for this scheduled time, such as 2026-01-01T03:00:00Z
+    #[arg(long, value_name = "TIME", group = "schedule")]
+    at: Option<Timestamp>,
+    /// Start even while a run for an earlier time is in progress
+    #[arg(long)]
+    overlap: bool,
+    /// Wait for the winner, and run the command again if the winner dies before it finishes
+    #[arg(long)]
+    takeover: bool,
+    /// Text that other clients see next to the winner's user, host and process
+    #[arg(long, value_name = "TEXT")]
+    label: Option<String>,
+    /// TTL of the run's lease: the run is abandoned if the lease is not renewed for this long
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "10s")]
+    ttl: Duration,
+    /// Print nothing if the run is skipped
+    #[arg(long, short)]
+    quiet: bool,
+    #[command(flatten)]
+    work: WorkArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct JobsArgs {
+    /// List only the jobs whose names have this prefix
+    prefix: Option<String>,
+    /// List the jobs of the clients that use this namespace
+    #[arg(long, value_name = "PREFIX")]
+    namespace: Option<String>,
+}
+
+pub(crate) async fn once(once: OnceArgs, args: &ClientArgs) -> Result<ExitCode, Failure> {
+    // The local clock is the one by which cron has started this process.
+    let scheduled = once.at.or_else(|| start_of_period(Timestamp::now(), once.every?));
+    let scheduled = scheduled.ok_or_else(|| Failure::Usage("--every must be at least 1ms".to_owned()))?;
+    let request = args.client()?.once(&once.name, scheduled.into()).overlap(once.overlap).takeover(once.takeover);
+    let request = request.ttl(once.ttl).label(once.label.as_deref().unwrap_or_default());
+    let mut signals = EndSignals::listen()?;
+    match signals.unless_ended(request.claim()).await? {
+        OnceResult::Won(run) => return execute(&run, &once, &mut signals).await,
+        OnceResult::Skipped { .. } if once.quiet => {}
+        OnceResult::Skipped { reason, record } => print_skipped(&once.name, reason, &record, args)?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn start_of_period(now: Timestamp, period: Duration) -> Option<Timestamp> {
+    let (now, period) = (now.as_millisecond(), i64::try_from(period.as_millis()).unwrap_or(i64::MAX));
+    Timestamp::from_millisecond(now - now.checked_rem_euclid(period)?).ok()
+}
+
+async fn execute(run: &JobRun, once: &OnceArgs, signals: &mut EndSignals) -> Result<ExitCode, Failure> {
+    let (name, scheduled) = (once.name.as_str(), time(run.record().scheduled));
+    let lost = || Failure::Lost { name: name.to_owned(), token: run.token().to_string() };
+    let variables = [("D_ENGINE_JOB_NAME", name), ("D_ENGINE_SCHEDULED_TIME", scheduled.as_str())];
+    let (code, result) = match once.work.run(&variables, run.token(), || run.remaining(), run.lost(), signals).await? {
+        End::Lost => return Err(lost()),
+        End::Finished(0) | End::Interrupted(0) => (0, Ok(())),
+        End::Finished(code) => (code, Err(format!("exit code {code}"))),
+        // A machine that shuts down abandons its run, so that another one can take over.
+        End::Interrupted(code) => return Ok(code.into()),
+    };
+    match run.finish(result).await {
+        Ok(()) => {}
+        Err(error) if error.kind() == ErrorKind::LeaseNotFound => return Err(lost()),
+        Err(error) => output::message(&format!("d-engine: the result of {name} may not have been recorded: {error}")),
+    }
+    Ok(code.into())
+}
+
+fn print_skipped(name: &str, reason: SkipReason, last: &RunRecord, args: &ClientArgs) -> Result<(), Failure> {
+    if args.output == OutputFormat::Json {
+        return output::json_line(&json!({ "skipped": reason.name(), "last_run": document(name, last) }));
+    }
+    let why = match reason {
+        SkipReason::Taken => "this time was already won",
+        SkipReason::Superseded => "a later time was already won",
+        SkipReason::Running => "an earlier run is in progress",
+    };
+    let (name, scheduled, holder, status) = (visible(name), time(last.scheduled), &last.holder, last.status.name());
+    output::message(&format!("d-engine: skipped {name}: {why}. Last run: {scheduled}, {status}, by {holder}"));
+    Ok(())
+}
+
+pub(crate) async fn jobs(jobs: JobsArgs, args: &ClientArgs) -> Result<(), Failure> {
+    let client = args.client()?.namespace(args.encoding.decode(jobs.namespace.as_deref().unwrap_or_default())?);
+    let jobs = client.jobs(jobs.prefix.as_deref().unwrap_or_default()).await?;
+    match args.output {
+        OutputFormat::Json => output::json(&jobs.iter().map(|(name, last)| document(name, last)).collect::<Vec<_>>()),
+        OutputFormat::Table => table::print(
+            ["JOB", "SCHEDULED", "RESULT", "ATTEMPT", "STARTED", "ENDED", "HOLDER"],
+            jobs.iter().map(|(name, last)| {
+                let separator = if last.error.is_empty() { "" } else { ": " };
+                [
+                    name.clone(),
+                    time(last.scheduled),
+                    format!("{}{separator}{}", last.status.name(), last.error),
+                    last.attempt.to_string(),
+                    time(last.started),
+                    last.ended.map(time).unwrap_or_default(),
+                    last.holder.clone(),
+                ]
+            }),
+        ),
+    }
+}
+
+fn document(name: &str, last: &RunRecord) -> Value {
+    json!({
+        "name": name,
+        "scheduled": time(last.scheduled),
+        "status": last.status.name(),
+        "error": last.error,
+        "attempt": last.attempt,
+        "started": time(last.started),
+        "ended": last.ended.map(time),
+        "holder": last.holder,
+        "token": last.token.to_string(),
+    })
+}
+
+/// In the format of RFC 3339, in UTC.
+fn time(time: SystemTime) -> String {
+    Timestamp::try_from(time).unwrap_or(Timestamp::MAX).to_string()
+}

@@ -1,0 +1,36 @@
+//! Scheduled jobs at the shell.
+
+use serde_json::json;
+
+use crate::shell::Server;
+
+const NOON: &str = "2020-01-01T12:00:00Z";
+
+#[test]
+fn a_command_runs_once_in_each_period() {
+    let server = Server::start();
+    // One period lasts from 2024 to 2079.
+    let once = ["once", "report", "--every", "20000d", "--", "sh", "-c", "echo $D_ENGINE_SCHEDULED_TIME"];
+    assert_eq!(server.text(&once), "2024-10-04T00:00:00Z\n");
+    let skipped = server.text(&[&["--output", "json"], &once[..]].concat());
+    let skipped: serde_json::Value = serde_json::from_str(&skipped).unwrap();
+    assert_eq!((&skipped["skipped"], &skipped["last_run"]["status"]), (&json!("taken"), &json!("succeeded")));
+    assert_eq!(server.json(&["jobs"]), json!([skipped["last_run"]]));
+    assert_eq!(server.json(&["jobs", "--namespace", "other/"]), json!([]));
+    for wrong in [&["--every", "1h"][..], &["--", "true"], &["--every", "0s", "--", "true"]] {
+        assert_eq!(server.failure(&[&["once", "report"], wrong].concat()).0, 2, "{wrong:?}");
+    }
+}
+
+#[test]
+fn a_terminated_run_is_taken_over_and_a_failed_one_is_not() {
+    let server = Server::start();
+    let once = |script| server.spawn(&["once", "report", "--at", NOON, "--takeover", "--", "sh", "-c", script]);
+    let mut first = once("echo started; exec tail -f /dev/null");
+    first.line();
+    let mut second = once("exit 9");
+    first.signal("TERM");
+    assert_eq!((first.code(), second.code(), once("exit 8").code()), (143, 9, 0));
+    let last = &server.json(&["jobs"])[0];
+    assert_eq!((&last["attempt"], &last["error"]), (&json!(2), &json!("exit code 9")));
+}
