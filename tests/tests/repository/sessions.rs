@@ -42,6 +42,7 @@ fn the_sessions_of_the_guides_are_true() {
         "operating/authentication",
         "guides/command-line",
         "guides/counters",
+        "guides/run-once",
         "concepts/data-model",
         "concepts/watches",
         "concepts/leases-and-locks",
