@@ -71,7 +71,7 @@ function tokens(args: Json): Json {
 }
 
 /** The arguments that the client does not take as options. */
-const POSITIONAL = "key keys value start end expected delta name now block traceparent".split(" ");
+const POSITIONAL = "key keys value start end expected delta name now block traceparent scheduledMs".split(" ");
 
 /** The arguments as options of the client. */
 function optionsOf(args: Json): Json {
@@ -170,6 +170,22 @@ async function request(client: d.Client, name: string, args: Json, call: d.CallO
       const election = client.election(bytes(args.name));
       if (args.block) return held(await enter((work) => election.lead(value, work, options)));
       return held(await election.campaign(value, options));
+    },
+    once: async () => {
+      const result = await client.once(args.name, new Date(args.scheduled_ms), options);
+      const { scheduled, started, ended = 0, token, ...rest } = result.record;
+      const times = { scheduledMs: Number(scheduled), startedMs: Number(started), endedMs: Number(ended) };
+      const run = { ...rest, ...times, revision: token.revision, skipReason: result.won ? "" : result.reason };
+      return { ...(result.won ? held(result) : { handle: 0, lease: 0 }), run };
+    },
+    finish: async () => {
+      const failure = args.failed ? new Error(args.error) : undefined;
+      if (!args.block) return await resource.finish(failure, call);
+      try {
+        await resource.execute(() => failure && Promise.reject(failure));
+      } catch (error) {
+        if (error !== failure) throw error;
+      }
     },
     proclaim: () => resource.proclaim(value, call),
     leader: async () => {

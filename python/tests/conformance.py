@@ -11,7 +11,7 @@ import os
 import sys
 import threading
 from collections.abc import Callable, Coroutine
-from contextlib import AbstractContextManager, AsyncExitStack, nullcontext
+from contextlib import AbstractContextManager, AsyncExitStack, nullcontext, suppress
 from inspect import isawaitable
 from typing import Any, TypeAlias
 
@@ -247,6 +247,13 @@ class Driver:
             case "txn":
                 answer = await done(client.txn(**branches(args), **timeout))
                 return {"revision": answer.revision, **transaction(answer)}
+            case "once":
+                more = chosen(args, "label", "overlap", "takeover") | seconds(args) | timeout
+                run = await done(client.once(args["name"], args["scheduled_ms"] / 1000, **more))
+                return (self.held(run) if run else {"handle": 0, "lease": 0}) | {"run": last_run(run)}
+            case "finish":
+                await finish(self.opened[args["handle"]], args)
+                return {}
             case _:
                 return await self.last(client, name, args, timeout)
 
@@ -304,6 +311,25 @@ class Driver:
             case _:
                 raise d_engine.Unsupported(f"no operation is called {name}", outcome="not applied")
         return {}
+
+
+def last_run(run: Any) -> Json:
+    last = run.record
+    times = {"scheduled_ms": last.scheduled, "started_ms": last.started, "ended_ms": last.ended}
+    said = {name: round(time.timestamp() * 1000) if time else 0 for name, time in times.items()}
+    same = {name: getattr(last, name) for name in ("holder", "attempt", "status", "error")}
+    return {**said, **same, "skip_reason": "" if run else run.reason, "revision": last.token.revision}
+
+
+async def finish(run: Any, args: Json) -> None:
+    if not args.get("block"):
+        await done(run.finish(args["error"] if args.get("failed") else None))
+        return
+    with suppress(EOFError):
+        async with AsyncExitStack() as block:
+            await done(block.enter_context(run) if isinstance(run, d_engine.JobRun) else block.enter_async_context(run))
+            if args.get("failed"):
+                raise EOFError(args["error"])
 
 
 def tokens(args: Json) -> Json:

@@ -126,6 +126,18 @@ static const struct field claim[] = {
 static const struct field opened[] = {{NUMBER, 1, "handle", 0, 0}, {NUMBER, 2, "revision", 0, 0},
                                       {NUMBER, 3, "epoch", 0, 0},  {NUMBER, 4, "lease", 0, 0},
                                       {NUMBER, 5, "ttl_ms", 0, 0}, {0}};
+static const struct field claim_run[] = {
+    {BYTES, 1, "name", 0, 0},   {NUMBER, 2, "scheduled_ms", 0, 0}, {NUMBER, 3, "ttl_ms", 0, 0}, {BYTES, 4, "label", 0, 0},
+    {FLAG, 5, "overlap", 0, 0}, {FLAG, 6, "takeover", 0, 0},       {0}};
+static const struct field last_run[] = {
+    {NUMBER, 1, "scheduled_ms", 0, 0}, {BYTES, 2, "holder", 0, 0},      {NUMBER, 4, "revision", 0, 0},
+    {NUMBER, 5, "attempt", 0, 0},      {NUMBER, 6, "started_ms", 0, 0}, {NUMBER, 7, "ended_ms", 0, 0},
+    {BYTES, 8, "status", 0, 0},        {BYTES, 9, "error", 0, 0},       {BYTES, 10, "skip_reason", 0, 0},
+    {0}};
+static const struct field claimed_run[] = {
+    {NUMBER, 1, "handle", 0, 0}, {NUMBER, 4, "lease", 0, 0}, {MESSAGE, 9, "run", last_run, 0}, {0}};
+static const struct field finish_run[] = {
+    {NUMBER, 1, "handle", 0, 0}, {FLAG, 2, "failed", 0, 0}, {BYTES, 3, "error", 0, 0}, {0}};
 static const struct field event[] = {
     {WORD, 1, "kind", 0, kinds}, {MESSAGE, 2, "kv", key_value, 0}, {MESSAGE, 3, "previous", key_value, 0}, {0}};
 static const struct field update[] = {{NUMBER, 1, "revision", 0, 0}, {MESSAGES, 2, "events", event, 0}, {0}};
@@ -173,6 +185,8 @@ static const struct operation {
     {"proclaim", 106, of_handle, nothing, 0},
     {"release", 107, of_handle, nothing, 0},
     {"leader", 111, claim, leader, 0},
+    {"once", 119, claim_run, claimed_run, 0},
+    {"finish", 120, finish_run, nothing, 0},
 };
 enum { OPERATIONS = sizeof operations / sizeof *operations };
 

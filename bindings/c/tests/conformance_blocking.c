@@ -205,6 +205,36 @@ static int32_t lock(struct task *task, d_engine_answer **answer, json_t *said) {
     return code;
 }
 
+static int32_t once(struct task *task, d_engine_answer **answer, json_t *said) {
+    d_engine_once_options options = {.size = sizeof options,
+                                     .timeout_ms = task->timeout_ms,
+                                     .ttl_ms = number(task, "ttl_ms"),
+                                     .overlap = flag(task, "overlap"),
+                                     .takeover = flag(task, "takeover"),
+                                     .label = json_string_value(json_object_get(task->with, "label"))};
+    d_engine_lock *run = NULL;
+    int32_t code = d_engine_once(task->client, bytes(task, "name"), number(task, "scheduled_ms"), &options, &run, answer);
+    d_engine_run_record last = d_engine_answer_run_record(*answer);
+    json_t *record = json_pack("{s:o, s:o, s:o, s:o}", "skip_reason", text_of(last.skip_reason.data, last.skip_reason.len),
+                               "holder", text_of(last.holder.data, last.holder.len), "status",
+                               text_of(last.status.data, last.status.len), "error", text_of(last.error.data, last.error.len));
+    give(record, "scheduled_ms", last.scheduled_ms);
+    give(record, "revision", last.token.revision);
+    give(record, "attempt", last.attempt);
+    give(record, "started_ms", last.started_ms);
+    give(record, "ended_ms", last.ended_ms);
+    json_object_set_new(said, "run", record);
+    give(said, "handle", (uintptr_t)run);
+    give(said, "lease", d_engine_answer_lease(*answer));
+    return code;
+}
+
+static int32_t finish(struct task *task, d_engine_answer **answer, json_t *said) {
+    (void)said;
+    const char *error = flag(task, "failed") ? json_string_value(json_object_get(task->with, "error")) : NULL;
+    return d_engine_once_finish((const d_engine_lock *)(uintptr_t)number(task, "handle"), error, task->timeout_ms, answer);
+}
+
 static int32_t lost(struct task *task, d_engine_answer **answer, json_t *said) {
     (void)answer, (void)said;
     while (!d_engine_lock_lost((const d_engine_lock *)(uintptr_t)number(task, "handle"), LONG_MS)) {}
@@ -235,6 +265,8 @@ static const struct {
     {"watch", watch},
     {"next", next},
     {"lock", lock},
+    {"once", once},
+    {"finish", finish},
     {"lost", lost},
     {"release", release},
 };

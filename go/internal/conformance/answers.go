@@ -131,3 +131,11 @@ func updateAnswer(update *dengine.Update) answer {
 	}
 	return answer{"revision": update.Revision, "events": events}
 }
+
+func runAnswer(last dengine.RunRecord, reason dengine.SkipReason) answer {
+	return answer{
+		"skip_reason": reason, "scheduled_ms": last.Scheduled.UnixMilli(), "holder": last.Holder,
+		"revision": last.Token.Revision, "attempt": last.Attempt, "started_ms": last.Started.UnixMilli(),
+		"ended_ms": max(last.Ended.UnixMilli(), 0), "status": last.Status, "error": last.Error,
+	}
+}

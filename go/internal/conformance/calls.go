@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -51,6 +52,9 @@ type arguments struct {
 	Permits                      *int
 	Text, Other                  string
 	Label, Traceparent           string
+	ScheduledMS                  int64 `json:"scheduled_ms"`
+	Overlap, Takeover, Failed    bool
+	Error                        string
 }
 
 type comparison struct {
@@ -148,6 +152,12 @@ func (a *arguments) claimOptions() []dengine.ClaimOption {
 	options := []dengine.ClaimOption{dengine.WithLabel(a.Label)}
 	if a.TTLMS != 0 {
 		options = append(options, dengine.WithHolderTTL(a.ttl()))
+	}
+	if a.Overlap {
+		options = append(options, dengine.WithOverlap())
+	}
+	if a.Takeover {
+		options = append(options, dengine.WithTakeover())
 	}
 	return options
 }
@@ -319,6 +329,23 @@ func (d *driver) use(ctx context.Context, client *dengine.Client, operation stri
 			return nil, err
 		}
 		return heldAnswer(d.keep(leads), leads.Token(), leads.Lease()), nil
+	case "once":
+		run, err := client.Once(ctx, string(with.Name), time.UnixMilli(with.ScheduledMS), with.claimOptions()...)
+		var skipped *dengine.Skipped
+		if errors.As(err, &skipped) {
+			return answer{"handle": 0, "lease": 0, "run": runAnswer(skipped.Record, skipped.Reason)}, nil
+		}
+		if err != nil {
+			return nil, err
+		}
+		return answer{"handle": d.keep(run), "lease": run.Lease(), "run": runAnswer(run.Record, "")}, nil
+	case "finish":
+		var failure error
+		if with.Failed {
+			failure = errors.New(with.Error)
+		}
+		run := d.find(with.Handle).(*dengine.JobRun)
+		return answer{}, run.Finish(run.Context(ctx), failure)
 	case "proclaim":
 		return answer{}, d.find(with.Handle).(*dengine.Leadership).Proclaim(ctx, []byte(with.Value))
 	case "leader":
@@ -354,6 +381,8 @@ func (d *driver) use(ctx context.Context, client *dengine.Client, operation stri
 		case *dengine.KeptLease:
 			return answer{}, held.Revoke(ctx)
 		case *dengine.Lock:
+			return answer{}, held.Release(ctx)
+		case *dengine.JobRun:
 			return answer{}, held.Release(ctx)
 		case *dengine.Leadership:
 			return answer{}, held.Resign(ctx)

@@ -57,11 +57,12 @@ struct Arguments: Decodable {
     var previous: Bool?
     var noPuts: Bool?
     var noDeletes: Bool?
-    var now, block: Bool?
+    var now, block, overlap, takeover, failed: Bool?
+    var scheduledMs: Double?
     var handle: UInt64?
     var delta, min, max: Int64?
     var permits: Int?
-    var label, traceparent, user, password, text, other: String?
+    var label, traceparent, user, password, text, other, error: String?
 
     struct Files: Decodable {
         var caFile, certFile, keyFile: String?

@@ -103,6 +103,15 @@ extension Driver {
         case "campaign":
             let leads = try await client.election(name).campaign(value, ttl: with.ttl, timeout: timeout)
             return held(keep(leads), leads.token, leads.lease)
+        case "once":
+            let result = try await client.once(
+                text(name), scheduled: Date(timeIntervalSince1970: (with.scheduledMs ?? 0) / 1000),
+                label: with.label ?? "", overlap: with.overlap ?? false, takeover: with.takeover ?? false,
+                ttl: with.ttl, timeout: timeout)
+            switch result {
+            case .won(let run): return ["handle": keep(run), "lease": run.lock.lease, "run": answer(run.record, nil)]
+            case .skipped(let reason, let last): return ["handle": 0, "lease": 0, "run": answer(last, reason)]
+            }
         case "leader":
             let leader = try await client.election(name).leader(timeout: timeout)
             return [
@@ -114,7 +123,13 @@ extension Driver {
         }
         let found = find(with.handle ?? 0)
         let block = found as? Block
-        switch (line.do, block?.hold ?? found) {
+        let run = found as? JobRun
+        switch (line.do, run?.lock ?? block?.hold ?? found) {
+        case ("finish", _) where with.block == true:
+            do {
+                try await run?.execute { if with.failed == true { throw Unknown(what: with.error ?? "") } }
+            } catch is Unknown {}
+        case ("finish", _): try await run?.finish(error: with.failed == true ? with.error : nil)
         case ("release", _) where block != nil: try await block?.leave()
         case ("state", let lease as KeptLease): return answer(lease.state, lease.isAlive)
         case ("state", let lock as Lock): return answer(lock.state, lock.isHeld)
@@ -145,6 +160,15 @@ private func milliseconds(_ duration: Duration) -> Int64 {
 
 private func held(_ handle: UInt64, _ token: FencingToken, _ lease: UInt64) -> [String: Any] {
     ["handle": handle, "epoch": token.epoch, "revision": token.revision, "lease": lease]
+}
+
+private func answer(_ last: RunRecord, _ reason: SkipReason?) -> [String: Any] {
+    let unixMs = { (date: Date?) in Int64(((date?.timeIntervalSince1970 ?? 0) * 1000).rounded()) }
+    return [
+        "skip_reason": reason?.rawValue ?? "", "scheduled_ms": unixMs(last.scheduled), "holder": last.holder,
+        "revision": last.token.revision, "attempt": last.attempt, "started_ms": unixMs(last.started),
+        "ended_ms": unixMs(last.ended), "status": last.status.rawValue, "error": last.error,
+    ]
 }
 
 private func answer(_ state: HoldState, _ isHeld: Bool) -> [String: Any] {

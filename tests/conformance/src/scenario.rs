@@ -13,7 +13,7 @@ use crate::operations;
 pub const SCHEMA: u32 = 1;
 
 /// The families, in the order of the report. Each is a file in `spec/`.
-pub const FAMILIES: [&str; 17] = [
+pub const FAMILIES: [&str; 18] = [
     "edge_values",
     "kv",
     "consistency",
@@ -24,6 +24,7 @@ pub const FAMILIES: [&str; 17] = [
     "lease",
     "counter",
     "semaphore",
+    "once",
     "holds",
     "trace",
     "deadlines",

@@ -1,7 +1,8 @@
 //! The fault test: random operations, leases and locks of many clients on a cluster of real processes, while a seeded
 //! adversary applies every fault that [`nemesis`](d_engine_tests::faults::nemesis) knows. Then it is checked whether
 //! the history is linearizable, whether each of many watches and caches saw exactly the changes of the store, whether
-//! leases lasted, locks were exclusive and semaphores kept their limit, and whether all nodes have the same state.
+//! leases lasted, locks were exclusive and semaphores kept their limit, whether scheduled jobs ran at most once, and
+//! whether all nodes have the same state.
 //!
 //! Long runs consist of episodes on the same cluster, each judged separately, and end with a picture of the whole run.
 //! Exits with 1 on a violation, and keeps the files that show it.
@@ -23,6 +24,7 @@ use d_engine_tests::faults::nemesis::{Schedule, follow_schedule};
 use d_engine_tests::judge::history::Outcome;
 use d_engine_tests::judge::timeline::{Event, Holding, Timeline};
 use d_engine_tests::load::episode::{Episode, History, Volume};
+use d_engine_tests::load::replicas::Replicas;
 use d_engine_tests::load::workload::PACE;
 use d_engine_tests::wait;
 use fastrand::Rng;
@@ -110,10 +112,11 @@ async fn run(arguments: &Arguments, seed: u64, private: bool) -> ExitCode {
         episode += 1;
         let begun = start.elapsed();
         let episode_end = end.min(Instant::now() + Duration::from_secs(arguments.episode_seconds));
-        let (history, faults) = one_episode(&mut cluster, &mut schedule, rng.fork(), episode, episode_end).await;
+        let (history, faults, jobs) = one_episode(&mut cluster, &mut schedule, rng.fork(), episode, episode_end).await;
         timeline.add_operations(begun, &history.operations);
         timeline.add_events(faults.iter().map(|event| Event { at: begun + event.at, ..event.clone() }));
-        verdict = judge(&cluster, &history, &faults).map_err(|violation| format!("episode {episode}: {violation}"));
+        verdict =
+            judge(&cluster, &history, &faults).and(jobs).map_err(|violation| format!("episode {episode}: {violation}"));
         forget_past(&cluster, &history).await;
     }
     for holding in samples.finish().await {
@@ -210,15 +213,25 @@ impl Samples {
 async fn one_episode(
     cluster: &mut Cluster,
     schedule: &mut Schedule,
-    rng: Rng,
+    mut rng: Rng,
     episode: usize,
     end: Instant,
-) -> (History, Vec<Event>) {
-    let clients = Episode::start(&cluster.endpoints(), VOLUME, episode, end, rng).await;
+) -> (History, Vec<Event>, Result<(), String>) {
+    let clients = Episode::start(&cluster.endpoints(), VOLUME, episode, end, rng.fork()).await;
+    let jobs = [("at-most-once", false), ("takeover", true)].map(|(kind, takeover)| {
+        (kind, Replicas::start(&cluster.endpoints(), &format!("{kind}-{episode}"), takeover, end, &mut rng))
+    });
     let start = Instant::now();
     let say = |text: &str| println!("  {:>6.1} s  {text}", start.elapsed().as_secs_f64());
     let faults = follow_schedule(cluster, schedule, end, say).await;
-    (clients.finish().await, faults)
+    let mut verdict = Ok(());
+    for (kind, replicas) in jobs {
+        match replicas.judge().await {
+            Ok(summary) => println!("  {kind} job: {summary}"),
+            Err(violation) => verdict = Err(format!("{kind} job: {violation}")),
+        }
+    }
+    (clients.finish().await, faults, verdict)
 }
 
 /// Nodes know the age of a revision only since they started, which is never long here: the history would grow until the

@@ -5,6 +5,7 @@ pub mod lifetime;
 pub mod once;
 pub mod recording;
 pub mod resource;
+pub mod schedule;
 pub mod timeline;
 pub mod truth;
 pub mod watched;

@@ -4,6 +4,7 @@ pub mod callers;
 pub mod contenders;
 pub mod data_set;
 pub mod episode;
+pub mod replicas;
 pub mod steady;
 pub mod tenants;
 pub mod watchers;

@@ -7,6 +7,7 @@ mod endpoints;
 mod exactly_once;
 mod leases;
 mod locks;
+mod once;
 mod retry_matrix;
 mod semaphores;
 mod tls;

@@ -1,17 +1,17 @@
 //! Makes the calls like any program in Rust.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use d_engine_client::{
-    Client, Error, FencingToken, Leadership, LeaseId, LeaseKeeper, LockGuard, Outcome, Revision, TxnResponse,
-    TxnResult, WatchEvent, WatchStream, WatchUpdate,
+    Client, Error, FencingToken, JobRun, Leadership, LeaseId, LeaseKeeper, LockGuard, OnceResult, Outcome, Revision,
+    TxnResponse, TxnResult, WatchEvent, WatchStream, WatchUpdate,
 };
 use d_engine_conformance::text::encode;
 use serde_json::{Value, json};
 use tokio::sync::Mutex as Turn;
 
-use crate::lines::{Call, Claim, Put, key_value, key_values, with_options};
+use crate::lines::{Call, Claim, ClaimRun, Put, key_value, key_values, with_options};
 use crate::{Driver, Flaw};
 
 /// What a handle stands for.
@@ -20,6 +20,7 @@ pub(crate) enum Resource {
     Watch(Arc<Turn<WatchStream>>),
     Lease(Arc<LeaseKeeper>),
     Lock(Arc<LockGuard>),
+    Run(Arc<JobRun>),
     Leadership(Arc<Leadership>),
 }
 
@@ -177,6 +178,13 @@ pub(crate) async fn call(
             json!({ "handle": driver.keep(Resource::Lease(Arc::new(keeper))), "lease": lease, "ttl_ms": ttl_ms })
         }
         Call::Lock(claim) => lock(driver, &client, timeout, claim).await?,
+        Call::Once(claim) => once(driver, &client, timeout, claim).await?,
+        Call::Finish(finish) => {
+            if let Resource::Run(run) = driver.resource(finish.handle) {
+                run.finish(if finish.failed { Err(finish.error) } else { Ok(()) }).await?;
+            }
+            json!({})
+        }
         Call::Campaign(claim) => {
             let mut election = client.election(claim.name.0);
             if claim.ttl_ms != 0 {
@@ -215,6 +223,7 @@ pub(crate) async fn call(
             match driver.resource(of.handle) {
                 Resource::Lease(lease) => lease.lost().await,
                 Resource::Lock(lock) => lock.lost().await,
+                Resource::Run(run) => run.lost().await,
                 Resource::Leadership(leads) => leads.lost().await,
                 Resource::Watch(_) => {}
             }
@@ -223,6 +232,7 @@ pub(crate) async fn call(
         Call::State(of) => match driver.resource(of.handle) {
             Resource::Lease(lease) => json!({ "state": lease.hold_state().name(), "held": lease.is_alive() }),
             Resource::Lock(lock) => json!({ "state": lock.hold_state().name(), "held": lock.is_held() }),
+            Resource::Run(run) => json!({ "state": run.hold_state().name(), "held": run.is_held() }),
             Resource::Leadership(leads) => json!({ "state": leads.hold_state().name(), "held": leads.is_leader() }),
             Resource::Watch(_) => json!({ "malformed": "it is a watch" }),
         },
@@ -237,6 +247,7 @@ pub(crate) async fn call(
             let released = match driver.resource(of.handle) {
                 Resource::Lease(lease) => lease.revoke_within(budget).await.map(|_| ()),
                 Resource::Lock(lock) => lock.release_within(budget).await,
+                Resource::Run(run) => run.release_within(budget).await,
                 Resource::Leadership(leads) => leads.resign_within(budget).await,
                 Resource::Watch(_) => Ok(()),
             };
@@ -279,6 +290,30 @@ async fn lock(driver: &Driver, client: &Client, timeout: Option<Duration>, claim
     let guard = if claim.now { lock.acquire_now().await? } else { lock.acquire().await? };
     let (token, lease) = (guard.token(), guard.lease());
     Ok(held(driver.keep(Resource::Lock(Arc::new(guard))), token, lease))
+}
+
+async fn once(driver: &Driver, client: &Client, timeout: Option<Duration>, claim: ClaimRun) -> Result<Value, Error> {
+    let once = client.once(claim.name, UNIX_EPOCH + Duration::from_millis(claim.scheduled_ms));
+    let mut once = once.label(claim.label).overlap(claim.overlap).takeover(claim.takeover);
+    if claim.ttl_ms != 0 {
+        once = once.ttl(Duration::from_millis(claim.ttl_ms));
+    }
+    let (reason, last, lease, handle) = match timed!(once, timeout, claim)? {
+        OnceResult::Won(run) => ("", run.record().clone(), run.lease().get(), driver.keep(Resource::Run(run.into()))),
+        OnceResult::Skipped { reason, record } => (reason.name(), record, 0, 0),
+    };
+    let unix_ms = |time: SystemTime| ms(time.duration_since(UNIX_EPOCH).unwrap_or_default());
+    Ok(json!({ "handle": handle, "lease": lease, "run": {
+        "skip_reason": reason,
+        "scheduled_ms": unix_ms(last.scheduled),
+        "holder": last.holder,
+        "revision": last.token.revision.get(),
+        "attempt": last.attempt,
+        "started_ms": unix_ms(last.started),
+        "ended_ms": last.ended.map_or(0, unix_ms),
+        "status": last.status.name(),
+        "error": last.error,
+    } }))
 }
 
 fn held(handle: u64, token: FencingToken, lease: LeaseId) -> Value {

@@ -64,6 +64,8 @@ pub(crate) enum Call {
     KeepLease(Grant),
     Lock(Claim),
     Campaign(Claim),
+    Once(ClaimRun),
+    Finish(FinishRun),
     Proclaim(Proclaim),
     Leader(Claim),
     Lost(Handle),
@@ -404,6 +406,27 @@ pub(crate) struct Claim {
 pub(crate) struct Proclaim {
     pub(crate) handle: u64,
     pub(crate) value: Text,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct ClaimRun {
+    pub(crate) name: String,
+    pub(crate) scheduled_ms: u64,
+    pub(crate) ttl_ms: u64,
+    pub(crate) label: String,
+    pub(crate) overlap: bool,
+    pub(crate) takeover: bool,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct FinishRun {
+    #[serde(rename = "block")]
+    _block: bool,
+    pub(crate) handle: u64,
+    pub(crate) failed: bool,
+    pub(crate) error: String,
 }
 
 pub(crate) fn key_value(kv: &KeyValue) -> Value {

@@ -9,6 +9,8 @@ import io.opentelemetry.api.trace.SpanContext
 import io.opentelemetry.api.trace.TraceFlags
 import io.opentelemetry.api.trace.TraceState
 import io.opentelemetry.extension.kotlin.asContextElement
+import java.io.IOException
+import java.time.Instant
 import kotlin.time.Duration
 import kotlinx.coroutines.withContext
 import kotlinx.serialization.json.JsonObject
@@ -25,6 +27,16 @@ internal suspend fun <T> inSpan(traceparent: String, work: suspend () -> T): T {
     val span = Span.wrap(SpanContext.create(trace, parent, TraceFlags.fromHex(flags, 0), TraceState.getDefault()))
     return withContext(span.asContextElement()) { work() }
 }
+
+/** Finishes a run [directly], or by a [block] whose work returns or throws. */
+internal inline fun finish(with: Args, directly: (String?) -> Unit, block: (Runnable) -> Unit): JsonObject = try {
+    val error = with.text("error").takeIf { with.flag("failed") }
+    done { if (with.flag("block")) block(Runnable { if (error != null) throw IOException(error) }) else directly(error) }
+} catch (_: IOException) {
+    answer()
+}
+
+internal fun Args.scheduled(): Instant = Instant.ofEpochMilli(number("scheduled_ms"))
 
 internal fun Args.keys() = Keys.between(bytes("start"), bytes("end"))
 

@@ -6,9 +6,11 @@ import dengine.javaapi.DEngineClient
 import dengine.javaapi.DeleteOptions
 import dengine.javaapi.GetOptions
 import dengine.javaapi.HeldLeadership
+import dengine.javaapi.HeldRun
 import dengine.javaapi.Hold
 import dengine.javaapi.IncrementOptions
 import dengine.javaapi.LockOptions
+import dengine.javaapi.OnceOptions
 import dengine.javaapi.PutOptions
 import dengine.javaapi.RangeOptions
 import dengine.javaapi.Txn
@@ -99,6 +101,13 @@ internal class JavaCalls(private val driver: Driver, options: Args) : Calls {
             lock.held.holder = null
             held(keep(lock, with), lock.token, lock.lease)
         }
+        "once" -> {
+            val options = OnceOptions.builder().overlap(with.flag("overlap")).takeover(with.flag("takeover"))
+            with.time("ttl_ms")?.let(options::ttl)
+            val claim = once(with.text("name"), with.scheduled(), options.label(with.text("label")).build())
+            val run = claim.run.getOrNull()
+            claimed(run?.let { keep(it, with) }, run?.lease, claim.skipReason.getOrNull(), claim.record)
+        }
         "campaign" -> {
             val options = CampaignOptions.builder()
             with.time("ttl_ms")?.let(options::ttl)
@@ -115,6 +124,7 @@ internal class JavaCalls(private val driver: Driver, options: Args) : Calls {
         val (hold, isBlock) = resource as Kept
         return when (operation) {
             "proclaim" -> done { (hold as HeldLeadership).proclaim(with.bytes("value"), timeout) }
+            "finish" -> finish(with, { (hold as HeldRun).finish(it) }) { (hold as HeldRun).execute(it) }
             "state" -> state(hold.state, hold.lossReason.getOrNull(), !hold.lost().isDone)
             "lost" -> done { hold.lost().get() }
             // A try-with-resources block ends with `close`.

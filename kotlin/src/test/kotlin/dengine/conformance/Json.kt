@@ -16,6 +16,8 @@ import dengine.LossReason
 import dengine.PutResponse
 import dengine.RangeResponse
 import dengine.Response
+import dengine.RunRecord
+import dengine.SkipReason
 import dengine.SwapResponse
 import dengine.TxnResponse
 import dengine.Update
@@ -89,6 +91,17 @@ internal fun state(state: HoldState, reason: LossReason?, isHeld: Boolean): Json
 internal fun elected(leader: ElectionLeader?): JsonObject = answer(
     "present" to (leader != null), "value" to (leader?.value ?: ""),
     "epoch" to (leader?.token?.epoch ?: 0L), "revision" to (leader?.token?.revision ?: 0L),
+)
+
+internal fun claimed(handle: Long?, lease: Long?, reason: SkipReason?, last: RunRecord): JsonObject = answer(
+    "handle" to (handle ?: 0L),
+    "lease" to (lease ?: 0L),
+    "run" to answer(
+        "skip_reason" to reason?.name.orEmpty().lowercase(), "scheduled_ms" to last.scheduled.toEpochMilli(),
+        "holder" to last.holder, "revision" to last.token.revision, "attempt" to last.attempt.toLong(),
+        "started_ms" to last.started.toEpochMilli(), "ended_ms" to (last.ended?.toEpochMilli() ?: 0L),
+        "status" to last.status.name.lowercase(), "error" to last.error,
+    ),
 )
 
 internal fun granted(lease: Lease): JsonObject = answer("lease" to lease.id, "ttl_ms" to lease.ttlMillis)

@@ -2,9 +2,11 @@ package dengine.conformance
 
 import dengine.Client
 import dengine.Held
+import dengine.JobRun
 import dengine.KeptLease
 import dengine.Leadership
 import dengine.Lock
+import dengine.Skipped
 import dengine.Watch
 import kotlin.time.Duration
 import kotlinx.coroutines.CompletableDeferred
@@ -69,6 +71,14 @@ internal class KotlinCalls(private val driver: Driver, options: Args) : Calls {
                 answer("handle" to driver.keep(watch), "revision" to watch.cursor)
             }
             "next" -> update((driver.find(with.number("handle")) as Watch).next(timeout))
+            "once" -> {
+                val (overlap, takeover) = with.flag("overlap") to with.flag("takeover")
+                val (name, label) = with.text("name") to with.text("label")
+                when (val it = client.once(name, with.scheduled(), ttl, timeout, label, overlap, takeover)) {
+                    is JobRun -> claimed(driver.keep(Kept(it, it::release)), it.lease, null, it.record)
+                    is Skipped -> claimed(null, null, it.reason, it.record)
+                }
+            }
             "keep_lease", "lock", "campaign" ->
                 keep(if (with.flag("block")) enter(operation, with, timeout) else acquire(operation, with, timeout))
             else -> use(operation, with, timeout)
@@ -121,6 +131,7 @@ internal class KotlinCalls(private val driver: Driver, options: Args) : Calls {
         val (held, release) = driver.find(with.number("handle")) as Kept
         return when (operation) {
             "proclaim" -> done { (held as Leadership).proclaim(with.bytes("value"), timeout) }
+            "finish" -> finish(with, { (held as JobRun).finish(it) }) { work -> (held as JobRun).execute { work.run() } }
             "state" -> state(held.state, held.lossReason, held.isHeld)
             "lost" -> done { held.awaitLost() }
             "release" -> done { release(timeout) }

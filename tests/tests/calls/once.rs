@@ -1,0 +1,88 @@
+//! Scheduled jobs: races, failovers and wrong clocks. The conformance suite covers what a single client sees.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use d_engine_client::{ErrorKind, JobRun, KeyRange, Once, OnceResult, RunStatus, SkipReason};
+use d_engine_tests::cluster::{Cluster, Shape};
+use d_engine_tests::wait::{self, PATIENCE};
+use tokio::task::JoinSet;
+
+const YEAR: Duration = Duration::from_secs(365 * 86_400);
+
+fn hour(number: u64) -> SystemTime {
+    UNIX_EPOCH + Duration::from_secs(3600 * number)
+}
+
+async fn win(once: Once) -> Box<JobRun> {
+    match once.ttl(PATIENCE).claim().await.unwrap() {
+        OnceResult::Won(run) => run,
+        skipped => panic!("{skipped:?}"),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn racing_replicas_win_each_time_exactly_once_across_a_failover() {
+    let mut cluster = Cluster::start(3).await;
+    let clients: Vec<_> = (0..4).map(|_| cluster.client(PATIENCE)).collect();
+    for number in 1..=10 {
+        let leader = cluster.leader(&[]).await;
+        let claims: JoinSet<_> =
+            clients.iter().map(|client| client.once("job", hour(number)).ttl(PATIENCE).claim()).collect();
+        if number == 5 {
+            cluster.node_mut(leader).kill();
+        }
+        let (mut runs, mut told) = (Vec::new(), Vec::new());
+        for claimed in claims.join_all().await {
+            match claimed.unwrap() {
+                OnceResult::Won(run) => runs.push(run),
+                OnceResult::Skipped { reason, record } => told.push((reason, record)),
+            }
+        }
+        assert_eq!(told, vec![(SkipReason::Taken, runs[0].record().clone()); 3], "hour {number}");
+        runs[0].finish(Ok(())).await.unwrap();
+    }
+    assert_eq!(clients[0].range(KeyRange::all()).all().await.unwrap().len(), 1);
+    assert_eq!(clients[0].jobs("").await.unwrap()["job"].status, RunStatus::Succeeded);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_and_a_leader_that_are_a_year_ahead_do_not_block_the_job() {
+    let cluster = Cluster::start_with(Shape { wall_clocks: true, ..Shape::stable() }).await;
+    let (client, now) = (cluster.client(PATIENCE), UNIX_EPOCH + UNIX_EPOCH.elapsed().unwrap());
+    let step = |id, years: i64| cluster.wall_clock(id).unwrap().step(years * i64::try_from(YEAR.as_secs()).unwrap());
+    step(cluster.leader(&[]).await, 1);
+    // On a busy machine, both followers may be too slow to be counted. Each try therefore has a job of its own.
+    let job = wait::until("a time in the future to be rejected", PATIENCE, || async {
+        let job = format!("{:?}", UNIX_EPOCH.elapsed().unwrap());
+        let error = client.once(&job, now + YEAR).claim().await.err()?;
+        assert_eq!(error.kind(), ErrorKind::FailedPrecondition, "{error}");
+        Some(job)
+    })
+    .await;
+    win(client.once(&job, now)).await.finish(Ok(())).await.unwrap();
+
+    // If all clocks were wrong, the job is blocked, but not silently.
+    (1..=3).for_each(|id| step(id, 1));
+    win(client.once(&job, now + YEAR)).await.finish(Ok(())).await.unwrap();
+    (1..=3).for_each(|id| step(id, 0));
+    let (error, key) = (client.once(&job, now).claim().await.unwrap_err(), format!("once/{job}@last"));
+    assert!(error.message().contains(&key), "{error}");
+    client.delete(key).await.unwrap();
+    drop(win(client.once(&job, now)).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn jobs_with_similar_names_are_independent_and_foreign_keys_are_kept() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(PATIENCE).namespace("shop/");
+    let mut runs = Vec::new();
+    for name in ["a@run/b", "a@last", "a/b", "a"] {
+        win(client.once(name, hour(1))).await.finish(Err("one\nscheduled_ms=9".to_owned())).await.unwrap();
+        assert_eq!(client.jobs(name).await.unwrap()[name].error, "one\\nscheduled_ms=9");
+        runs.push(win(client.once(name, hour(2))).await);
+    }
+    client.put("once/b@last", "not a record").await.unwrap();
+    assert_eq!(client.once("b", hour(1)).claim().await.unwrap_err().kind(), ErrorKind::FailedPrecondition);
+    let listed = client.jobs("").await.unwrap();
+    assert!(listed.values().eq(runs.iter().rev().map(|run| run.record())), "{listed:?}");
+}
