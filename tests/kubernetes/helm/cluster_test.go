@@ -113,7 +113,7 @@ func startCluster(t *testing.T) *kubernetes {
 	k.node = &kubelet{api: k, pods: map[string]*runningPod{}}
 	startNetwork(t, k.directory, k.node.lookUp)
 
-	server := must(issue(&k.ca, &x509.Certificate{IPAddresses: []net.IP{net.ParseIP(gateway)}}))(t)
+	server := must(issue(&k.ca, &x509.Certificate{IPAddresses: []net.IP{net.ParseIP(gateway), net.ParseIP(gateway6)}}))(t)
 	certificate, key := k.write(t, "server.crt", server.certificate), k.write(t, "server.key", server.key)
 	kubeconfig := k.write(t, "kubeconfig", must(json.Marshal(object{
 		"apiVersion": "v1", "kind": "Config", "current-context": "test",
@@ -125,7 +125,7 @@ func startCluster(t *testing.T) *kubernetes {
 	}))(t))
 	k.start(t, "d-engine", "server", "--dev", "--listen-address=127.0.0.1:2379")
 	k.start(t, "kube-apiserver", "--etcd-servers=http://127.0.0.1:2379",
-		"--bind-address="+gateway, "--advertise-address="+gateway, "--secure-port="+apiPort,
+		"--bind-address=::", "--advertise-address="+gateway, "--secure-port="+apiPort,
 		"--tls-cert-file="+certificate, "--tls-private-key-file="+key,
 		"--token-auth-file="+k.write(t, "tokens.csv", []byte(token+",administrator,1,system:masters\n")),
 		"--service-account-issuer=https://kubernetes.test",

@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -27,8 +28,8 @@ type pod struct {
 	Spec     struct {
 		Hostname, Subdomain, RestartPolicy, ServiceAccountName string
 		Containers                                             []struct {
-			Args []string
-			Env  []struct {
+			Command, Args []string
+			Env           []struct {
 				Name, Value string
 				ValueFrom   struct {
 					FieldRef         *struct{ FieldPath string }
@@ -53,15 +54,17 @@ type volume struct {
 	// The service account's token, which the API server adds.
 	Projected *struct{}
 	Secret    *struct {
-		SecretName string
-		Optional   bool
-		Items      []struct{ Key, Path string }
+		SecretName  string
+		Optional    bool
+		DefaultMode os.FileMode
+		Items       []struct{ Key, Path string }
 	}
 }
 
 // A process with the arguments, the environment and the volumes of a container. Its image is the machine's file system.
 type container struct {
-	Network     string
+	Network string
+	// The binary and its arguments.
 	Args        []string
 	Environment []string
 	// Directories of the machine, by their path in the container.
@@ -77,11 +80,26 @@ func (c container) command() *exec.Cmd {
 	return command
 }
 
-// Replaces this process with d-engine. Returns only if that fails.
+// A shell script that runs its arguments in the container, as `kubectl exec` does.
+func (c container) execScript() []byte {
+	c.Args = nil
+	command := c.command()
+	script := "exec env"
+	for _, word := range append([]string{command.Env[len(command.Env)-1]}, command.Args...) {
+		script += " '" + strings.ReplaceAll(word, "'", `'\''`) + "'"
+	}
+	return []byte(script + ` "$@"`)
+}
+
+// Replaces this process with that of the container. Returns only if that fails.
 func enterContainer(description string) error {
 	var c container
-	binary, err := exec.LookPath("d-engine")
-	if err = errors.Join(err, json.Unmarshal([]byte(description), &c)); err != nil {
+	if err := json.Unmarshal([]byte(description), &c); err != nil {
+		return err
+	}
+	c.Args = append(c.Args, os.Args[1:]...)
+	binary, err := exec.LookPath(c.Args[0])
+	if err != nil {
 		return err
 	}
 	for _, path := range []string{"/var/lib", "/run/secrets"} {
@@ -97,7 +115,13 @@ func enterContainer(description string) error {
 			return err
 		}
 	}
-	return syscall.Exec(binary, append([]string{"d-engine"}, c.Args...), c.Environment)
+	// As under readOnlyRootFilesystem.
+	for _, flags := range []uintptr{syscall.MS_REC, syscall.MS_REMOUNT | syscall.MS_RDONLY | syscall.MS_NOSUID | syscall.MS_NODEV} {
+		if err := syscall.Mount("/tmp", "/tmp", "", syscall.MS_BIND|flags, ""); err != nil {
+			return err
+		}
+	}
+	return syscall.Exec(binary, c.Args, c.Environment)
 }
 
 var reference = regexp.MustCompile(`\$\$|\$\(\w+\)`)
@@ -106,7 +130,14 @@ var reference = regexp.MustCompile(`\$\$|\$\(\w+\)`)
 func (k *kubernetes) container(p pod, network string) (container, error) {
 	spec, namespace := p.Spec.Containers[0], p.Metadata.Namespace
 	c := container{Network: network, Mounts: map[string]string{}}
-	c.Environment = []string{"KUBERNETES_SERVICE_HOST=" + gateway, "KUBERNETES_SERVICE_PORT=" + apiPort}
+	if c.Args = slices.Clone(spec.Command); c.Args == nil {
+		c.Args = []string{"d-engine"}
+	}
+	api := gateway
+	if namespace == ipv6Namespace {
+		api = gateway6
+	}
+	c.Environment = []string{"KUBERNETES_SERVICE_HOST=" + api, "KUBERNETES_SERVICE_PORT=" + apiPort}
 	expansions := map[string]string{"$$": "$"}
 	expand := func(text string) string {
 		return reference.ReplaceAllStringFunc(text, func(found string) string {
@@ -120,7 +151,7 @@ func (k *kubernetes) container(p pod, network string) (container, error) {
 		value := expand(variable.Value)
 		switch from := variable.ValueFrom; {
 		case from.FieldRef != nil:
-			value = map[string]string{"metadata.name": p.Metadata.Name}[from.FieldRef.FieldPath]
+			value = map[string]string{"metadata.name": p.Metadata.Name, "metadata.namespace": namespace}[from.FieldRef.FieldPath]
 		case from.ResourceFieldRef != nil && from.ResourceFieldRef.Resource == "limits.memory":
 			gibibytes, err := strconv.Atoi(strings.TrimSuffix(spec.Resources.Limits.Memory, "Gi"))
 			if err != nil {
@@ -162,6 +193,7 @@ func (k *kubernetes) provide(p pod, v volume) (string, error) {
 	namespace := p.Metadata.Namespace
 	directory := filepath.Join(k.directory, "volumes", p.Metadata.UID+"-"+v.Name)
 	files := map[string][]byte{}
+	mode := os.FileMode(0o644)
 	var err error
 	switch {
 	case v.PersistentVolumeClaim != nil:
@@ -174,6 +206,8 @@ func (k *kubernetes) provide(p pod, v volume) (string, error) {
 		err = k.request("POST", core(namespace, "serviceaccounts", p.Spec.ServiceAccountName)+"/token", object{}, &issued)
 		files["token"], files["ca.crt"], files["namespace"] = []byte(issued.Status.Token), k.ca.certificate, []byte(namespace)
 	case v.Secret != nil:
+		// Writable, because each start of a container writes the files again.
+		mode = v.Secret.DefaultMode | 0o200
 		var secret struct{ Data map[string][]byte }
 		err = k.request("GET", core(namespace, "secrets", v.Secret.SecretName), nil, &secret)
 		if errors.Is(err, errNotFound) && v.Secret.Optional {
@@ -193,7 +227,7 @@ func (k *kubernetes) provide(p pod, v volume) (string, error) {
 	}
 	err = os.MkdirAll(directory, 0o755)
 	for name, content := range files {
-		err = errors.Join(err, os.WriteFile(filepath.Join(directory, name), content, 0o644))
+		err = errors.Join(err, os.WriteFile(filepath.Join(directory, name), content, mode))
 	}
 	return directory, err
 }

@@ -88,7 +88,7 @@ func (n *kubelet) sync(tasks *sync.WaitGroup) error {
 	for _, p := range pods.Items {
 		exists[p.Metadata.UID] = true
 		if n.pods[p.Metadata.UID] == nil {
-			network, address, err := addPodNetwork(len(n.pods))
+			network, address, err := addPodNetwork(len(n.pods), p.Metadata.Namespace == ipv6Namespace)
 			if err != nil {
 				return err
 			}
@@ -171,6 +171,9 @@ func (n *kubelet) run(p *runningPod) {
 	for {
 		c, err := n.api.container(p.pod, p.network)
 		if err == nil {
+			err = os.WriteFile(filepath.Join(n.api.directory, p.Metadata.Namespace+"."+p.Metadata.Name+".exec"), c.execScript(), 0o600)
+		}
+		if err == nil {
 			var isDeleted bool
 			if isDeleted, err = p.runContainer(c, log, report); isDeleted {
 				report("Failed", false)
@@ -201,7 +204,7 @@ func (p *runningPod) runContainer(c container, log *os.File, report func(string,
 		return false, err
 	}
 	p.starts.Add(1)
-	report("Running", false)
+	report("Running", p.Spec.Containers[0].ReadinessProbe == nil)
 	exited := make(chan error, 1)
 	go func() { exited <- command.Wait() }()
 	for pause := time.Tick(pace); ; {
@@ -226,7 +229,7 @@ var prober = http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{Di
 
 // Requests a path of the monitoring port. The status is 0 if there is no response.
 func (p *runningPod) get(path string) (int, string) {
-	response, err := prober.Get("http://" + p.address.String() + ":9181" + path)
+	response, err := prober.Get("http://" + net.JoinHostPort(p.address.String(), "9181") + path)
 	if err != nil {
 		return 0, err.Error()
 	}

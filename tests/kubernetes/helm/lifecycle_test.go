@@ -146,6 +146,10 @@ func lifecycle(r *release) {
 
 func uninstall(r *release) {
 	r.manage("uninstall", "--wait")
+	r.awaitUninstalled()
+}
+
+func (r *release) awaitUninstalled() {
 	await(r.t, "the pods and the record to be deleted", func() error {
 		paths := []string{core(r.space, "configmaps", r.name+"-cluster")}
 		for ordinal := range 3 {

@@ -28,7 +28,11 @@ type release struct {
 // Creates the namespace, which admits only pods that meet the strictest Pod Security Standard.
 func newRelease(t *testing.T, k *kubernetes, namespace, helmName string, values object) *release {
 	labels := object{"pod-security.kubernetes.io/enforce": "restricted"}
-	check(t, k.request("POST", "/api/v1/namespaces", object{"metadata": object{"name": namespace, "labels": labels}}, nil))
+	method, path := "POST", "/api/v1/namespaces"
+	if namespace == "default" {
+		method, path = "PATCH", path+"/default"
+	}
+	check(t, k.request(method, path, object{"metadata": object{"name": namespace, "labels": labels}}, nil))
 	r := &release{kubernetes: k, t: t, helmName: helmName, space: namespace, values: values}
 	r.name = text(find(t, r.render(), "StatefulSet"), "metadata", "name")
 	// Frees the processors for the next test.
@@ -89,7 +93,7 @@ func (r *release) exec(ordinal int, input *os.File, arguments ...string) {
 	r.t.Helper()
 	running := r.pod(ordinal)
 	c := must(r.container(running.pod, running.network))(r.t)
-	c.Args = arguments
+	c.Args = append([]string{"d-engine"}, arguments...)
 	command := c.command()
 	command.Stdin = input
 	must(output(command))(r.t)

@@ -88,6 +88,27 @@ func testSchema(t *testing.T, k *kubernetes) {
 	}
 }
 
+func testMemoryRequest(t *testing.T, k *kubernetes) {
+	r := newRelease(t, k, "memory", "db", object{})
+	for limit, wanted := range map[any]any{"512Mi": "512Mi", "1.5Gi": "1.5Gi", "2G": "2G", 1e9: 1e9, "3000Mi": "2Gi", nil: "2Gi"} {
+		r.values["resources"] = object{"limits": object{"memory": limit}}
+		container := field(find(t, r.render(), "StatefulSet"), "spec", "template", "spec", "containers", 0)
+		if request := field(container, "resources", "requests", "memory"); request != wanted {
+			t.Errorf("with a limit of %v, the request is %v", limit, request)
+		}
+	}
+}
+
+func testSecretMode(t *testing.T, k *kubernetes) {
+	r := newRelease(t, k, "mode", "db", object{"tls": object{"enabled": true}, "podSecurityContext": object{"fsGroup": nil}})
+	for api, wanted := range map[string]float64{"v1": 0o444, "security.openshift.io/v1": 0o440} {
+		set := find(t, r.parse(must(r.helm("template", "--api-versions", api))(t)), "StatefulSet")
+		if mode := field(set, "spec", "template", "spec", "volumes", 0, "secret", "defaultMode"); mode != wanted {
+			t.Errorf("with %s, the mode is %v", api, mode)
+		}
+	}
+}
+
 // Also shows that the chart's archive contains the alerts, and not a link to them.
 func testAlerts(t *testing.T, k *kubernetes) {
 	r := newRelease(t, k, "alerts", "db", object{})
