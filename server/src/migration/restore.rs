@@ -186,6 +186,7 @@ impl EtcdData {
         importer.finish(beginning.position, beginning.membership.clone())?;
         let warnings = self.warnings(options, renamed.len());
         let mut migrated = Migrated { cluster_id: beginning.cluster_id, revision, compacted, epoch, warnings };
+        migrated.warnings.extend(large.warning());
         if backup.is_some() && options.without_users {
             KvStateMachine::open(state)?.forget_users()?;
         }
