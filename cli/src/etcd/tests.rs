@@ -145,7 +145,7 @@ fn a_request_limit_above_the_maximum_is_lowered_with_a_warning() {
 #[test]
 fn what_cannot_be_honoured_stops_the_start_and_is_named() {
     for (line, named) in [
-        (&format!("{TLS} ETCD_CLIENT_CRL_FILE=crl.pem"), "ETCD_CLIENT_CRL_FILE"),
+        (format!("{TLS} ETCD_CLIENT_CRL_FILE=crl.pem").as_str(), "ETCD_CLIENT_CRL_FILE"),
         ("--discovery-srv=example.org", "--discovery-srv"),
         ("--auth-token-ttl=1m", "--auth-token-ttl"),
         ("--auth-token=jwt,pub-key=a.pem,ttl=300", "--auth-token"),
