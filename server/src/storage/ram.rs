@@ -37,8 +37,13 @@ impl MemoryLimit {
 
     fn measure_with(self, read: &dyn Fn(&Path) -> String) -> Vec<Ram> {
         let status = read(Path::new("/proc/self/status"));
-        let of_process = |source, limit_bytes: Option<u64>, used| {
-            Some(Ram { source, limit_bytes: limit_bytes?, used_bytes: number(&status, used)? << 10 })
+        let of_process = |source, limit_bytes: Option<u64>, used: &str| {
+            Some(Ram {
+                source,
+                is_virtual: used.starts_with("Vm"),
+                limit_bytes: limit_bytes?,
+                used_bytes: number(&status, used)? << 10,
+            })
         };
         if self.0.is_some() {
             return of_process("store.memory_limit_bytes", self.0, "RssAnon:").into_iter().collect();
@@ -56,7 +61,12 @@ impl MemoryLimit {
 fn of_machine(meminfo: &str) -> Option<Ram> {
     let bytes = |ram, swap| Some((number(meminfo, ram)? + number(meminfo, swap).unwrap_or(0)) << 10);
     let (limit_bytes, free_bytes) = (bytes("MemTotal:", "SwapTotal:")?, bytes("MemAvailable:", "SwapFree:")?);
-    Some(Ram { source: "the machine's RAM and swap", limit_bytes, used_bytes: limit_bytes.saturating_sub(free_bytes) })
+    Some(Ram {
+        source: "the machine's RAM and swap",
+        is_virtual: false,
+        limit_bytes,
+        used_bytes: limit_bytes.saturating_sub(free_bytes),
+    })
 }
 
 /// The limits of the process's cgroup and of its ancestors. A container may see its own cgroup as the root.
@@ -75,7 +85,7 @@ fn of_cgroups(read: &dyn Fn(&Path) -> String) -> Vec<Ram> {
             let limit_bytes = number(&read(&directory.join(limit)), "").filter(|bytes| *bytes < CGROUP_BYTES_MAX)?;
             let stat = read(&directory.join("memory.stat"));
             let used_bytes = used.iter().filter_map(|name| number(&stat, name)).sum();
-            Some(Ram { source: "the cgroup's memory limit", limit_bytes, used_bytes })
+            Some(Ram { source: "the cgroup's memory limit", is_virtual: false, limit_bytes, used_bytes })
         }));
     }
     found
@@ -90,6 +100,8 @@ fn number(text: &str, name: &str) -> Option<u64> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ram {
     source: &'static str,
+    /// Whether it counts address space, which the allocator takes in steps of about a fifth of what it has.
+    is_virtual: bool,
     limit_bytes: u64,
     used_bytes: u64,
 }
@@ -102,7 +114,8 @@ impl Ram {
     /// What is kept free for reads, deletes and overwrites. It has no room for the second copy of the store that a
     /// snapshot needs: that would reject writes on nodes that use half of their memory and run well.
     fn reserve_bytes(self) -> u64 {
-        (RESERVE_BYTES + self.limit_bytes / 32).min(self.limit_bytes / 4)
+        let quarter = self.limit_bytes / 4;
+        if self.is_virtual { quarter } else { quarter.min(RESERVE_BYTES + self.limit_bytes / 32) }
     }
 
     /// The size up to which a store may grow until the next measurement. It has `store_bytes` now, which is
@@ -209,7 +222,7 @@ mod tests {
 
     /// All sizes are in MiB.
     fn may_grow(limit: u64, used: u64, store: u64, freed: u64, was_full: bool) -> bool {
-        let ram = Ram { source: "", limit_bytes: limit * MIB, used_bytes: used * MIB };
+        let ram = Ram { source: "", is_virtual: false, limit_bytes: limit * MIB, used_bytes: used * MIB };
         ram.store_capacity(store * MIB, freed * MIB, was_full) > store * MIB
     }
 

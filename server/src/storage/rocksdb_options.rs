@@ -14,7 +14,11 @@ const MANIFEST_BYTES_MAX: usize = 1 << 20;
 /// What the options for the history are set on.
 #[cfg(not(simulation))]
 pub(super) fn defaults() -> Options {
-    Options::default()
+    let mut options = Options::default();
+    // Each snapshot opens a copy. By default that starts 15 threads, whose stacks count towards a resource limit with
+    // 120 MiB, and RocksDB aborts the process if one of them cannot start.
+    options.set_max_file_opening_threads(1);
+    options
 }
 
 /// The size of a snapshot must not depend on merges by other threads, nor on the name of the machine. Only a crash
