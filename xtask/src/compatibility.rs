@@ -102,8 +102,10 @@ pub fn kubernetes(x: &Checkout) -> Result<()> {
     let tests = with_server_on_path(&x.with_path(&binaries)?)?.at("tests/kubernetes");
     storage_tests(&tests, &binaries)?;
     cmd!(tests, "go test -count=1 -v .").run()?;
-    let cargo = cargo::prepare(x, Rocksdb::Prebuilt)?.with("ETCD", &etcd);
-    cmd!(cargo, "cargo nextest run --workspace --test etcd files::").run()?;
+    let (module, etcdutl) = (x.at("tests/etcd"), binaries.join("etcdutl"));
+    cmd!(module, "go build -o {etcdutl} go.etcd.io/etcd/etcdutl/v3").run()?;
+    let cargo = cargo::prepare(x, Rocksdb::Prebuilt)?.with("ETCD", &etcd).with("ETCDUTL", &etcdutl);
+    cmd!(cargo, "cargo nextest run --workspace --test etcd files:: recovery::").run()?;
     let with_etcd = tests.with_path(etcd.with_file_name(""))?.with_path(x.debug())?;
     cmd!(with_etcd, "go test -count=1 -v ./swap").run()?;
     setup::install_helm(x)?;

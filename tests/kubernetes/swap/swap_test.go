@@ -1,5 +1,5 @@
-// Package swap replaces the etcd of a kubeadm cluster with d-engine. It needs etcd, kube-apiserver and d-engine on the
-// PATH, and only Go's standard library.
+// Package swap replaces the etcd of a kubeadm cluster with d-engine, and goes back. It needs etcd, etcdutl,
+// kube-apiserver and d-engine on the PATH, and only Go's standard library.
 package swap
 
 import (
@@ -18,10 +18,10 @@ import (
 
 // Three members of etcd run with the command lines of kubeadm's static pods. After a snapshot is restored and the binary
 // is changed, the same command lines run d-engine: a kube-apiserver finds all its objects, a watch resumes, and a fourth
-// member joins as it does under kubeadm.
+// member joins as it does under kubeadm. The same steps lead back to etcd, and with etcdutl to d-engine again.
 func TestEtcdOfKubeadmIsReplaced(t *testing.T) {
 	plane := newControlPlane(t)
-	etcd, dEngine := find(t, "etcd"), find(t, "d-engine")
+	etcd, etcdutl, dEngine := find(t, "etcd"), find(t, "etcdutl"), find(t, "d-engine")
 	plane.install(etcd)
 	plane.startMember(1)
 	plane.join(2)
@@ -31,61 +31,76 @@ func TestEtcdOfKubeadmIsReplaced(t *testing.T) {
 	for i := range 200 {
 		plane.create("/api/v1/namespaces/swap/configmaps", fmt.Sprint("map-", i), map[string]string{"n": fmt.Sprint(i)})
 	}
-	watchFrom := plane.create("/api/v1/namespaces/swap/secrets", "first", nil)
-	plane.create("/api/v1/namespaces/swap/secrets", "second", nil)
-	before := plane.objects()
-
-	plane.stop("kube-apiserver")
-	snapshot := plane.saveSnapshot()
-	for n := 1; n <= 3; n++ {
-		plane.stop(name(n))
-	}
-	plane.install(dEngine)
-	for n := 1; n <= 3; n++ {
-		data := plane.path(name(n))
-		check(t, os.Rename(data, data+".before"))
-		restore := exec.Command(dEngine, "snapshot", "restore", snapshot, "--data-dir", data, "--name", name(n),
-			"--initial-cluster", plane.initialCluster(3), "--initial-advertise-peer-urls", plane.url(n, 2380),
-			"--initial-cluster-token", "the first restore")
-		if output, err := restore.CombinedOutput(); err != nil {
-			t.Fatalf("%v: %s", err, output)
-		}
-		plane.startMember(n)
-	}
-	plane.awaitMembers(3)
-	// Without its watch cache, which begins at the current revision.
-	plane.startAPIServer("--watch-cache=false")
-
-	after := plane.objects()
-	for path, object := range before {
-		// The kube-apiserver updates some objects of its own when it starts.
-		isOurs := strings.Contains(path, "/swap/")
-		if found := after[path]; found.Metadata.UID != object.Metadata.UID || isOurs && fmt.Sprint(found) != fmt.Sprint(object) {
-			t.Errorf("%s was %+v, and is %+v", path, object, found)
-		}
-	}
-	t.Logf("compared %d objects", len(before))
-	if len(before) < 202 {
-		t.Fatal("the objects were not listed")
-	}
-
-	plane.create("/api/v1/namespaces/swap/secrets", "third", nil)
-	events, err := plane.request(plane.apiURL("/api/v1/namespaces/swap/secrets?watch&resourceVersion="+watchFrom), nil)
-	check(t, err)
-	defer events.Close()
-	decoder := json.NewDecoder(events)
-	for _, expected := range []string{"second", "third"} {
-		var event struct{ Object object }
-		if check(t, decoder.Decode(&event)); event.Object.Metadata.Name != expected {
-			t.Fatalf("the watch delivered %+v instead of %s", event, expected)
-		}
-	}
+	plane.swap("to-d-engine", dEngine, dEngine)
+	plane.swap("back-to-etcd", etcdutl, etcd)
+	plane.swap("with-etcdutl", etcdutl, dEngine)
 
 	plane.join(4)
 	plane.stop(name(1))
 	await(t, "a write without the first member", func() error {
 		return plane.call(plane.url(4, 2379)+"/v3/kv/put", map[string][]byte{"key": []byte("joined")}, nil)
 	})
+}
+
+// Saves a snapshot, restores it on three members with a tool, and starts them with another binary. The kube-apiserver
+// must then have the same objects, and resume a watch.
+func (p *controlPlane) swap(step, tool, binary string) {
+	const secrets = "/api/v1/namespaces/swap/secrets"
+	t := p.t
+	watchFrom := p.create(secrets, step+"-first", nil)
+	p.create(secrets, step+"-second", nil)
+	before := p.objects()
+
+	p.stop("kube-apiserver")
+	snapshot := p.saveSnapshot()
+	run(t, find(t, "etcdutl"), "snapshot", "status", snapshot)
+	for n := 1; n <= 3; n++ {
+		p.stop(name(n))
+	}
+	p.install(binary)
+	for n := 1; n <= 3; n++ {
+		data := p.path(name(n))
+		check(t, os.RemoveAll(data))
+		run(t, tool, "snapshot", "restore", snapshot, "--data-dir", data, "--name", name(n),
+			"--initial-cluster", p.initialCluster(3), "--initial-advertise-peer-urls", p.url(n, 2380),
+			"--initial-cluster-token", step)
+		p.startMember(n)
+	}
+	p.awaitMembers(3)
+	// Without its watch cache, which begins at the current revision.
+	p.startAPIServer("--watch-cache=false")
+
+	after := p.objects()
+	for path, object := range before {
+		// The kube-apiserver updates some objects of its own when it starts.
+		isOurs := strings.Contains(path, "/swap/")
+		if found := after[path]; found.Metadata.UID != object.Metadata.UID || isOurs && fmt.Sprint(found) != fmt.Sprint(object) {
+			t.Errorf("%s: %s was %+v, and is %+v", step, path, object, found)
+		}
+	}
+	t.Logf("%s: compared %d objects", step, len(before))
+	if len(before) < 202 {
+		t.Fatal("the objects were not listed")
+	}
+
+	p.create(secrets, step+"-third", nil)
+	events, err := p.request(p.apiURL(secrets+"?watch&resourceVersion="+watchFrom), nil)
+	check(t, err)
+	defer events.Close()
+	decoder := json.NewDecoder(events)
+	for _, expected := range []string{step + "-second", step + "-third"} {
+		var event struct{ Object object }
+		if check(t, decoder.Decode(&event)); event.Object.Metadata.Name != expected {
+			t.Fatalf("the watch delivered %+v instead of %s", event, expected)
+		}
+	}
+}
+
+func run(t *testing.T, binary string, arguments ...string) {
+	t.Helper()
+	if output, err := exec.Command(binary, arguments...).CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, output)
+	}
 }
 
 func name(n int) string { return fmt.Sprint("cp", n) }
