@@ -201,6 +201,11 @@ public class DEngineClient internal constructor(private val client: Client, priv
         return wait { options.lock(client, name, timeout) }.also { it.held.holder = holder }
     }
 
+    /** Returns a reentrant [java.util.concurrent.locks.Lock], without acquiring it. [withTimeout] does not apply to it. */
+    @JvmOverloads
+    public fun reentrantLock(name: String, options: LockOptions = LockOptions.builder().build()): DEngineLock =
+        DEngineLock(client, name, options)
+
     /** Acquires a lock if it is free, and otherwise fails with `LOCKED` and a message that names the holder. */
     @JvmOverloads
     public fun lockNow(name: String, options: LockOptions = LockOptions.builder().build()): HeldLock =

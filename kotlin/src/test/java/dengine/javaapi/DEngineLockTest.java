@@ -1,0 +1,90 @@
+package dengine.javaapi;
+
+import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
+import static org.junit.jupiter.api.Assertions.assertThrows;
+import static org.junit.jupiter.api.Assertions.assertTrue;
+
+import dengine.DEngineException;
+import dengine.ErrorKind;
+import dengine.Keys;
+import dengine.spring.DEngineLockRegistry;
+import dengine.testing.DEngineExtension;
+import java.time.Duration;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.FutureTask;
+import java.util.concurrent.TimeUnit;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
+import org.junit.jupiter.api.extension.ExtendWith;
+
+/** The contract of {@link java.util.concurrent.locks.Lock}. */
+@ExtendWith(DEngineExtension.class)
+@Timeout(value = 2, unit = TimeUnit.MINUTES, threadMode = Timeout.ThreadMode.SEPARATE_THREAD)
+class DEngineLockTest {
+    /** Longer than the test, so that a leaked lock does not expire in time. */
+    private static final LockOptions LONG = LockOptions.builder().ttl(Duration.ofHours(1)).build();
+
+    @Test
+    void onlyTheHoldingThreadReenters(DEngineClient client) throws Exception {
+        var registry = new DEngineLockRegistry(client, LONG);
+        var lock = registry.obtain("reentered");
+        assertTrue(lock.tryLock(1, TimeUnit.NANOSECONDS));
+        registry.obtain("reentered").lock();
+        lock.unlock();
+        var other = new FutureTask<>(() -> {
+            assertThrows(IllegalMonitorStateException.class, lock::unlock);
+            return lock.tryLock() || lock.tryLock(50, TimeUnit.MILLISECONDS);
+        });
+        new Thread(other).start();
+        assertFalse(other.get());
+        lock.unlock();
+        assertThrows(IllegalMonitorStateException.class, lock::unlock);
+        CompletableFuture.runAsync(lock::lock).get();
+    }
+
+    @Test
+    void interruptedThreadLocksAndUnlocks(DEngineClient client) {
+        var lock = client.reentrantLock("uninterruptible", LONG);
+        Thread.currentThread().interrupt();
+        lock.lock();
+        lock.unlock();
+        assertThrows(InterruptedException.class, lock::lockInterruptibly);
+        assertTrue(lock.tryLock());
+    }
+
+    @Test
+    void interruptedWaiterLeavesTheQueue(DEngineClient shared) throws Exception {
+        var client = shared.namespace("queue/");
+        var lock = client.reentrantLock("lock", LONG);
+        lock.lock();
+        var waiting = new FutureTask<>(() -> assertThrows(InterruptedException.class, () -> lock.tryLock(Long.MAX_VALUE, TimeUnit.DAYS)));
+        var waiter = new Thread(waiting);
+        waiter.start();
+        while (client.count(Keys.prefix("")) < 2 && !waiting.isDone()) {
+            Thread.yield();
+        }
+        waiter.interrupt();
+        waiting.get();
+        lock.unlock();
+        lock.lock();
+    }
+
+    @Test
+    void lossIsReportedAndTheLockStaysUsable(DEngineClient client) throws Exception {
+        var lock = client.reentrantLock("lost", LONG);
+        lock.lock();
+        client.revokeLease(lock.held().getLease());
+        lock.held().lost().get();
+        assertEquals(ErrorKind.LEASE_NOT_FOUND, assertThrows(DEngineException.class, lock::tryLock).getKind());
+        assertEquals(ErrorKind.LEASE_NOT_FOUND, assertThrows(DEngineException.class, lock::unlock).getKind());
+        assertTrue(lock.tryLock());
+    }
+
+    @Test
+    void unsupportedUsesAreRejected(DEngineClient client) {
+        assertThrows(UnsupportedOperationException.class, client.reentrantLock("lock")::newCondition);
+        assertThrows(IllegalArgumentException.class, () -> client.reentrantLock("lock", LockOptions.builder().permits(2).build()));
+        assertThrows(IllegalArgumentException.class, () -> new DEngineLockRegistry(client).obtain(new Object()));
+    }
+}
