@@ -127,6 +127,10 @@ bench-growth: setup-bench ## Benchmarks how CPU time and memory grow with the da
 bench-languages: setup-bench ## Benchmarks the clients of all languages against etcd's
 	@$(XTASK) bench languages $(ARGS)
 
+.PHONY: bench-limiters
+bench-limiters: setup-bench ## Benchmarks rate limiters on d-engine and on Redis; ARGS=10: the seconds of each measurement
+	@$(XTASK) bench limiters $(ARGS)
+
 bench-dns: setup-bench ## Benchmarks examples/dns-go against CoreDNS with its etcd plugin
 	@$(XTASK) bench dns
 

@@ -14,6 +14,7 @@
 //! `scripts/xtask` builds and starts this program. The `make` targets and the symbolic links such as `scripts/test`
 //! and `go/build` call that script.
 
+mod adapters;
 mod bench;
 mod build_directory;
 mod cargo;

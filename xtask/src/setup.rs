@@ -132,7 +132,7 @@ const WHEELS: &[(&str, &str, &str, &[Purpose])] = &[
 ];
 
 /// Debian starts these servers at once and at every boot, but the tests start their own.
-const SERVERS: [&str; 4] = ["etcd-server", "haproxy", "postgresql", "prometheus"];
+const SERVERS: [&str; 5] = ["etcd-server", "haproxy", "postgresql", "prometheus", "redis-server"];
 
 pub fn run(x: &Checkout, purpose: Purpose) -> Result<()> {
     let needed = PACKAGES.iter().filter(|(_, _, purposes)| purposes.contains(&purpose));
@@ -189,7 +189,7 @@ pub fn install_packages(x: &Checkout, packages: &[&str]) -> Result<()> {
     let exists = |unit: &str| cmd!(x, "systemctl cat {unit}").succeeds();
     let has_systemd = Path::new("/run/systemd/system").is_dir() && exists("sysinit.target");
     let servers = SERVERS.iter().filter(|server| has_systemd && packages.contains(server));
-    let services = servers.map(|server| format!("{}.service", server.trim_end_matches("-server")));
+    let services = servers.map(|server| format!("{}.service", server.replace("etcd-server", "etcd")));
     let new_services: Vec<String> = services.filter(|service| !exists(service)).collect();
 
     cmd!(x, "{as_root} apt-get update -qq").run()?;

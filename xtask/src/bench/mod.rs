@@ -2,6 +2,7 @@
 
 mod dns;
 mod languages;
+mod limiters;
 
 use std::path::PathBuf;
 
@@ -35,6 +36,12 @@ pub enum Task {
         #[arg(default_value_t = 3)]
         seconds: u32,
         languages: Vec<Language>,
+    },
+    /// Compares rate limiters on d-engine and on Redis
+    Limiters {
+        /// The duration of each measurement
+        #[arg(default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
+        seconds: u32,
     },
     /// Compares examples/dns-go with CoreDNS and its etcd plugin
     Dns {
@@ -71,6 +78,7 @@ impl Task {
             Self::Production(Forwarded { args }) => production(x, &args),
             Self::Growth(Forwarded { args }) => beside_etcd(x, "growth", &args),
             Self::Languages { seconds, languages } => languages::measure(x, seconds, languages),
+            Self::Limiters { seconds } => limiters::measure(x, seconds),
             Self::Dns { rounds, seconds } => dns::measure(x, rounds, seconds),
             Self::EtcdApi(Forwarded { args }) => {
                 build_server(x)?;

@@ -78,8 +78,8 @@ pub fn maven(x: &Checkout, args: &[&str]) -> Result<()> {
     Ok(cmd!(x, "mvn --batch-mode --quiet -Dstyle.color=never {args...}").run()?)
 }
 
-/// Runs Maven up to a phase, with the library of the stage `build`.
-fn maven_for_tests(x: &Checkout, phase: &str) -> Result<()> {
+/// Runs Maven with the library of the stage `build`.
+pub fn maven_for_tests(x: &Checkout, args: &[&str]) -> Result<()> {
     // Incremental compilation records absolute paths. In a copy of a checkout, it would compile the sources of both.
     let (marker, root) = (x.path(TESTED).join("checkout"), x.root.display().to_string());
     if !x.read_file(&marker).is_ok_and(|built_in| built_in == root) {
@@ -89,12 +89,13 @@ fn maven_for_tests(x: &Checkout, phase: &str) -> Result<()> {
     // Cargo writes the archive together with the shared library, and it has the same name on every system.
     let inputs = [&x.debug().join("libd_engine.a"), Path::new("bindings/licences")];
     let resources = super::cached(x, "kotlin-library", &inputs, |to| write_resources(x, &x.debug(), to))?;
-    maven(x, &["--activate-profiles=stage", &format!("-Dnative.directory={}", resources.display()), phase])
+    let library = format!("-Dnative.directory={}", resources.display());
+    maven(x, &[&["--activate-profiles=stage", library.as_str()][..], args].concat())
 }
 
 /// Compiles the client, its tests and the conformance driver.
 pub fn prepare_tests(x: &Checkout) -> Result<()> {
-    maven_for_tests(x, "process-test-classes")
+    maven_for_tests(x, &["process-test-classes"])
 }
 
 pub fn lint(x: &Checkout) -> Result<()> {
@@ -109,7 +110,7 @@ pub fn check_generated(x: &Checkout) -> Result<()> {
 /// The stage `kotlin`.
 pub fn test(x: &Checkout) -> Result<()> {
     let x = &super::for_tests(x);
-    maven_for_tests(x, "package")?;
+    maven_for_tests(x, &["package"])?;
     Language::Kotlin.check_program(x)
 }
 

@@ -13,7 +13,8 @@ use crate::platform;
 use crate::process::CmdExt as _;
 
 /// What Biome formats and lints, relative to `node/`.
-const SOURCES: [&str; 3] = [".", "../examples/service-discovery-typescript", "../bench/languages/calls.mjs"];
+const SOURCES: [&str; 4] =
+    [".", "../examples/service-discovery-typescript", "../bench/languages/calls.mjs", "../bench/limiters/worker.mjs"];
 
 /// The compiled tests, with a copy of the package of their own. `npm install CHECKOUT/node` builds into `node/`, and
 /// must not replace the files of a running test.

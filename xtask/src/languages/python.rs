@@ -48,13 +48,13 @@ fn install_module(x: &Checkout, built: &Path) -> Result<()> {
 }
 
 /// The programs of the environment that `setup` makes.
-fn tools(x: &Checkout) -> PathBuf {
+pub fn tools(x: &Checkout) -> PathBuf {
     x.tools().join("python/bin")
 }
 
 pub fn format(x: &Checkout) -> Result<()> {
     let (x, tools) = (x.at("python"), tools(x));
-    Ok(cmd!(x, "{tools}/ruff format --quiet .").run()?)
+    Ok(cmd!(x, "{tools}/ruff format --quiet . ../tests/adapters").run()?)
 }
 
 /// The stage `python`.
@@ -70,12 +70,13 @@ pub fn test(x: &Checkout) -> Result<()> {
 pub fn lint(x: &Checkout) -> Result<()> {
     prepare_tests(x)?;
     let (x, tools) = (x.at("python"), tools(x));
-    cmd!(x, "{tools}/ruff format --check .").run()?;
-    cmd!(x, "{tools}/ruff check .").run()?;
+    cmd!(x, "{tools}/ruff format --check . ../tests/adapters").run()?;
+    cmd!(x, "{tools}/ruff check . ../tests/adapters").run()?;
     cmd!(x, "{tools}/ruff check --config pyproject.toml ../examples ../bench ../scripts/docs").run()?;
     let users = [x.glob(&x.root, "examples/*-python/*.py")?, x.glob(&x.root, "bench/languages/*.py")?].concat();
     let users = &users;
     cmd!(x, "{tools}/mypy").run()?;
+    cmd!(x, "{tools}/mypy ../bench/limiters").run()?;
     cmd!(x, "{tools}/mypy ../scripts/docs").run()?;
     cmd!(x, "{tools}/mypy tests/test_types.py {users...}").run()?;
     cmd!(x, "{tools}/pyright --pythonpath {tools}/python d_engine tests/test_types.py {users...}").run()?;

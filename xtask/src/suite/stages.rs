@@ -6,7 +6,7 @@ use anyhow::Result;
 
 use crate::checkout::Checkout;
 use crate::languages::{self, c, go, kotlin, node, python, rust, swift};
-use crate::{compatibility, conformance, faults, fuzz, package, simulation, sources};
+use crate::{adapters, compatibility, conformance, faults, fuzz, package, simulation, sources};
 
 /// Which command runs a stage.
 #[derive(Clone, Copy, PartialEq)]
@@ -84,6 +84,7 @@ pub const STAGES: &[Stage] = &[
     // Takes the place of two clients.
     Stage { name: "faults", set: Test, start: After(&["c_client"]), run: faults::test },
     Stage { name: "integrations", set: TestAll, start: Alone, run: rust::test_integrations },
+    Stage { name: "adapters", set: TestAll, start: Alone, run: adapters::test },
     Stage { name: "dependencies", set: TestAll, start: Alone, run: sources::check_dependencies },
     Stage { name: "lint", set: TestAll, start: Alone, run: lint },
     Stage { name: "client_lint", set: TestAll, start: Alone, run: languages::lint },

@@ -1,0 +1,96 @@
+"""Starts the applications of the tests, which talk in lines on standard input and output."""
+
+import os
+import subprocess
+import sys
+import threading
+from collections.abc import Callable, Sequence
+from functools import cache
+from pathlib import Path
+from typing import Self
+
+from patience import wait_until
+
+from d_engine.testing import Server
+
+ROOT: Path = Path(__file__).parents[2]
+# The stages of the clients have compiled into these directories.
+NODE: Path = ROOT / "node/target"
+CLASSPATH: str = ":".join(f"{ROOT}/kotlin/target/stage/{part}" for part in ("test-classes", "classes", "dependency/*"))
+GO_MODULE: Path = ROOT / "go/denginecron"
+
+Command = Sequence[str | Path]
+
+
+def python(name: str, *arguments: str) -> Command:
+    return [sys.executable, Path(__file__).parent / "replicas" / name, *arguments]
+
+
+def java(main: str, classes: str = CLASSPATH) -> Command:
+    return ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", classes, main]
+
+
+def build_go(source: str | Path, binary: Path) -> Path:
+    subprocess.run(["go", "build", "-buildvcs=false", "-ldflags=-w", "-o", binary, source], cwd=GO_MODULE, check=True)
+    return binary
+
+
+def kill_leader(cluster: Server) -> None:
+    with cluster.client() as client:
+        client.put("leader", "found")
+        assert client.leader is not None
+        cluster.kill(client.leader.id - 1)
+
+
+@cache
+def _libfaketime() -> str:
+    return subprocess.check_output(["faketime", "-m", "-f", "+0", "printenv", "LD_PRELOAD"], text=True).strip()
+
+
+class Process:
+    """An application whose wall clock is `skew` seconds ahead. It is killed at the end of a `with` block."""
+
+    def __init__(
+        self, command: Command, cluster: Server, skew: int = 0, on_line: Callable[["Process", str], None] | None = None
+    ) -> None:
+        environment = os.environ | {"D_ENGINE_ENDPOINTS": ",".join(cluster.endpoints), "PYTHONUNBUFFERED": "1"}
+        if skew:
+            environment |= {"LD_PRELOAD": _libfaketime(), "FAKETIME": f"{skew:+}"}
+            environment |= {"FAKETIME_DONT_FAKE_MONOTONIC": "1", "FAKETIME_FORCE_MONOTONIC_FIX": "0"}
+        self.lines: list[str] = []
+        self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment)
+        self._reader = threading.Thread(target=self._read, args=[on_line])
+        self._reader.start()
+
+    def _read(self, on_line: Callable[["Process", str], None] | None) -> None:
+        for line in self._process.stdout or ():
+            self.lines.append(line.decode().strip())
+            if on_line:
+                on_line(self, self.lines[-1])
+
+    def printed(self, start: str) -> list[str]:
+        """The rest of each line that begins with `start`."""
+        return [line.removeprefix(start) for line in self.lines if line.startswith(start)]
+
+    def expect(self, start: str) -> str:
+        """Waits for a line that begins with `start`, and returns its rest."""
+        wait_until(lambda: bool(self.printed(start)) or not self._reader.is_alive())
+        assert self.printed(start), f"{self._process.args!r} has exited after {self.lines}"
+        return self.printed(start)[0]
+
+    def proceed(self) -> None:
+        """Sends an empty line."""
+        assert self._process.stdin is not None
+        os.write(self._process.stdin.fileno(), b"\n")
+
+    def kill(self) -> None:
+        """Sends SIGKILL."""
+        self._process.kill()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        with self._process:
+            self.kill()
+            self._reader.join()
