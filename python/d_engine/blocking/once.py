@@ -3,7 +3,7 @@
 
 from contextlib import suppress
 from types import TracebackType
-from typing import Literal, Self, cast
+from typing import Literal, NoReturn, Self, cast
 
 from d_engine import _native
 from d_engine.blocking.held import LockGuard
@@ -24,6 +24,11 @@ class JobRun(LockGuard):
 
     def __bool__(self) -> Literal[True]:
         return True
+
+    def __call__(self, function: object) -> NoReturn:
+        """Rejects the use as a decorator, which would record a success without running the function."""
+        self._abandon()
+        raise TypeError("a run is for one scheduled time, so it is no decorator: call `once` inside the function")
 
     @property
     def record(self) -> RunRecord:

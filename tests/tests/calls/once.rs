@@ -86,3 +86,18 @@ async fn jobs_with_similar_names_are_independent_and_foreign_keys_are_kept() {
     let listed = client.jobs("").await.unwrap();
     assert!(listed.values().eq(runs.iter().rev().map(|run| run.record())), "{listed:?}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_win_whose_lease_ends_before_the_response_is_claimed_again() {
+    let mut cluster = Cluster::start_with(Shape { nodes: 1, faulty: true, ..Shape::default() }).await;
+    cluster.node_mut(1).faults().arm("after-commit/Txn", 1, "delay 12000").await;
+    let operator = cluster.client(PATIENCE);
+    let mut holders = operator.watch_range(KeyRange::prefix("once/job@run/")).await.unwrap();
+    let claim = tokio::spawn(cluster.client(PATIENCE).once("job", hour(1)).ttl(Duration::from_secs(6)).claim());
+    holders.next().await.unwrap().unwrap();
+    let first = operator.range(KeyRange::prefix("once/job@run/")).all().await.unwrap().remove(0);
+    operator.revoke_lease(first.lease.unwrap()).await.unwrap();
+    let OnceResult::Won(run) = claim.await.unwrap().unwrap() else { panic!("the time was used up") };
+    assert!(run.token().revision > first.create_revision);
+    assert_eq!(run.record().attempt, 1);
+}
