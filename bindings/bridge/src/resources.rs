@@ -241,16 +241,14 @@ impl Handles {
                 Ok(leader) => Ok(ClientReply::Leader(leader.map_or_else(Leader::default, leads))),
                 Err(error) => Err(error.into()),
             },
-            ClientRequest::Release(Handle { handle }) => {
-                self.release(handle, None, timeout.unwrap_or(RELEASE), &cancel).await
-            }
+            ClientRequest::Release(Handle { handle }) => self.release(handle, None, timeout, &cancel).await,
             ClientRequest::Once(claim) => match once::request(client, &claim, timeout) {
                 Some(request) => self.once(request, cancel).await,
                 None => return not_applied(ErrorKind::InvalidArgument, "the name of the job is not valid UTF-8"),
             },
             ClientRequest::Finish(FinishRun { handle, failed, error }) => {
                 let result = if failed { Err(String::from_utf8_lossy(&error).into_owned()) } else { Ok(()) };
-                self.release(handle, Some(result), timeout.unwrap_or(RELEASE), &cancel).await
+                self.release(handle, Some(result), timeout, &cancel).await
             }
             ClientRequest::Proclaim(proclaim) => self.proclaim(&timed_client(), proclaim).await,
             ClientRequest::Forget(Handle { handle }) => {
@@ -529,17 +527,18 @@ impl Handles {
         &self,
         handle: u64,
         result: Option<Result<(), String>>,
-        budget: Duration,
+        timeout: Option<Duration>,
         cancel: &CancellationToken,
     ) -> Result<ClientReply, ResourceError> {
         // An unknown handle was released before.
         let Ok(Entry { resource, .. }) = self.find(handle) else { return Ok(ClientReply::Done(Done {})) };
         let mut release = Box::pin(async move {
-            let released = match (&resource, result) {
-                (Resource::Run(run), Some(result)) => {
+            let released = match (&resource, result, timeout) {
+                (Resource::Run(run), Some(result), None) => run.finish(result).await.map_err(ResourceError::Call),
+                (Resource::Run(run), Some(result), Some(budget)) => {
                     run.finish_within(result, budget).await.map_err(ResourceError::Call)
                 }
-                _ => release_resource(resource.clone(), budget).await,
+                _ => release_resource(resource.clone(), timeout.unwrap_or(RELEASE)).await,
             };
             if released.is_err() && resource.is_claimed() {
                 // Otherwise other claimants would wait until the host tries again.

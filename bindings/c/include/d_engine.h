@@ -733,7 +733,8 @@ int32_t d_engine_once(const d_engine_client *client,
                       d_engine_answer **answer);
 
 // Records the result of a run, and releases it as d_engine_lock_release does. error says why the run failed, and is null
-// if it succeeded. A run that is released or freed without this call is abandoned. answer may be null; otherwise free it.
+// if it succeeded. A run that is released or freed without this call is abandoned. A timeout of 0 means the client's
+// call timeout. answer may be null; otherwise free it.
 int32_t d_engine_once_finish(const d_engine_lock *run,
                              const char *error,
                              uint64_t timeout_ms,

@@ -82,7 +82,8 @@ pub unsafe extern "C" fn d_engine_once(
 }
 
 /// Records the result of a run, and releases it as d_engine_lock_release does. error says why the run failed, and is null
-/// if it succeeded. A run that is released or freed without this call is abandoned. answer may be null; otherwise free it.
+/// if it succeeded. A run that is released or freed without this call is abandoned. A timeout of 0 means the client's
+/// call timeout. answer may be null; otherwise free it.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_once_finish(
     run: *const d_engine_lock,

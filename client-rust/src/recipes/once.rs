@@ -340,7 +340,8 @@ impl JobRun {
         &self.record
     }
 
-    /// Records the result, and releases the run's lease. Only the first call records anything.
+    /// Records the result, and releases the run's lease. Only the first call records anything. It succeeds once the
+    /// result is recorded: a release that fails is retried when the run is dropped.
     ///
     /// After an error, or if the future is dropped, the run is no longer held, and may count as abandoned.
     ///
@@ -357,10 +358,14 @@ impl JobRun {
     pub async fn finish_within(&self, result: Result<(), String>, budget: Duration) -> Result<(), Error> {
         let (claim, begun) = (&self.guard.claim, Moment::now());
         let was_held = claim.hold().end(HoldState::Released);
-        let recorded = if was_held { self.write_result(result, budget).await } else { Ok(()) };
+        let recorded = if was_held { Some(self.write_result(result, budget).await) } else { None };
         let released = claim.release("run", Some(budget.saturating_sub(Moment::now().since(begun)))).await;
-        // The release knows the reason of a loss.
-        if self.hold_state().loss().is_some() { released } else { recorded.and(released) }
+        match recorded {
+            // The release knows the reason of a loss.
+            Some(Err(_)) if self.hold_state().loss().is_some() => released,
+            Some(recorded) => recorded,
+            None => released,
+        }
     }
 
     async fn write_result(&self, result: Result<(), String>, timeout: Duration) -> Result<(), Error> {

@@ -39,7 +39,7 @@ class JobRun(LockGuard):
         """Records that the run has succeeded, or failed with `error`, and releases it. Only the first call records.
 
         It raises `LeaseNotFound` if the run was lost. After any error, the run is no longer held, and may count as
-        abandoned. The default timeout is 5 seconds.
+        abandoned.
         """
         text = f"{type(error).__name__}: {error}" if isinstance(error, BaseException) else error
         failure = None if text is None else text.encode(errors="backslashreplace")

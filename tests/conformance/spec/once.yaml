@@ -34,7 +34,7 @@ scenarios:
 - name: an abandoned run is not repeated by default
   steps:
   - *first
-  - release: {handle: $first.handle}
+  - {release: {handle: $first.handle}, timeout_ms: 30000}
   - {once: *same, gives: {handle: 0, run: {skip_reason: taken, status: abandoned, ended_ms: 0}}}
   - {once: *next, gives: {run: {skip_reason: "", attempt: 1}}}
 
@@ -78,3 +78,10 @@ scenarios:
   - fault: {at: after-commit/Txn, does: "refuse Unavailable Unknown"}
   - *first
   - finish: {handle: $first.handle}
+
+- name: a recorded result counts even if its lease cannot be revoked
+  steps:
+  - *first
+  - fault: {at: before-propose/Revoke, does: "refuse InvalidArgument NotApplied"}
+  - finish: {handle: $first.handle, block: true}
+  - {once: *next, gives: {run: {skip_reason: ""}}}

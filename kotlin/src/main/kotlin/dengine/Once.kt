@@ -41,9 +41,9 @@ public class JobRun internal constructor(resource: Resource, opened: Opened, ove
     }
 
     /**
-     * Records that the run has succeeded, or failed with [error], and releases it. Only the first call records. [timeout] is 5
-     * seconds unless set. It fails with [ErrorKind.LEASE_NOT_FOUND] if the run was lost. After any error, the run is no longer
-     * held, and may count as abandoned.
+     * Records that the run has succeeded, or failed with [error], and releases it. Only the first call records. [timeout] is the
+     * client's call timeout unless set. It fails with [ErrorKind.LEASE_NOT_FOUND] if the run was lost. After any error, the run
+     * is no longer held, and may count as abandoned.
      */
     public suspend fun finish(error: String? = null, timeout: Duration? = null) {
         endWith { resource.ask(FINISH, timeout, {}) { finishRun(it, error != null, error.orEmpty().encodeToByteArray()) } }

@@ -45,8 +45,8 @@ public class HeldRun internal constructor(private val run: JobRun) : HeldLock(ru
 
     /**
      * Records that the run has succeeded, or failed with [error], and releases it. Only the first call records. The [timeout] is
-     * 5 seconds by default. It fails with `LEASE_NOT_FOUND` if the run was lost. After any error, the run is no longer held, and
-     * may count as abandoned.
+     * the client's call timeout by default. It fails with `LEASE_NOT_FOUND` if the run was lost. After any error, the run is no
+     * longer held, and may count as abandoned.
      */
     @JvmOverloads
     public fun finish(error: String? = null, timeout: Duration? = null): Unit = wait { run.finish(error, timeout.kotlin) }
