@@ -37,7 +37,7 @@ async fn an_exceeded_quota_shows_in_the_status_the_log_and_a_metric_until_there_
     assert_eq!(node.metric(METRIC).await, Some(1.0));
     let table = until_printed(&endpoints, "status", 0, "storage quota exceeded").await;
     let cells: Vec<_> = table.lines().nth(1).unwrap().split_whitespace().collect();
-    assert!(matches!(cells[..], [.., levels, "150%", "7"] if levels.starts_with("1/")), "{table}");
+    assert!(matches!(cells[..], [.., levels, "150%", "7"] if levels.starts_with("2/")), "{table}");
     let json: Value = serde_json::from_str(&until_printed(&endpoints, "status -o json", 0, "").await).unwrap();
     assert_eq!(json[0]["alarms"][0]["name"], "storage_quota");
     until_printed(&endpoints, "status --check", 5, &format!("alarm {}: storage quota", node.address)).await;

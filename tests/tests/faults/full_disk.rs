@@ -97,7 +97,10 @@ fn a_backup_without_disk_space_fails_and_the_node_keeps_running() {
         let disk = Disk::in_memory(&cluster.node(1).data(), 64);
         cluster.start_all().await;
         cluster.node(1).direct(wait::PATIENCE).put("key", "value").await.unwrap();
+        // A node that saw the space run low would flush, in a race with the last free bytes.
+        cluster.node_mut(1).process().pause();
         disk.fill();
+        cluster.node_mut(1).process().resume();
         let message = save(&cluster, cluster.directory()).unwrap_err();
         assert!(message.contains("take the backup from another member"), "{message}");
         disk.free();
