@@ -89,6 +89,10 @@ func restoreBackup(p *page) {
 	must(p.shell(upgrade + "--set backup.enabled=true"))(p.t)
 	p.run("Backups", "create job")
 	p.awaitJob("backup-now")
+	// Unlike a backup, etcd's format needs a temporary file.
+	must(p.client("snapshot", "save", filepath.Join(p.workDirectory, "etcd.db"), "--format", "etcd"))(p.t)
+	must(p.shell("kubectl exec --stdin d-engine-0 -- d-engine snapshot restore - --data-dir /var/lib/d-engine/other " +
+		"--node-id 1 --address d-engine-0.d-engine.default.svc:9081 <etcd.db"))(p.t)
 
 	p.run(section, "delete statefulset")
 	p.awaitNoBootstrap()
