@@ -27,7 +27,7 @@ func must[T any](value T, err error) T {
 
 // fire starts a replica a minute before noon, and advances its clock. It returns errRan, or the locker's error.
 func fire(t *testing.T, client *dengine.Client, schedule gocron.JobDefinition, by time.Duration, options ...gocron.JobOption) error {
-	clock := clockwork.NewFakeClockAt(noon.Add(-time.Minute))
+	clock := clockwork.NewFakeClockAt(noon.Add(-time.Minute + time.Millisecond))
 	locker := &denginecron.Locker{Client: client, Clock: clock}
 	scheduler := must(locker.NewScheduler(gocron.WithLocation(time.UTC)))
 	defer scheduler.Shutdown()

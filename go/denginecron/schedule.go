@@ -43,7 +43,8 @@ func sharedTime(job gocron.Job, now time.Time) (time.Time, error) {
 		return time.Time{}, fmt.Errorf("%w: use a DurationJob, or a CronJob without @every", ErrNoSharedTime)
 	}
 	due, err := lastDue(job, now.Add(earlyMax))
-	if err == nil && due.IsZero() {
+	// Schedules have whole seconds. A job that starts immediately lists the time at which this replica started.
+	if err == nil && (due.IsZero() || due.Nanosecond() != 0) {
 		err = fmt.Errorf("%w: the job is not due; call its function to run it outside its schedule", ErrNoSharedTime)
 	}
 	return due, err
