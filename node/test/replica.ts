@@ -25,8 +25,8 @@ async function limit(): Promise<void> {
 
 if (process.argv[2] === "cron") {
   setRunCoordinator(new OnceCoordinator(client));
-  const options = { name: "node-cron", distributed: true, distributedLease: 2000, missedExecutionTolerance: 5000 };
-  schedule("*/6 * * * * *", job, options);
+  const options = { name: "node-cron", distributed: true, distributedLease: 4000, missedExecutionTolerance: 5000 };
+  schedule("*/10 * * * * *", job, options);
   console.log(`ready ${Date.now() / 1000}`);
 } else {
   void limit();

@@ -9,7 +9,7 @@ from functools import cache
 from pathlib import Path
 from typing import Self
 
-from patience import wait_until
+from patience import PATIENCE, wait_until
 
 from d_engine.testing import Server
 
@@ -36,7 +36,7 @@ def build_go(source: str | Path, binary: Path) -> Path:
 
 
 def kill_leader(cluster: Server) -> None:
-    with cluster.client() as client:
+    with cluster.client(call_timeout=PATIENCE) as client:
         client.put("leader", "found")
         assert client.leader is not None
         cluster.kill(client.leader.id - 1)

@@ -10,10 +10,10 @@ from processes import NODE, Command, Process, build_go, java, kill_leader, pytho
 
 from d_engine.testing import Server
 
-PERIOD: int = 6
+PERIOD: int = 10
 """The seconds between scheduled times, in every replica. It leaves time for a killed winner's TTL to pass."""
 
-SKEWS: tuple[int, ...] = (1, 1, -3)
+SKEWS: tuple[int, ...] = (1, 1, -4)
 """Two replicas race. The third fires long after the winner has finished, so a plain lock would let it run again."""
 
 
@@ -21,6 +21,15 @@ SKEWS: tuple[int, ...] = (1, 1, -3)
 def stack() -> Iterator[ExitStack]:
     with ExitStack() as stack:
         yield stack
+
+
+@pytest.fixture
+def cluster(stack: ExitStack, monkeypatch: pytest.MonkeyPatch) -> Server:
+    # Longer timeouts keep a busy machine from causing further elections. A killed leader is still replaced at once.
+    monkeypatch.setenv("D_ENGINE__RAFT__READ_CONSISTENCY__LEASE_DURATION_MS", "1500")
+    cluster = stack.enter_context(Server(3))
+    stack.callback(lambda: print(*map(cluster.log, range(3)), sep="\n"))
+    return cluster
 
 
 @pytest.fixture(scope="module")
@@ -34,8 +43,8 @@ class Replicas:
     def __init__(self, command: Command, cluster: Server, stack: ExitStack) -> None:
         self.runs: list[int] = []
         self.winners_to_kill = 0
-        for skew in SKEWS:
-            replica = stack.enter_context(Process(command, cluster, skew, self._on_line))
+        started = [stack.enter_context(Process(command, cluster, skew, self._on_line)) for skew in SKEWS]
+        for replica, skew in zip(started, SKEWS, strict=True):
             assert float(replica.expect("ready ")) <= time.time() + skew, "the clock is not skewed"
 
     def _on_line(self, replica: Process, line: str) -> None:
@@ -48,9 +57,8 @@ class Replicas:
                 replica.proceed()
 
 
-def test_every_scheduled_time_runs_exactly_once(gocron: Command, stack: ExitStack) -> None:
+def test_every_scheduled_time_runs_exactly_once(gocron: Command, cluster: Server, stack: ExitStack) -> None:
     """The schedulers run side by side, because the test mostly waits."""
-    cluster = stack.enter_context(Server(3))
     commands: dict[str, Command] = {
         "ShedLock": java("dengine.shedlock.Replica"),
         "APScheduler": python("apscheduler_replica.py", "threads"),
@@ -66,11 +74,11 @@ def test_every_scheduled_time_runs_exactly_once(gocron: Command, stack: ExitStac
     def wait_for_runs(scheduled: int) -> None:
         wait_until(lambda: all(max(replicas.runs, default=0) >= scheduled for replicas in schedulers.values()))
 
-    # The leader dies just before the first replicas claim a time.
-    first = (int(time.time() + max(SKEWS)) // PERIOD + 1) * PERIOD
-    wait_until(lambda: time.time() + max(SKEWS) > first + PERIOD - 0.05)
+    # The leader dies while the first replicas claim a time.
+    first = (int(time.time() + max(SKEWS) + 1) // PERIOD + 1) * PERIOD
+    wait_until(lambda: time.time() + max(SKEWS) > first - 0.05)
     kill_leader(cluster)
-    wait_for_runs(first + 2 * PERIOD)
+    wait_for_runs(first + PERIOD)
     # After two kills, every replica has had to win.
     for replicas in schedulers.values():
         replicas.winners_to_kill = 2
@@ -113,9 +121,8 @@ def test_spring_leader_moves_when_its_process_dies(d_engine_server: Server, stac
     ],
     ids=["Flask-Limiter", "Flask-Limiter with a sliding window", "rate-limiter-flexible"],
 )
-def test_rate_limit_is_exact(command: Command, stack: ExitStack) -> None:
+def test_rate_limit_is_exact(command: Command, cluster: Server, stack: ExitStack) -> None:
     """For each line, a replica sends 50 concurrent requests against a limit of 275, and prints how many it allowed."""
-    cluster = stack.enter_context(Server(3))
     replicas = [stack.enter_context(Process(command, cluster)) for _ in range(3)]
     for replica in replicas:
         replica.proceed()

@@ -18,8 +18,8 @@ def job() -> None:
 
 
 async def with_asyncio() -> None:
-    scheduler = AsyncIOScheduler(executors={"default": AsyncOnceExecutor(aio.Client(), ttl=2)})
-    scheduler.add_job(asyncio.to_thread, "interval", [job], seconds=6, id="asyncio", misfire_grace_time=None)
+    scheduler = AsyncIOScheduler(executors={"default": AsyncOnceExecutor(aio.Client(call_timeout=60), ttl=4)})
+    scheduler.add_job(asyncio.to_thread, "interval", [job], seconds=10, id="asyncio", misfire_grace_time=None)
     scheduler.start()
     await asyncio.Event().wait()
 
@@ -28,6 +28,6 @@ print("ready", time.time())
 if sys.argv[1] == "asyncio":
     asyncio.run(with_asyncio())
 else:
-    scheduler = BlockingScheduler(executors={"default": OnceExecutor(d_engine.Client(), ttl=2)})
-    scheduler.add_job(job, "cron", second="*/6", id="threads", misfire_grace_time=None)
+    scheduler = BlockingScheduler(executors={"default": OnceExecutor(d_engine.Client(call_timeout=60), ttl=4)})
+    scheduler.add_job(job, "cron", second="*/10", id="threads", misfire_grace_time=None)
     scheduler.start()

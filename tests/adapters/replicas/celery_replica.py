@@ -17,5 +17,5 @@ time.sleep = threading.Event().wait
 signals.after_task_publish.connect(published)
 signals.beat_init.connect(lambda **_: print("ready", time.time()), weak=False)
 app = Celery("celery", broker="memory://")
-app.conf.update(beat_schedule={"report": {"task": "report", "schedule": 6}}, worker_redirect_stdouts=False)
+app.conf.update(beat_schedule={"report": {"task": "report", "schedule": 10}}, worker_redirect_stdouts=False)
 app.start(["--quiet", "beat", "--scheduler", "d_engine.celery:OnceScheduler"])

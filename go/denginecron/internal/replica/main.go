@@ -28,7 +28,7 @@ func must[T any](value T, err error) T {
 }
 
 func main() {
-	kind, client := os.Args[1], must(dengine.New(dengine.Config{}))
+	kind, client := os.Args[1], must(dengine.New(dengine.Config{CallTimeout: time.Minute}))
 	skew, _ := time.ParseDuration(os.Getenv("FAKETIME") + "s")
 	clock := skewedClock{clockwork.NewRealClock(), skew}
 	var scheduler gocron.Scheduler
@@ -37,11 +37,11 @@ func main() {
 		scheduler = must(gocron.NewScheduler(gocron.WithDistributedElector(elector)))
 		must(scheduler.NewJob(gocron.DurationJob(100*time.Millisecond), gocron.NewTask(func() { fmt.Println("leads") })))
 	} else {
-		options := []dengine.ClaimOption{dengine.WithHolderTTL(2 * time.Second)}
+		options := []dengine.ClaimOption{dengine.WithHolderTTL(4 * time.Second)}
 		locker := &denginecron.Locker{Client: client, Options: options, Clock: clock}
-		schedule := gocron.CronJob("*/6 * * * * *", true)
+		schedule := gocron.CronJob("*/10 * * * * *", true)
 		if kind == "duration" {
-			schedule = gocron.DurationJob(6 * time.Second)
+			schedule = gocron.DurationJob(10 * time.Second)
 		}
 		scheduler = must(locker.NewScheduler())
 		must(scheduler.NewJob(schedule, gocron.NewTask(func() {

@@ -2,6 +2,7 @@ package dengine.shedlock;
 
 import dengine.javaapi.DEngineClient;
 import java.io.IOException;
+import java.time.Duration;
 import java.time.Instant;
 import net.javacrumbs.shedlock.core.LockProvider;
 import net.javacrumbs.shedlock.spring.annotation.EnableSchedulerLock;
@@ -13,13 +14,13 @@ import org.springframework.scheduling.annotation.Scheduled;
 
 /** A replica of a Spring application with ShedLock, for tests/adapters. */
 @EnableScheduling
-@EnableSchedulerLock(defaultLockAtMostFor = "3s", defaultLockAtLeastFor = "3s")
+@EnableSchedulerLock(defaultLockAtMostFor = "4s", defaultLockAtLeastFor = "4s")
 public class Replica {
     private static volatile long firedAt;
 
     @Bean
     static LockProvider lockProvider() {
-        var provider = new DEngineLockProvider(DEngineClient.create());
+        var provider = new DEngineLockProvider(DEngineClient.create().withTimeout(Duration.ofMinutes(1)));
         return configuration -> {
             // A trigger can fire a moment early.
             firedAt = Instant.now().plusMillis(100).getEpochSecond();
@@ -27,10 +28,10 @@ public class Replica {
         };
     }
 
-    @Scheduled(cron = "*/6 * * * * *")
+    @Scheduled(cron = "*/10 * * * * *")
     @SchedulerLock(name = "report")
     public void report() throws IOException {
-        System.out.println("run " + firedAt / 6 * 6);
+        System.out.println("run " + firedAt / 10 * 10);
         System.in.read();
     }
 
