@@ -65,7 +65,7 @@ pub(super) fn note_start(root: &Path) {
 
 fn restored_by_etcdutl(config: &RaftNodeConfig) -> Result<Option<EtcdutlRestore>, NodeError> {
     let root = &config.cluster.db_root_dir;
-    let member = etcd_marker::etcd_data(root).filter(|member| member != root);
+    let member = etcd_marker::etcd_data(root).filter(|member| member != root && !etcd_marker::is_corrupt(root));
     let (Some(mode), Some(member)) = (&config.etcd.mode, member) else { return Ok(None) };
     // Earlier releases ran beside etcd's data, so the node's own may be newer.
     if has_node_data(root) && !root.join(ETCD_MODE_FILE).exists() {

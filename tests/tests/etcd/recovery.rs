@@ -130,6 +130,8 @@ async fn members_start_on_what_etcdutl_has_restored() {
             let read = || async { keys_at(&login(&client, "root", "of root").await.ok()?, 0).await.ok() };
             assert_eq!(wait::until("a read", PATIENCE, read).await, expected);
         }
+        // A marker that has lost its text is not taken for another restore.
+        fs::write(members.directory.path().join("m1.etcd/member/snap/db"), "").unwrap();
     }
 }
 
