@@ -101,3 +101,15 @@ async fn a_win_whose_lease_ends_before_the_response_is_claimed_again() {
     assert!(run.token().revision > first.create_revision);
     assert_eq!(run.record().attempt, 1);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_recorded_result_counts_even_if_the_release_fails() {
+    let mut cluster = Cluster::start_with(Shape { nodes: 1, faulty: true, ..Shape::default() }).await;
+    let client = cluster.client(PATIENCE);
+    let run = win(client.once("job", hour(1))).await;
+    // A release first reads the holder's key.
+    cluster.node_mut(1).faults().arm("received/Get", 100_000, "refuse Unavailable NotApplied").await;
+    run.finish_within(Ok(()), Duration::from_secs(10)).await.unwrap();
+    assert_eq!(client.range(KeyRange::key(run.key())).all().await.unwrap().len(), 1);
+    drop(win(client.once("job", hour(2))).await);
+}
