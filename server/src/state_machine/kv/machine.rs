@@ -370,9 +370,13 @@ impl StateMachine for KvStateMachine {
             self.due.send_replace(due);
         }
         self.expired.fetch_add(expired as u64, Ordering::Relaxed);
-        let puts = changes.iter().filter(|change| change.after().is_some()).count();
-        self.puts.fetch_add(puts as u64, Ordering::Relaxed);
-        self.deletes.fetch_add((changes.len() - puts) as u64, Ordering::Relaxed);
+        // The deletion that uses up revision 1 for etcd's clients removes no key.
+        let (puts, deletes) = changes.iter().fold((0, 0), |(puts, deletes), change| match change.after() {
+            Some(_) => (puts + 1, deletes),
+            None => (puts, deletes + u64::from(change.before.is_some())),
+        });
+        self.puts.fetch_add(puts, Ordering::Relaxed);
+        self.deletes.fetch_add(deletes, Ordering::Relaxed);
         self.submit_to_history(Submission { changes, records, state })?;
         // After a crash, only a leader can tell this node that its last entries were committed. Until then it serves
         // eventual reads by the permissions on its disk, so those must not be left to gather in memory.

@@ -72,7 +72,11 @@ impl Members {
     /// Whether a request gets any response. The security level lets curl present a weak key.
     fn connects(&self, port: u16, options: &str) -> bool {
         let url = format!("https://{}:{port}/livez", self.host);
-        self.run("curl", &format!("-s --noproxy * -m 60 --ciphers DEFAULT@SECLEVEL=0 {options} {url}")).0
+        self.write(
+            "weak.cnf",
+            "openssl_conf=a\n[a]\nssl_conf=b\n[b]\nsystem_default=c\n[c]\nCipherString=DEFAULT@SECLEVEL=0\n",
+        );
+        self.run("env", &format!("OPENSSL_CONF=weak.cnf curl -s --noproxy * -m 60 {options} {url}")).0
     }
 
     fn connects_as(&self, port: u16, name: &str) -> bool {
