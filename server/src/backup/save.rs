@@ -3,15 +3,17 @@
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Weak;
 
 use d_engine_common::text;
 use d_engine_proto::{NodeId, v1};
+use parking_lot::RwLock;
 
 use super::{BackupError, archive, io_error};
 use crate::VERSION;
 use crate::refusal::inode_shortage;
 use crate::state_machine::StoreTime;
-use crate::state_machine::kv::KvStateMachine;
+use crate::state_machine::kv::{KvStateMachine, Store};
 use crate::storage::disk_space;
 use crate::storage::space::{HistoryUsage, Space};
 use crate::storage::versions::{OrderedCheckpoint, verify_copy};
@@ -46,6 +48,8 @@ pub struct Backup {
     directory: PathBuf,
     /// The directory of the original.
     source: PathBuf,
+    /// The original in memory, which goes on changing.
+    store: Weak<RwLock<Store>>,
     manifest: v1::ArchiveManifest,
 }
 
@@ -61,7 +65,7 @@ impl Backup {
         let history = kv.history();
         check_space(history.path(), history.usage())?;
         let (directory, source) = (into.to_owned(), history.path().to_owned());
-        let mut backup = Self { directory, source, manifest: v1::ArchiveManifest::default() };
+        let mut backup = Self { directory, source, store: kv.shared_store(), manifest: v1::ArchiveManifest::default() };
         let state = history.checkpoint(into)?;
         let files = files(into).map_err(io_error("list", into))?;
         backup.manifest = v1::ArchiveManifest {
@@ -89,7 +93,9 @@ impl Backup {
 
     /// Opens the copy, to write it in another format. Blocks.
     pub(crate) fn open_ordered(&self) -> Result<OrderedCheckpoint, BackupError> {
-        Ok(OrderedCheckpoint::open(&self.directory, &self.source)?)
+        let store = Weak::clone(&self.store);
+        Ok(OrderedCheckpoint::open(&self.directory, &self.source)?
+            .with_memory(move |key| store.upgrade()?.read().version(key).cloned()))
     }
 
     /// d-engine's own [`Format`].

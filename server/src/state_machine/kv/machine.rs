@@ -12,8 +12,8 @@
 use std::fmt;
 use std::mem;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -153,6 +153,11 @@ impl KvStateMachine {
     /// must not call this again.
     pub(crate) fn with_store<T>(&self, read: impl FnOnce(&Store) -> T) -> T {
         read(&self.current.read())
+    }
+
+    /// For a reader that may outlive this, under the rules of [`with_store`](Self::with_store).
+    pub(crate) fn shared_store(&self) -> Weak<RwLock<Store>> {
+        Arc::downgrade(&self.current)
     }
 
     /// Changes the store without a log entry. Nobody must read or watch it yet.

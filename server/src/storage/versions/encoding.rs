@@ -164,13 +164,27 @@ pub(super) fn decode_version(version_key: &[u8], mut record: &[u8]) -> Result<Op
         KIND_PUT => {}
         unknown => return Err(Malformed::Kind(unknown)),
     }
-    let (escaped, mod_revision) = split_version_key(version_key)?;
+    let (key, mod_revision) = decode_version_key(version_key)?;
     let create_revision = Revision(record.try_get_u64()?);
     let version = record.try_get_u64()?;
     let lease = LeaseId(record.try_get_u64()?);
+    Ok(Some(KeyVersion::new(&key, record, VersionNumbers { create_revision, mod_revision, version, lease })))
+}
+
+/// The put or the deletion that a record holds, without what it replaced.
+pub(super) fn decode_change(version_key: &[u8], record: &[u8]) -> Result<Change, Malformed> {
+    match decode_version(version_key, record)? {
+        Some(version) => Ok(Change::put(version, None)),
+        None => decode_version_key(version_key).map(|(key, revision)| Change::deletion(&key, revision, None)),
+    }
+}
+
+/// The user's key and the revision in a version's key.
+pub(super) fn decode_version_key(version_key: &[u8]) -> Result<(Vec<u8>, Revision), Malformed> {
+    let (escaped, revision) = split_version_key(version_key)?;
     let mut key = Vec::with_capacity(escaped.len());
     unescape_key(&mut key, escaped)?;
-    Ok(Some(KeyVersion::new(&key, record, VersionNumbers { create_revision, mod_revision, version, lease })))
+    Ok((key, revision))
 }
 
 /// The most changes that share a record of the index.

@@ -37,8 +37,8 @@ impl ChangesQuery<'_> {
                 return Ok(None);
             };
             scan_bytes_left = left;
-            let mut change =
-                decode(version_key, record).map_err(|malformed| database.corrupt_version(version_key, &malformed))?;
+            let mut change = encoding::decode_change(version_key, record)
+                .map_err(|malformed| database.corrupt_version(version_key, &malformed))?;
             change.before = previous.filter(|previous| self.before && previous.key() == change.key());
             previous = change.after().cloned();
             if (first..=covered).contains(&change.revision()) {
@@ -58,15 +58,6 @@ impl ChangesQuery<'_> {
         iterator.status().map_err(|error| read_failed(database, &error))?;
         Ok(Some((found.into_values().flatten().collect(), covered)))
     }
-}
-
-fn decode(version_key: &[u8], record: &[u8]) -> Result<Change, encoding::Malformed> {
-    if let Some(version) = encoding::decode_version(version_key, record)? {
-        return Ok(Change::put(version, None));
-    }
-    let ((escaped, revision), mut key) = (encoding::split_version_key(version_key)?, Vec::new());
-    encoding::unescape_key(&mut key, escaped)?;
-    Ok(Change::deletion(&key, revision, None))
 }
 
 fn bytes_of(change: &Change) -> usize {

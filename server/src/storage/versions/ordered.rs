@@ -12,9 +12,9 @@ use bytes::{Buf, Bytes};
 use d_engine_proto::Revision;
 use rocksdb::{DB, DBCompressionType, ReadOptions, WriteOptions};
 
-use super::database::{open_error, read_state};
+use super::database::{open_error, read_state, table_options};
 use super::encoding::{self, Malformed, RECORD_INTERVALS};
-use super::{Change, KeyVersion, RecordKey, StoreState};
+use super::{KeyVersion, RecordKey, StoreState};
 use crate::storage::{StorageError, directory, rocksdb_options};
 
 const ORDER_DIRECTORY: &str = "order";
@@ -29,7 +29,11 @@ pub(crate) struct OrderedCheckpoint {
     /// What errors call it.
     source: PathBuf,
     state: StoreState,
+    in_memory: InMemory,
 }
+
+/// Finds some version of a key without the disk.
+type InMemory = Box<dyn Fn(&[u8]) -> Option<KeyVersion>>;
 
 /// A version whose value has not been read.
 pub(crate) struct Listed<'a> {
@@ -44,7 +48,9 @@ impl OrderedCheckpoint {
     /// Opens `copy`, a checkpoint of the store in `source`.
     pub(crate) fn open(copy: &Path, source: &Path) -> Result<Self, StorageError> {
         let (mut options, path) = (rocksdb_options::defaults(), copy.join(ORDER_DIRECTORY));
-        let copy = DB::open_for_read_only(&options, copy, false).map_err(|error| open_error(source, &error))?;
+        let mut reading = rocksdb_options::defaults();
+        reading.set_block_based_table_factory(&table_options());
+        let copy = DB::open_for_read_only(&reading, copy, false).map_err(|error| open_error(source, &error))?;
         let state = read_state(&copy, source)?;
         options.create_if_missing(true);
         options.set_compression_type(DBCompressionType::None);
@@ -53,7 +59,12 @@ impl OrderedCheckpoint {
         let order =
             rocksdb_options::fail_when_disk_is_full(&mut options, &path).and_then(|()| DB::open(&options, &path));
         let order = order.map_err(|error| directory::refused("create", &path, &error))?;
-        Ok(Self { copy, order, source: source.to_owned(), state })
+        Ok(Self { copy, order, source: source.to_owned(), state, in_memory: Box::new(|_| None) })
+    }
+
+    /// Lets [`read`](Self::read) try the memory of a running node first: on disk, each version costs a random read.
+    pub(crate) fn with_memory(self, find: impl Fn(&[u8]) -> Option<KeyVersion> + 'static) -> Self {
+        Self { in_memory: Box::new(find), ..self }
     }
 
     pub(crate) fn state(&self) -> &StoreState {
@@ -110,6 +121,11 @@ impl OrderedCheckpoint {
     }
 
     pub(crate) fn read(&self, listed: &Listed<'_>) -> Result<KeyVersion, StorageError> {
+        let (key, revision) = encoding::decode_version_key(listed.version_key)
+            .map_err(|error| self.corrupt(listed.version_key, &error))?;
+        if let Some(version) = (self.in_memory)(&key).filter(|version| version.mod_revision == revision) {
+            return Ok(version);
+        }
         let record = self.copy.get_pinned(listed.version_key).map_err(|error| open_error(&self.source, &error))?;
         self.decode(listed.version_key, record.as_deref().unwrap_or_default())
     }
@@ -159,13 +175,8 @@ impl OrderedCheckpoint {
     }
 
     fn decode(&self, version_key: &[u8], record: &[u8]) -> Result<KeyVersion, StorageError> {
-        let deletion = || -> Result<KeyVersion, Malformed> {
-            let ((escaped, revision), mut key) = (encoding::split_version_key(version_key)?, Vec::new());
-            encoding::unescape_key(&mut key, escaped)?;
-            Ok(Change::deletion(&key, revision, None).left().clone())
-        };
-        let version = encoding::decode_version(version_key, record).and_then(|put| put.map_or_else(deletion, Ok));
-        version.map_err(|error| self.corrupt(version_key, &error))
+        let change = encoding::decode_change(version_key, record).map_err(|error| self.corrupt(version_key, &error))?;
+        Ok(change.left().clone())
     }
 
     fn corrupt(&self, key: &[u8], malformed: &Malformed) -> StorageError {
