@@ -73,6 +73,7 @@ async fn maintenance_and_election_responses_are_those_of_etcd() {
     let call = async |path: &str| post(address, &format!("/v3/{path}"), "", &json!({})).await.1;
     let (keys, whole) = (call("maintenance/hashkv").await, call("maintenance/hash").await);
     assert_eq!((&keys["compact_revision"], &keys["hash"]), (&json!("-1"), &whole["hash"]));
+    assert!(whole["hash"].is_u64(), "{whole}");
     assert_eq!(call("maintenance/defragment").await, json!({}));
     assert_eq!(call("maintenance/downgrade").await["message"], "etcdserver: invalid downgrade target version");
     for path in ["election/proclaim", "election/resign"] {
