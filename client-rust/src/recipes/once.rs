@@ -201,13 +201,16 @@ impl Once {
     async fn next_step(&self, progress: &mut Progress) -> Result<Step, Error> {
         let range = self.client.range(self.keys.range()).min_revision(progress.seen);
         // A stale read could show a run that has ended, and this time would be skipped for nothing.
-        let (kvs, epoch, revision) = match read_all(range.clone().consistency(Consistency::Linearizable)).await {
+        let read = match read_all(range.clone().consistency(Consistency::Linearizable)).await {
             // The servers may enforce another consistency.
             Err(error) if error.kind() == ErrorKind::FailedPrecondition && !error.is_permission_denied() => {
-                read_all(range).await?
+                read_all(range).await
             }
-            read => read?,
+            read => read,
         };
+        let (kvs, epoch, revision) = read.map_err(|error| {
+            error.for_operation(OPERATION, &format!("could not read job \"{}\"", shown(self.name.as_bytes())))
+        })?;
         progress.seen = revision;
         let Some(stored) = kvs.first().filter(|kv| kv.key == self.keys.record) else {
             return Ok(Step::Start { replaces: Revision(0), epoch, attempt: 1 });
