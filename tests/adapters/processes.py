@@ -44,7 +44,10 @@ def kill_leader(cluster: Server) -> None:
 
 @cache
 def _libfaketime() -> str:
-    return subprocess.check_output(["faketime", "-m", "-f", "+0", "printenv", "LD_PRELOAD"], text=True).strip()
+    # The command `faketime` fails if a killed process with the same ID has left its shared memory behind.
+    found = [path for lib in ("lib*", "lib/*") for path in Path("/usr").glob(f"{lib}/faketime/libfaketimeMT.so.1")]
+    assert found, "faketime is not installed: run `make setup`"
+    return str(found[0])
 
 
 class Process:
@@ -57,6 +60,7 @@ class Process:
         if skew:
             environment |= {"LD_PRELOAD": _libfaketime(), "FAKETIME": f"{skew:+}"}
             environment |= {"FAKETIME_DONT_FAKE_MONOTONIC": "1", "FAKETIME_FORCE_MONOTONIC_FIX": "0"}
+        self._is_skewed = skew != 0
         self.lines: list[str] = []
         self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment)
         self._reader = threading.Thread(target=self._read, args=[on_line])
@@ -94,3 +98,6 @@ class Process:
         with self._process:
             self.kill()
             self._reader.join()
+            if self._is_skewed:
+                for name in ("faketime_shm", "sem.faketime_sem"):
+                    Path(f"/dev/shm/{name}_{self._process.pid}").unlink(missing_ok=True)
