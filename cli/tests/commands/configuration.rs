@@ -133,7 +133,9 @@ fn etcds_data_directory_is_rejected_unless_the_node_has_data_there() {
     let root = TempDir::new().unwrap();
     first_lines(root.path(), |server| server.args(["--data-dir", "shared"]));
     for directory in ["etcd", "shared"] {
-        make_file(&root.path().join(directory).join("member/snap/db"));
+        let database = root.path().join(directory).join("member/snap/db");
+        make_file(&database);
+        std::fs::write(database, "etcd's data").unwrap();
     }
     for directory in ["etcd", "etcd/member"] {
         let (_, message) =
