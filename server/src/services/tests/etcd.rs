@@ -59,7 +59,7 @@ async fn a_full_node_says_that_it_lives() {
 #[tokio::test(flavor = "multi_thread")]
 async fn unknown_paths_are_not_found_and_unknown_methods_are_unimplemented() {
     let node = Node::start().await;
-    assert_eq!(http_code(&node, "/debug/vars").await, 404);
+    assert_eq!(http_code(&node, "/debug/pprof").await, 404);
     assert_eq!(raw_call(&node, "/package.Service/Method", b"").await.code(), Code::Unimplemented);
 }
 

@@ -145,6 +145,7 @@ async fn callers_missing_from_the_access_file_find_the_members_and_nothing_else(
             // An empty request may be malformed, which is told first.
             let is_refused = message.contains("tls.access_file")
                 || message == FORBIDDEN
+                || message.ends_with("field must be provided")
                 || matches!(refusal.code(), Code::InvalidArgument | Code::NotFound);
             assert_eq!(is_refused, !OPEN.contains(&method.as_str()), "{shown:?} calls {method}: {message}");
         }
