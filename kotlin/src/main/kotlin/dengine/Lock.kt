@@ -52,7 +52,7 @@ public data class FencingToken(
 }
 
 /** A lock, or a permit of a semaphore, held by this process. */
-public open class Lock internal constructor(
+public class Lock internal constructor(
     resource: Resource,
     /** The fencing token, which is greater than that of every earlier holder. */
     public val token: FencingToken,

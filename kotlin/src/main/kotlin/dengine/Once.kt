@@ -27,8 +27,17 @@ public data class Skipped internal constructor(
 
 /** A run that this process has won. It is held like a lock until it finishes. Releasing or closing it first abandons it. */
 public class JobRun internal constructor(resource: Resource, opened: Opened, override val record: RunRecord) :
-    Lock(resource, opened.token, opened.lease, opened.stillHeld),
+    Held(resource),
     OnceResult {
+    /** The fencing token, which is greater than that of every earlier run of the job. */
+    public val token: FencingToken = opened.token
+
+    /** The lease behind the run. Keys attached to it are deleted when the run ends. */
+    public val lease: Long = opened.lease
+
+    /** The condition that the run is still held, for a transaction of a client with the same namespace. */
+    public val stillHeld: Condition = opened.stillHeld
+
     /**
      * Runs [work], and finishes the run with its result. If the run is lost meanwhile, the work is cancelled, and this fails with
      * [ErrorKind.LEASE_NOT_FOUND]. It also fails if a success could not be recorded. Cancelling the coroutine abandons the run.
@@ -47,6 +56,11 @@ public class JobRun internal constructor(resource: Resource, opened: Opened, ove
      */
     public suspend fun finish(error: String? = null, timeout: Duration? = null) {
         endWith { resource.ask(FINISH, timeout, {}) { finishRun(it, error != null, error.orEmpty().encodeToByteArray()) } }
+    }
+
+    /** Abandons the run unless it has finished, and releases it as [Lock.release] does. */
+    public suspend fun release(timeout: Duration? = null) {
+        giveUp(timeout)
     }
 
     internal fun checkBeforeWork() {

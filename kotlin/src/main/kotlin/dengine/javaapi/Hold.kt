@@ -55,7 +55,7 @@ public sealed class Hold(@get:JvmSynthetic internal val held: Held) : AutoClosea
 }
 
 /** A lock, or a permit of a semaphore. */
-public open class HeldLock internal constructor(private val lock: Lock) : Hold(lock) {
+public class HeldLock internal constructor(private val lock: Lock) : Hold(lock) {
     /** The fencing token, which is greater than that of every earlier holder. */
     public val token: FencingToken get() = lock.token
 

@@ -1,6 +1,8 @@
 package dengine.javaapi
 
 import dengine.Client
+import dengine.Condition
+import dengine.FencingToken
 import dengine.JobRun
 import dengine.OnceResult
 import dengine.RunRecord
@@ -25,7 +27,16 @@ public class RunClaim internal constructor(result: OnceResult) {
 }
 
 /** A run that this process has won. It is held like a lock until it finishes. Releasing or closing it first abandons it. */
-public class HeldRun internal constructor(private val run: JobRun) : HeldLock(run) {
+public class HeldRun internal constructor(private val run: JobRun) : Hold(run) {
+    /** The fencing token, which is greater than that of every earlier run of the job. */
+    public val token: FencingToken get() = run.token
+
+    /** The ID of the lease behind the run. Keys attached to it are deleted when the run ends. */
+    public val lease: Long get() = run.lease
+
+    /** The condition that the run is still held, for a transaction of a client with the same namespace. */
+    public fun stillHeld(): Condition = run.stillHeld
+
     /**
      * Runs [work] on this thread, and finishes the run with its result. It fails with `LEASE_NOT_FOUND` if the run was lost, and
      * also if a success could not be recorded.
