@@ -41,8 +41,10 @@ impl Replicas {
     #[must_use]
     pub fn start(endpoints: &Endpoints, name: &str, takeover: bool, end: Instant, rng: &mut Rng) -> Self {
         let (start, mut tasks) = (Instant::now(), JoinSet::new());
+        // Claims share no state within a client, and each further client would poll the nodes during elections.
+        let client = endpoints.client(TIMEOUT);
         for _ in 0..REPLICAS {
-            tasks.spawn(replica(endpoints.client(TIMEOUT), name.to_owned(), takeover, start, end, rng.fork()));
+            tasks.spawn(replica(client.clone(), name.to_owned(), takeover, start, end, rng.fork()));
         }
         Self { tasks, takeover }
     }
