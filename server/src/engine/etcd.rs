@@ -167,7 +167,7 @@ impl Engine {
 
     /// Checks the permissions for a plan without applying it. A denial is written to the audit log.
     pub(crate) async fn permit_plan(&self, plan: &v1::Plan, deadline: Deadline) -> Result<(), EngineError> {
-        let permit = || self.inner.kv.with_store(|store| self.permit_touches(store, plan)).map(drop);
+        let permit = || self.inner.kv.with_store(|store| self.permit_accesses(store, plan)).map(drop);
         let permitted = self.permit_current(deadline, permit).await;
         permitted.inspect_err(|error| self.write_check("Kv/Txn", Some(plan), Err(error)))
     }

@@ -9,7 +9,7 @@
 //!           └─ Other ──── a method of the engine ─────┘
 //! ```
 //!
-//! A new operation gets a line in [`operations`] below, and says in [`Touches`] which keys it reads and writes.
+//! A new operation gets a line in [`operations`] below, and says in [`AccessesKeys`] which keys it reads and writes.
 
 use std::future::ready;
 
@@ -24,7 +24,7 @@ use prost::{DecodeError, Message};
 
 use super::write::{OnFollower, revision_of};
 use super::{Deadline, Engine, EngineError, check_size};
-use crate::state_machine::kv::{self, KvError, PastStore, ReadError, ReadPoint, Store, Touches};
+use crate::state_machine::kv::{self, AccessesKeys, KvError, PastStore, ReadError, ReadPoint, Store};
 
 /// What an operation is to the engine.
 pub(super) enum Work {
@@ -138,7 +138,7 @@ macro_rules! operations {
             }
 
             /// What the read does with keys.
-            pub(super) fn keys(&self) -> &dyn Touches {
+            pub(super) fn keys(&self) -> &dyn AccessesKeys {
                 match self { $(Self::$query(request) => request,)+ }
             }
 
@@ -187,7 +187,7 @@ macro_rules! operations {
         }
 
         /// What a request does with keys. `None`: it is about something else.
-        pub(super) fn keys_of(request: &Request) -> Option<&dyn Touches> {
+        pub(super) fn keys_of(request: &Request) -> Option<&dyn AccessesKeys> {
             match request {
                 $(Request::$command(request) => Some(request),)+
                 $(Request::$query(request) => Some(request),)+
@@ -363,11 +363,11 @@ impl Engine {
         let options = query.options();
         match self.read_point(self.policy(options.consistency())?, options, deadline).await?.0 {
             ReadPoint::Current(store) => {
-                self.permit_touches(&store, query.keys())?;
+                self.permit_accesses(&store, query.keys())?;
                 Ok(with_header(query.answer(&store)?, self.header(store.revision())))
             }
             ReadPoint::Past(revision) => {
-                self.inner.kv.with_store(|store| self.permit_touches(store, query.keys()))?;
+                self.inner.kv.with_store(|store| self.permit_accesses(store, query.keys()))?;
                 let header = self.header(options.revision.into());
                 let is_one_key = matches!(query, Query::Get(_));
                 let read = move |store: &PastStore| query.answer_past(store);

@@ -25,7 +25,7 @@ use crate::engine::operation::{keys_of, method_of, method_of_command};
 use crate::engine::{Engine, EngineError};
 use crate::limits::{AUDIT_KEY_BYTES_MAX, AUDIT_KEYS_MAX, AUDIT_LINES_WAITING_MAX};
 use crate::metrics::Metrics;
-use crate::state_machine::kv::{Denied, Keys, KvError, Touch, Touches, keys_of_command};
+use crate::state_machine::kv::{AccessesKeys, Denied, KeyAccess, Keys, KvError, keys_of_command};
 use writer::{Losses, Writer};
 
 const LOGIN: &str = "Access/Login";
@@ -122,7 +122,7 @@ impl Engine {
     /// The same for a call that changes nothing in the store.
     // Inlined, so that a read costs nothing more without such a log.
     #[inline(always)]
-    pub(in crate::engine) fn audited(&self, call: &'static str, keys: Option<&dyn Touches>) -> Option<Box<Event>> {
+    pub(in crate::engine) fn audited(&self, call: &'static str, keys: Option<&dyn AccessesKeys>) -> Option<Box<Event>> {
         let audit = self.inner.audit.get()?;
         Some(Box::new(self.event(audit, call, keys, AuditScope::All)))
     }
@@ -148,7 +148,7 @@ impl Engine {
     pub(crate) fn write_check(
         &self,
         call: &'static str,
-        keys: Option<&dyn Touches>,
+        keys: Option<&dyn AccessesKeys>,
         checked: Result<(), &EngineError>,
     ) {
         self.write_event(self.audited(call, keys), checked.map(|()| self.revision()));
@@ -165,7 +165,7 @@ impl Engine {
         if result.as_ref().is_err_and(is_denial) { self.audit(call, result) } else { result }
     }
 
-    fn event(&self, audit: &Audit, call: &'static str, touched: Option<&dyn Touches>, scope: AuditScope) -> Event {
+    fn event(&self, audit: &Audit, call: &'static str, touched: Option<&dyn AccessesKeys>, scope: AuditScope) -> Event {
         let (user, by) = match &self.caller {
             Some(caller) => self.inner.kv.with_store(|store| caller.name(store.access())),
             None => (None, "program"),
@@ -173,10 +173,10 @@ impl Engine {
         let address = self.caller.as_ref().and_then(|caller| caller.address());
         let mut keys = Vec::new();
         if let Some(touched) = touched {
-            touched.touches(&mut |touch| {
-                keys.push(text(match touch {
-                    Touch::Read(touched) | Touch::Delete(touched) => touched,
-                    Touch::Put { key, .. } | Touch::Increment { key, .. } => Keys::One(key),
+            touched.visit_accesses(&mut |access| {
+                keys.push(text(match access {
+                    KeyAccess::Read(touched) | KeyAccess::Delete(touched) => touched,
+                    KeyAccess::Put { key, .. } | KeyAccess::Increment { key, .. } => Keys::One(key),
                 }));
             });
             keys.dedup();

@@ -24,7 +24,9 @@ use crate::clock::unix_time;
 use crate::engine::operation::keys_of;
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::limits::CALL_TIMEOUT_DEFAULT;
-use crate::state_machine::kv::{Author, Denied, Keys, KvError, Need, Right, Store, Touch, Touches, keys_of_command};
+use crate::state_machine::kv::{
+    AccessesKeys, Author, Denied, KeyAccess, Keys, KvError, Need, Right, Store, keys_of_command,
+};
 use crate::tls::{Forbidden, Permissions};
 
 impl From<Forbidden> for EngineError {
@@ -110,21 +112,21 @@ impl Engine {
     /// Checks an operation on keys.
     // Inlined, so that a read costs no more than this comparison while nobody is limited.
     #[inline(always)]
-    pub(in crate::engine) fn permit_touches(
+    pub(in crate::engine) fn permit_accesses(
         &self,
         store: &Store,
-        operation: &dyn Touches,
+        operation: &dyn AccessesKeys,
     ) -> Result<Author, EngineError> {
         if store.access().mode() == AccessMode::Off && !self.has_file() && self.has_joined(store) {
             return Ok(Author::default());
         }
-        self.permit_touches_by_rules(store, operation)
+        self.permit_accesses_by_rules(store, operation)
     }
 
     #[cold]
-    fn permit_touches_by_rules(&self, store: &Store, operation: &dyn Touches) -> Result<Author, EngineError> {
+    fn permit_accesses_by_rules(&self, store: &Store, operation: &dyn AccessesKeys) -> Result<Author, EngineError> {
         let permitted =
-            self.permit(store, |file| check_touches(file, operation), |login| store.check_touches(login, operation));
+            self.permit(store, |file| check_accesses(file, operation), |login| store.check_accesses(login, operation));
         self.check_provisional(permitted.map_err(without_right)?, store.access())
     }
 
@@ -202,7 +204,7 @@ impl Engine {
                 check_need(file, store, Need::Lease(Right::Write, LeaseId(*lease)))
             }
             command => match keys_of_command(command) {
-                Some(operation) => check_touches(file, operation),
+                Some(operation) => check_accesses(file, operation),
                 None => file.check(Need::Admin),
             },
         };
@@ -221,7 +223,7 @@ impl Engine {
     /// Checks an operation that another member is to do.
     pub(in crate::engine) fn permit_request(&self, request: &Request) -> Result<Author, EngineError> {
         match keys_of(request) {
-            Some(operation) => self.inner.kv.with_store(|store| self.permit_touches(store, operation)),
+            Some(operation) => self.inner.kv.with_store(|store| self.permit_accesses(store, operation)),
             None => self.permit_other(request),
         }
     }
@@ -316,14 +318,16 @@ fn without_right(error: EngineError) -> EngineError {
     }
 }
 
-fn check_touches(file: &Permissions, operation: &dyn Touches) -> Result<(), Forbidden> {
+fn check_accesses(file: &Permissions, operation: &dyn AccessesKeys) -> Result<(), Forbidden> {
     let mut checked = file.check(Need::Name);
-    operation.touches(&mut |touch| {
+    operation.visit_accesses(&mut |access| {
         if checked.is_ok() {
-            checked = file.check(match touch {
-                Touch::Read(keys) => Need::Keys(Right::Read, keys),
-                Touch::Put { key, .. } | Touch::Increment { key, .. } => Need::Keys(Right::Write, Keys::One(key)),
-                Touch::Delete(keys) => Need::Keys(Right::Write, keys),
+            checked = file.check(match access {
+                KeyAccess::Read(keys) => Need::Keys(Right::Read, keys),
+                KeyAccess::Put { key, .. } | KeyAccess::Increment { key, .. } => {
+                    Need::Keys(Right::Write, Keys::One(key))
+                }
+                KeyAccess::Delete(keys) => Need::Keys(Right::Write, keys),
             });
         }
     });

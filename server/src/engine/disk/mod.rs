@@ -35,7 +35,7 @@ use super::{Engine, EngineError};
 use crate::clock::Moment;
 use crate::consensus::{Consensus, Role};
 use crate::metrics::Metrics;
-use crate::state_machine::kv::{Author, KvStateMachine, Store, Touch, touches_any};
+use crate::state_machine::kv::{Author, KeyAccess, KvStateMachine, Store, any_access};
 use crate::storage::layout::LOG_DIRECTORY;
 use crate::storage::space::{HistoryUsage, Space};
 use crate::storage::{DiskSpace, StorageError, disk_space};
@@ -138,7 +138,10 @@ impl Disks {
     /// Rejects a command for which a member has no disk space or memory.
     pub(super) fn admit(&self, command: &Command) -> Result<(), EngineError> {
         let puts = matches!(command, Command::LeaseGrant(_))
-            || touches_any(command, |touch| matches!(touch, Touch::Put { .. } | Touch::Increment { .. }));
+            || any_access(command, |access| match access {
+                KeyAccess::Put { .. } | KeyAccess::Increment { .. } => true,
+                KeyAccess::Read(_) | KeyAccess::Delete(_) => false,
+            });
         let is_small = command.encoded_len() <= SMALL_COMMAND_BYTES_MAX;
         if is_small && !puts {
             return Ok(());

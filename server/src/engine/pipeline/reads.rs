@@ -134,7 +134,7 @@ impl Reads {
     fn read_from(&mut self, store: &Store, engine: &Engine, query: &Query, read_time: ReadTime) -> Attempt {
         match next(store, query.options(), read_time) {
             Next::Answer => {
-                if let Err(error) = engine.permit_touches(store, query.keys()) {
+                if let Err(error) = engine.permit_accesses(store, query.keys()) {
                     return Attempt::Answered(Err(error));
                 }
                 let header = self.header(store, engine);

@@ -16,7 +16,7 @@ use super::table::{Flight, Origin, Stage};
 use crate::consensus::{ProposeError, Ticket};
 use crate::engine::write::admission::{Admitted, Source};
 use crate::engine::{Deadline, EngineError, TURN, deadline_exceeded, operation};
-use crate::state_machine::kv::{Touch, touches_any};
+use crate::state_machine::kv::{KeyAccess, any_access};
 
 /// Commands are encoded into pieces of memory of this size, unless one is larger.
 const BUFFER_BYTES: usize = 8 << 10;
@@ -38,9 +38,9 @@ impl Pipeline {
         }
         // An increment reads its key, but returns only a number.
         let returns_values = !matches!(command, Command::Increment(_))
-            && touches_any(&command, |touch| match touch {
-                Touch::Read(_) => true,
-                Touch::Put { .. } | Touch::Increment { .. } | Touch::Delete(_) => false,
+            && any_access(&command, |access| match access {
+                KeyAccess::Read(_) => true,
+                KeyAccess::Put { .. } | KeyAccess::Increment { .. } | KeyAccess::Delete(_) => false,
             });
         let ((mut origin, trace), audit) = (origin.proposing(), OnceLock::new());
         let source = Source::Caller { forwards: false, trace, audit: &audit, buffer: &mut self.buffer };

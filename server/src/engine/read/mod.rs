@@ -23,7 +23,7 @@ use crate::engine::read::responses::{Allowance, Cost};
 use crate::engine::read::rule::{Lack, Next, ReadTime, next};
 use crate::engine::{CONFIRMATION, Deadline, Engine, EngineError, TURN, availability, deadline_exceeded};
 use crate::limits::CALL_TIMEOUT_DEFAULT;
-use crate::state_machine::kv::{KvError, PastRevision, PastStore, ReadError, ReadPoint, Store, Touches};
+use crate::state_machine::kv::{AccessesKeys, KvError, PastRevision, PastStore, ReadError, ReadPoint, Store};
 use crate::storage::versions::KeyVersion;
 
 const ABORTED: &str = "the read was aborted";
@@ -40,7 +40,7 @@ impl Engine {
         read: Reading<Request, Response, T>,
     ) -> Result<T, EngineError>
     where
-        Request: Touches + Clone + Send + 'static,
+        Request: AccessesKeys + Clone + Send + 'static,
         Response: 'static,
         T: Send + 'static,
     {
@@ -59,14 +59,14 @@ impl Engine {
         read: Reading<Request, Response, T>,
     ) -> Result<T, EngineError>
     where
-        Request: Touches + Send + 'static,
+        Request: AccessesKeys + Send + 'static,
         Response: 'static,
         T: Send + 'static,
     {
         let point = self.read_point(policy, options, deadline).await?.0;
         let permitted = match &point {
-            ReadPoint::Current(store) => self.permit_touches(store, &request),
-            ReadPoint::Past(_) => self.inner.kv.with_store(|store| self.permit_touches(store, &request)),
+            ReadPoint::Current(store) => self.permit_accesses(store, &request),
+            ReadPoint::Past(_) => self.inner.kv.with_store(|store| self.permit_accesses(store, &request)),
         };
         self.write_event(self.audited("Kv/Range", Some(&request)), permitted.as_ref().map(|_| self.revision()));
         permitted?;

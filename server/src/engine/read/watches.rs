@@ -53,7 +53,7 @@ impl Engine {
     /// Refuses a watch that the caller may not have, or may no longer have, and writes that to the audit log.
     pub(crate) fn permit_watch(&self, range: Option<&v1::KeyRange>) -> Result<(), EngineError> {
         let keys = v1::Selection { range: range.cloned(), ..v1::Selection::default() };
-        let permitted = self.inner.kv.with_store(|store| self.permit_touches(store, &keys));
+        let permitted = self.inner.kv.with_store(|store| self.permit_accesses(store, &keys));
         permitted.map(drop).inspect_err(|error| self.write_check(METHOD, Some(&keys), Err(error)))
     }
 

@@ -12,7 +12,7 @@ use crate::consensus::{FeatureLevel, Role, Unsupported};
 use crate::engine::auth::audit::Event;
 use crate::engine::operation::take_session;
 use crate::engine::{Deadline, Engine, EngineError};
-use crate::state_machine::kv::{self, Store, Touch, level_of, touches_any};
+use crate::state_machine::kv::{self, KeyAccess, Store, any_access, level_of};
 
 /// Where a write comes from.
 pub(in crate::engine) enum Source<'a> {
@@ -165,8 +165,8 @@ impl Source<'_> {
 /// Whether a command grants a lease, or writes a key with a time to live.
 fn makes_lease(command: &Command) -> bool {
     matches!(command, Command::LeaseGrant(_))
-        || touches_any(command, |touch| match touch {
-            Touch::Put { ttl_ms, .. } | Touch::Increment { ttl_ms, .. } => ttl_ms != 0,
-            Touch::Read(_) | Touch::Delete(_) => false,
+        || any_access(command, |access| match access {
+            KeyAccess::Put { ttl_ms, .. } | KeyAccess::Increment { ttl_ms, .. } => ttl_ms != 0,
+            KeyAccess::Read(_) | KeyAccess::Delete(_) => false,
         })
 }

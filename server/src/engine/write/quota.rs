@@ -12,7 +12,7 @@ use d_engine_proto::LeaseId;
 use d_engine_proto::v1::command::Command;
 
 use crate::engine::{Engine, EngineError};
-use crate::state_machine::kv::{Store, Touch, touches_any};
+use crate::state_machine::kv::{KeyAccess, Store, any_access};
 use crate::storage::versions::KeyVersion;
 
 impl Engine {
@@ -69,15 +69,15 @@ impl Engine {
 /// So the winner of an election can still renew its claim under its key, and a repeated put still gets its first
 /// answer. Sessions have a limit of their own: without one, a client could not delete anything.
 pub(in crate::engine) fn grows(store: &Store, command: &Command) -> bool {
-    let grows = |touch: Touch<'_>| match touch {
-        Touch::Put { key, value, lease, ttl_ms } => {
+    let grows = |access: KeyAccess<'_>| match access {
+        KeyAccess::Put { key, value, lease, ttl_ms } => {
             adds(store, key, value, lease) || (ttl_ms != 0 && !store.has_time_to_live(key))
         }
         // An existing counter grows by a few digits at most.
-        Touch::Increment { key, .. } => store.version(key).is_none(),
-        Touch::Read(_) | Touch::Delete(_) => false,
+        KeyAccess::Increment { key, .. } => store.version(key).is_none(),
+        KeyAccess::Read(_) | KeyAccess::Delete(_) => false,
     };
-    matches!(command, Command::LeaseGrant(_)) || touches_any(command, grows)
+    matches!(command, Command::LeaseGrant(_)) || any_access(command, grows)
 }
 
 fn adds(store: &Store, key: &[u8], value: &[u8], lease: u64) -> bool {

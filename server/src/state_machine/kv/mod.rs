@@ -19,6 +19,7 @@ mod hash;
 mod importer;
 mod interval;
 mod invariants;
+mod key_access;
 mod keys;
 mod leases;
 mod level;
@@ -37,7 +38,6 @@ mod slow_entries;
 mod store;
 #[cfg(test)]
 mod tests;
-mod touches;
 
 pub(crate) use access::{Access, Author, Need, ROOT, Right};
 pub use access::{AccessError, Denied};
@@ -50,6 +50,7 @@ pub use etcd_range::names_one_key;
 pub use hash::STATE_HASH_KIND;
 pub(crate) use importer::Importer;
 pub(crate) use interval::Interval;
+pub(crate) use key_access::{AccessesKeys, KeyAccess, Keys, any_access, keys_of_command};
 pub use leases::LeaseView;
 pub(crate) use level::level_of;
 pub(crate) use machine::VERSIONS;
@@ -59,4 +60,3 @@ pub use past::{PastRevision, PastStore};
 pub(crate) use picker::{Picked, Room};
 pub use rules::*;
 pub use store::Store;
-pub(crate) use touches::{Keys, Touch, Touches, keys_of_command, touches_any};

@@ -6,8 +6,8 @@ use d_engine_proto::{ErrorCode, LeaseId, SessionId};
 
 use super::{Access, User};
 use crate::state_machine::kv::error::KeyText;
+use crate::state_machine::kv::key_access::{AccessesKeys, KeyAccess, Keys, keys_of_command};
 use crate::state_machine::kv::store::Store;
-use crate::state_machine::kv::touches::{Keys, Touch, Touches, keys_of_command};
 
 /// Who sent a command, as the log has it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -127,19 +127,19 @@ impl Store {
                 self.check_login(author, Need::Lease(Right::Write, LeaseId(revoke.lease)))
             }
             Some(command) => match keys_of_command(command) {
-                Some(operation) => self.check_touches(author, operation),
+                Some(operation) => self.check_accesses(author, operation),
                 None => self.check_login(author, Need::Admin),
             },
         }
     }
 
     /// Refuses an operation on keys that a user may not do.
-    pub(crate) fn check_touches(&self, login: Author, operation: &dyn Touches) -> Result<(), Denied> {
+    pub(crate) fn check_accesses(&self, login: Author, operation: &dyn AccessesKeys) -> Result<(), Denied> {
         let user = self.user_of(login)?;
         let mut checked = Ok(());
-        operation.touches(&mut |touch| {
+        operation.visit_accesses(&mut |access| {
             if checked.is_ok() {
-                checked = needs(touch).into_iter().flatten().try_for_each(|need| self.check_need(user, need));
+                checked = needs(access).into_iter().flatten().try_for_each(|need| self.check_need(user, need));
             }
         });
         checked
@@ -189,12 +189,12 @@ impl Store {
 }
 
 /// What it takes to do something with keys: for a put under a lease, also the right to end that.
-fn needs(touch: Touch<'_>) -> [Option<Need<'_>>; 2] {
-    match touch {
-        Touch::Read(keys) => [Some(Need::Keys(Right::Read, keys)), None],
-        Touch::Delete(keys) => [Some(Need::Keys(Right::Write, keys)), None],
-        Touch::Increment { key, .. } => [Some(Need::Keys(Right::Write, Keys::One(key))), None],
-        Touch::Put { key, lease, .. } => {
+fn needs(access: KeyAccess<'_>) -> [Option<Need<'_>>; 2] {
+    match access {
+        KeyAccess::Read(keys) => [Some(Need::Keys(Right::Read, keys)), None],
+        KeyAccess::Delete(keys) => [Some(Need::Keys(Right::Write, keys)), None],
+        KeyAccess::Increment { key, .. } => [Some(Need::Keys(Right::Write, Keys::One(key))), None],
+        KeyAccess::Put { key, lease, .. } => {
             let lease = (lease != 0).then_some(Need::Lease(Right::Write, LeaseId(lease)));
             [Some(Need::Keys(Right::Write, Keys::One(key))), lease]
         }

@@ -20,7 +20,7 @@ pub use check::Denied;
 pub(crate) use check::{Author, Need, Right};
 
 use super::invariants::Violation;
-use super::touches::Keys;
+use super::key_access::Keys;
 use crate::storage::versions::{Record, RecordKey, RecordValue};
 use key_set::KeySet;
 

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use d_engine_proto::ErrorCode;
 use d_engine_proto::v1::{self, command::Command, command_reply::Reply, txn_operation::Operation};
-use prost::Message;
 
 use super::{apply, apply_at, contents, decode, entry, operations, put, txn};
 use crate::feature_level::FeatureLevel;

@@ -1,0 +1,242 @@
+//! The keys that each operation reads and writes. Authorization, the audit log and the quota are derived from this.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use d_engine_proto::v1::{self, command::Command, plan_step::Step, txn_operation::Operation};
+
+use super::error::KeyText;
+
+/// Keys that an operation names.
+#[derive(Clone, Copy)]
+pub(crate) enum Keys<'a> {
+    One(&'a [u8]),
+    Range(&'a v1::KeyRange),
+}
+
+/// What an operation does with keys.
+#[derive(Clone, Copy)]
+pub(crate) enum KeyAccess<'a> {
+    Read(Keys<'a>),
+    /// `lease` and `ttl_ms` are 0 for a key without them.
+    Put {
+        key: &'a [u8],
+        value: &'a [u8],
+        lease: u64,
+        ttl_ms: u64,
+    },
+    /// `ttl_ms` applies only if the key is created; 0: none.
+    Increment {
+        key: &'a [u8],
+        ttl_ms: u64,
+    },
+    Delete(Keys<'a>),
+}
+
+/// Called for each access that an operation may make.
+pub(crate) type Visitor<'a> = &'a mut dyn FnMut(KeyAccess<'_>);
+
+/// An operation as clients send it.
+pub(crate) trait AccessesKeys {
+    /// Visits each access that the operation may make. Both branches of a transaction count, because the branch is
+    /// chosen only when it is applied.
+    fn visit_accesses(&self, _visit: Visitor<'_>) {}
+}
+
+impl<T: AccessesKeys> AccessesKeys for Arc<T> {
+    fn visit_accesses(&self, visit: Visitor<'_>) {
+        T::visit_accesses(self, visit);
+    }
+}
+
+/// What a command does with keys; `None`: it is about something else.
+pub(crate) fn keys_of_command(command: &Command) -> Option<&dyn AccessesKeys> {
+    match command {
+        Command::Put(put) => Some(put),
+        Command::Delete(delete) => Some(delete),
+        Command::DeleteRange(delete) => Some(delete),
+        Command::CompareAndSwap(swap) => Some(swap),
+        Command::Increment(increment) => Some(increment),
+        Command::Txn(txn) => Some(txn),
+        Command::Plan(plan) => Some(plan),
+        Command::LeaseGrant(grant) => Some(grant),
+        Command::LeaseRevoke(revoke) => Some(revoke),
+        Command::SessionRegister(register) => Some(register),
+        Command::SessionRenew(renew) => Some(renew),
+        Command::SessionClose(close) => Some(close),
+        Command::LeaseRenewals(_)
+        | Command::LeaseReview(_)
+        | Command::Compact(_)
+        | Command::Forget(_)
+        | Command::Access(_)
+        | Command::Tick(_)
+        | Command::StateCheck(_) => None,
+    }
+}
+
+/// Whether a command does something with keys for which `is_wanted` holds.
+pub(crate) fn any_access(command: &Command, is_wanted: impl Fn(KeyAccess<'_>) -> bool) -> bool {
+    let mut found = false;
+    if let Some(operation) = keys_of_command(command) {
+        operation.visit_accesses(&mut |access| found = found || is_wanted(access));
+    }
+    found
+}
+
+impl AccessesKeys for v1::PutRequest {
+    fn visit_accesses(&self, visit: Visitor<'_>) {
+        visit(KeyAccess::Put { key: &self.key, value: &self.value, lease: self.lease, ttl_ms: self.ttl_ms });
+        visit_previous(self.return_previous, Keys::One(&self.key), visit);
+    }
+}
+
+impl AccessesKeys for v1::GetRequest {
+    fn visit_accesses(&self, visit: Visitor<'_>) {
+        visit(KeyAccess::Read(Keys::One(&self.key)));
+    }
+}
+
+impl AccessesKeys for v1::GetManyRequest {
+    fn visit_accesses(&self, visit: Visitor<'_>) {
+        self.keys.iter().for_each(|key| visit(KeyAccess::Read(Keys::One(key))));
+    }
+}
+
+impl AccessesKeys for v1::RangeRequest {
+    fn visit_accesses(&self, visit: Visitor<'_>) {
+        visit(KeyAccess::Read(Keys::range(self.range.as_ref())));
+    }
+}
+
+impl AccessesKeys for v1::DeleteRequest {
+    fn visit_accesses(&self, visit: Visitor<'_>) {
+        visit(KeyAccess::Delete(Keys::One(&self.key)));
+        visit_previous(self.return_previous, Keys::One(&self.key), visit);
+    }
+}
+
+impl AccessesKeys for v1::DeleteRangeRequest {
+    fn visit_accesses(&self, visit: Visitor<'_>) {
+        visit(KeyAccess::Delete(Keys::range(self.range.as_ref())));
+        visit_previous(self.return_previous, Keys::range(self.range.as_ref()), visit);
+    }
+}
+
+impl AccessesKeys for v1::CompareAndSwapRequest {
+    fn visit_accesses(&self, visit: Visitor<'_>) {
+        visit(KeyAccess::Put { key: &self.key, value: &self.value, lease: self.lease, ttl_ms: 0 });
+        // Its answer has the value, if that is another one than expected.
+        visit(KeyAccess::Read(Keys::One(&self.key)));
+    }
+}
+
+impl AccessesKeys for v1::IncrementRequest {
+    fn visit_accesses(&self, visit: Visitor<'_>) {
+        visit(KeyAccess::Increment { key: &self.key, ttl_ms: self.ttl_ms });
+        // Its response and its errors reveal the value.
+        visit(KeyAccess::Read(Keys::One(&self.key)));
+    }
+}
+
+impl AccessesKeys for v1::TxnRequest {
+    fn visit_accesses(&self, visit: Visitor<'_>) {
+        self.compare.iter().for_each(|compare| visit(KeyAccess::Read(Keys::One(&compare.key))));
+        for operation in self.then.iter().chain(&self.otherwise) {
+            match &operation.operation {
+                Some(Operation::Put(put)) => put.visit_accesses(visit),
+                Some(Operation::Get(get)) => get.visit_accesses(visit),
+                Some(Operation::Range(range)) => range.visit_accesses(visit),
+                Some(Operation::Delete(delete)) => delete.visit_accesses(visit),
+                Some(Operation::DeleteRange(delete)) => delete.visit_accesses(visit),
+                Some(Operation::Increment(increment)) => increment.visit_accesses(visit),
+                Some(Operation::Txn(nested)) => nested.visit_accesses(visit),
+                // Refused later, as malformed.
+                None => {}
+            }
+        }
+    }
+}
+
+impl AccessesKeys for v1::Plan {
+    fn visit_accesses(&self, visit: Visitor<'_>) {
+        self.checks.iter().for_each(|check| visit(KeyAccess::Read(Keys::range(check.range.as_ref()))));
+        for step in self.then.iter().chain(&self.otherwise) {
+            match &step.step {
+                Some(Step::Put(v1::PlanPut { key, value, lease, return_previous, .. })) => {
+                    visit(KeyAccess::Put { key, value, lease: *lease, ttl_ms: 0 });
+                    visit_previous(*return_previous, Keys::One(key), visit);
+                }
+                Some(Step::Delete(delete)) => {
+                    visit(KeyAccess::Delete(Keys::range(delete.range.as_ref())));
+                    visit_previous(delete.return_previous, Keys::range(delete.range.as_ref()), visit);
+                }
+                Some(Step::Select(selection)) => visit(KeyAccess::Read(Keys::range(selection.range.as_ref()))),
+                Some(Step::Plan(nested)) => nested.visit_accesses(visit),
+                None => {}
+            }
+        }
+    }
+}
+
+/// An answer that has what was replaced is also a read.
+fn visit_previous(is_returned: bool, keys: Keys<'_>, visit: Visitor<'_>) {
+    if is_returned {
+        visit(KeyAccess::Read(keys));
+    }
+}
+
+impl AccessesKeys for v1::Selection {
+    fn visit_accesses(&self, visit: Visitor<'_>) {
+        visit(KeyAccess::Read(Keys::range(self.range.as_ref())));
+    }
+}
+
+impl<T: AccessesKeys> AccessesKeys for Box<T> {
+    fn visit_accesses(&self, visit: Visitor<'_>) {
+        (**self).visit_accesses(visit);
+    }
+}
+
+/// What is about no keys in particular.
+impl AccessesKeys for () {}
+
+// Only the store knows the keys of a lease.
+impl AccessesKeys for v1::LeaseGrantRequest {}
+impl AccessesKeys for v1::LeaseRevokeRequest {}
+impl AccessesKeys for v1::SessionRegisterRequest {}
+impl AccessesKeys for v1::SessionRenewRequest {}
+impl AccessesKeys for v1::SessionCloseRequest {}
+
+impl<'a> Keys<'a> {
+    /// `None` stands for all keys.
+    pub(crate) fn range(range: Option<&'a v1::KeyRange>) -> Self {
+        static ALL: v1::KeyRange = v1::KeyRange { start: Bytes::new(), end: Bytes::new() };
+        Self::Range(range.unwrap_or(&ALL))
+    }
+}
+
+/// Whether the range from `start` to `end` holds exactly the keys that begin with `start`.
+fn is_prefix(start: &[u8], end: &[u8]) -> bool {
+    let Some(last) = start.iter().rposition(|&byte| byte != u8::MAX) else { return end.is_empty() };
+    end.split_last() == Some((&(start[last] + 1), &start[..last]))
+}
+
+impl fmt::Display for Keys<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::One(key) => write!(f, "{}", KeyText::new(key)),
+            Self::Range(range) if range.start.is_empty() && range.end.is_empty() => f.write_str("all keys"),
+            Self::Range(range) if range.end.strip_suffix(&[0]) == Some(&range.start[..]) => {
+                write!(f, "{}", KeyText::new(&range.start))
+            }
+            Self::Range(range) if is_prefix(&range.start, &range.end) => {
+                write!(f, "the keys with prefix {}", KeyText::new(&range.start))
+            }
+            Self::Range(range) if range.end.is_empty() => write!(f, "all keys from {} on", KeyText::new(&range.start)),
+            Self::Range(range) => {
+                write!(f, "the keys from {} to {}", KeyText::new(&range.start), KeyText::new(&range.end))
+            }
+        }
+    }
+}
