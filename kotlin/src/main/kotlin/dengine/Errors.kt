@@ -36,7 +36,7 @@ public class DEngineException internal constructor(
      */
     public val isPermissionDenied: Boolean = false,
 ) : RuntimeException(message) {
-    /** The number of the error, as the error reference lists it. It tells apart the errors whose [kind] is [ErrorKind.UNRECOGNIZED]. */
+    /** The error's number in the error reference. It tells apart the errors whose [kind] is [ErrorKind.UNRECOGNIZED]. */
     public var code: Int = kind.number
         internal set
 
@@ -65,6 +65,6 @@ internal fun Reader.error(): DEngineException {
         OutcomeValue.UNKNOWN, null -> Outcome.UNKNOWN
     }
     val code = (detail?.code ?: 0L).toInt()
-    val exception = DEngineException(ErrorKind.of(code), outcome, error.message, detail?.revision ?: 0, detail?.permissionDenied == true)
-    return exception.also { it.code = code }
+    return DEngineException(ErrorKind.of(code), outcome, error.message, detail?.revision ?: 0, detail?.permissionDenied == true)
+        .also { it.code = code }
 }

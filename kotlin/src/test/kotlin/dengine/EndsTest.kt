@@ -1,5 +1,7 @@
 package dengine
 
+import dengine.internal.OperationField
+import dengine.internal.changed
 import dengine.internal.patiently
 import dengine.testing.DEngineCluster
 import java.net.InetAddress
@@ -45,6 +47,14 @@ class EndsTest {
                 runBlocking { test(client) }
             }
         }
+    }
+
+    @Test
+    fun `every operation has an outcome when it is cancelled too late`() {
+        val operations = OperationField::class.java.fields.filter { it.type == Int::class.java }
+        assertTrue(operations.any { it.name == "PUT" })
+        val missing = operations.filter { changed(it.getInt(null), null) == null }.map { it.name }
+        assertEquals(emptyList<String>(), missing, "add them to `changed` in Queue.kt")
     }
 
     @Test
