@@ -108,7 +108,11 @@ pub async fn ask_members(client: &Client, endpoints: &[&str], only_endpoints: bo
 async fn ask(client: &Client, nodes: Vec<(Option<NodeId>, String)>) -> Vec<Node> {
     join_all(nodes.into_iter().map(|(id, address)| async move {
         let mut load = None;
-        let status = client.ask_status(&address, StatusRequest::default()).await.map(|mut answer| {
+        let response = match id {
+            Some(id) => client.ask_member_status(id, &address).await,
+            None => client.ask_status(&address, StatusRequest::default()).await,
+        };
+        let status = response.map(|mut answer| {
             load = answer.load.take();
             NodeStatus::from(answer)
         });

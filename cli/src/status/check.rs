@@ -77,7 +77,8 @@ fn findings(members: &[Member], nodes: &[Node], committed: u64) -> Vec<Finding> 
         }
     }
     for voter in members.iter().filter(|member| member.role == MemberRole::Voter) {
-        if !nodes.iter().any(|node| node.id == Some(voter.id) || node.address == voter.client_address) {
+        // An endpoint that did not respond has no ID, and is a finding already.
+        if !nodes.iter().any(|node| node.id.map_or(node.address == voter.client_address, |id| id == voter.id)) {
             let message = format!("no endpoint leads to voter {}: add one, or omit --only-endpoints", voter.id);
             add("unchecked", Some(&voter.client_address), &message);
         }

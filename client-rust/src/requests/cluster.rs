@@ -1,9 +1,9 @@
 //! Requests about the cluster: its members, and the state of one node.
 
-use d_engine_proto::v1;
+use d_engine_proto::{NodeId, v1};
 
 use crate::client::Client;
-use crate::types::{Error, Members, NodeStatus};
+use crate::types::{Error, ErrorKind, Members, NodeStatus, Outcome};
 
 impl Client {
     /// Returns the members and the leader, as the responding member knows them. Nodes that have not joined the cluster
@@ -52,5 +52,21 @@ impl Client {
         let address = self.shared().address_of("status", address)?;
         let deadline = self.deadline(self.call_timeout());
         self.shared().call_node(address, request, &deadline).await
+    }
+
+    /// As [`ask_status`](Self::ask_status), but fails with `Unavailable` if another node than `id` responds, as behind
+    /// a load balancer or at a reused address.
+    #[doc(hidden)]
+    pub async fn ask_member_status(&self, id: NodeId, address: &str) -> Result<v1::StatusResponse, Error> {
+        let status = self.ask_status(address, v1::StatusRequest::default()).await?;
+        let responder = status.header.unwrap_or_default().node_id;
+        if responder == id.get() {
+            return Ok(status);
+        }
+        let message = format!(
+            "node {responder} responded at the address of member {id}. If member {id} is running, add an address that \
+             leads only to it to the endpoints"
+        );
+        Err(Error::new("status", ErrorKind::Unavailable, Outcome::NotApplied, message))
     }
 }

@@ -62,6 +62,17 @@ async fn rejected_connections_raise_an_alarm() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_does_not_answer_for_another_member_that_advertises_its_address() {
+    let mut cluster = Cluster::prepare(Shape { nodes: 2, ..Shape::default() }).await;
+    let endpoints = [1, 2].map(|id| cluster.node(id).address.to_string());
+    cluster.node(2).advertise(&endpoints[0]);
+    cluster.start_all().await;
+    until_printed(&endpoints[..1], "status --check", 5, "node 1 responded at the address of member 2").await;
+    until_printed(&endpoints[..1], "status --check --only-endpoints", 5, "no endpoint leads to voter 2").await;
+    until_printed(&endpoints, "status --check", 0, "").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn check_finds_endpoints_of_different_clusters() {
     let (one, other) = (Cluster::start(1).await, Cluster::start(1).await);
     until_printed(&[one.addresses(), other.addresses()].concat(), "status --check", 5, "other_cluster ").await;
