@@ -53,7 +53,7 @@ pub(crate) struct ImportArgs {
     /// Put this prefix before every key, after --strip-prefix; no `/` is inserted
     #[arg(long, value_name = "PREFIX")]
     add_prefix: Option<String>,
-    /// Encoding of JSON entries whose fields do not show it, such as the output of `jq .kvs`
+    /// Encoding of the keys and values in JSON, instead of the detected one; the output of `jq .kvs` needs it
     #[arg(long, value_name = "FORMAT", ignore_case = true, value_parser = trimmed(value_parser!(JsonFormat)))]
     json_format: Option<JsonFormat>,
     /// Also import keys that have a lease in etcd's JSON, as permanent keys

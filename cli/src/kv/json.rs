@@ -73,13 +73,15 @@ pub(super) fn bracket(text: &str) -> Option<char> {
     }
 }
 
-/// Parses a response, or a list of entries. `fallback` is for entries whose format the file does not show.
-pub(super) fn parse(text: &str, fallback: Option<JsonFormat>, include_leased: bool) -> Result<Document, String> {
+/// Parses a response, or a list of entries. The `stated` format overrides the one that the file shows, because
+/// `jq` can decode keys and values and leave the other fields.
+pub(super) fn parse(text: &str, stated: Option<JsonFormat>, include_leased: bool) -> Result<Document, String> {
     let response = Response::parse(text)?;
-    let format = response.format().or(fallback);
+    let shown = response.format();
+    let format = |entry: &JsonEntry| stated.or(entry.format()).or(shown);
     let mut document = Document::default();
     let listed = response.kvs.as_deref().unwrap_or_default();
-    let is_consul = |entry: &JsonEntry| entry.format().or(format) == Some(JsonFormat::Consul);
+    let is_consul = |entry: &JsonEntry| format(entry) == Some(JsonFormat::Consul);
     if response.more || response.count.is_some_and(|count| count > listed.len()) {
         let problem = "it has fewer keys than the range that was read, as after --limit";
         document.warnings.push(problem.to_owned());
@@ -91,7 +93,7 @@ pub(super) fn parse(text: &str, fallback: Option<JsonFormat>, include_leased: bo
     let entries: Vec<JsonEntry> = response.kvs.into_iter().flatten().chain(response.kv).collect();
     let (mut leased, mut flagged, mut unknown) = (0, 0, BTreeSet::new());
     for (place, entry) in (1..).map(Place::Entry).zip(&entries) {
-        let (key, value) = entry.decode(format).map_err(|problem| format!("{place}: {problem}"))?;
+        let (key, value) = entry.decode(format(entry)).map_err(|problem| format!("{place}: {problem}"))?;
         flagged += u64::from(entry.flags.is_some_and(|flags| flags != 0));
         unknown.extend(entry.unknown_fields());
         if !include_leased && entry.lease.as_ref().is_some_and(|lease| lease.as_u64() != Some(0)) {
@@ -158,17 +160,20 @@ impl JsonEntry {
     }
 
     /// The key and the value.
-    fn decode(&self, fallback: Option<JsonFormat>) -> Result<(Vec<u8>, Vec<u8>), String> {
+    fn decode(&self, format: Option<JsonFormat>) -> Result<(Vec<u8>, Vec<u8>), String> {
         if self.key.is_none() && self.key_base64.is_none() {
             return Err("it has no field `key`".to_owned());
         }
         if let Some(name) = self.unknown_fields().next().filter(|_| !self.has_value()) {
             return Err(format!("it has no field `value`, but the unknown field `{name}`"));
         }
-        let format = self.format().or(fallback).ok_or(
+        let format = format.ok_or(
             "its fields do not show whether the key and the value are base64. Pass `--json-format etcd` if both are, \
              as in etcdctl's `kvs`, `--json-format consul` if only the value is, or `--json-format plain` if neither is",
         )?;
+        if format != JsonFormat::Plain && self.format() == Some(JsonFormat::Plain) {
+            return Err("it has d-engine's field `key_base64` or `value_base64`. Omit --json-format".to_owned());
+        }
         let (key, value) = (self.key.as_deref(), self.value.as_deref());
         match format {
             JsonFormat::Etcd => Ok((base64("key", key)?, base64("value", value)?)),

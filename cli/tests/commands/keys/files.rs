@@ -129,6 +129,18 @@ fn the_encoding_of_a_list_is_never_guessed() {
 }
 
 #[test]
+fn a_stated_format_is_never_ignored() {
+    let server = Server::start();
+    let etcd = r#"{"header":{"member_id":1},"kvs":[{"key":"prod/release","value":"blue"}],"count":1}"#;
+    for decoded in [etcd, r#"[{"key":"debug","flags":0,"value":"true"}]"#] {
+        server.imported(&["--json-format=plain"], decoded);
+    }
+    assert_eq!(server.content(), "debug = true\nprod/release = blue\n");
+    let own = server.json(&["kv", "range"]).to_string();
+    assert_rejected(&server, &["--json-format=consul"], &own, "Omit --json-format");
+}
+
+#[test]
 fn the_json_of_other_commands_is_imported_or_rejected() {
     let server = Server::with("a = \\xff");
     let (one, list) = (server.json(&["kv", "get", "a"]), server.json(&["kv", "range"])["kvs"].take());
