@@ -77,7 +77,7 @@ export class Client implements AsyncDisposable {
     if (options.logger !== undefined) void logNotices(this.#scope.queue, options.logger);
   }
 
-  /** Creates a client, and waits until a node responds. */
+  /** Creates a client, and waits until a member responds. */
   static async connect(options: ClientOptions = {}, call: CallOptions = {}): Promise<Client> {
     const client = new Client(options);
     try {
