@@ -1,5 +1,6 @@
 //! Clusters of whole engines in one process: real consensus and stores, ports on loopback, the log in memory.
 
+mod alarms;
 mod behind;
 mod counters;
 mod member_changes;
