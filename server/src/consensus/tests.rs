@@ -494,6 +494,22 @@ async fn a_graceful_stop_hands_leadership_over_without_losing_a_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn leadership_is_not_transferred_to_a_voter_that_has_just_stopped() {
+    let mut cluster = Cluster::start_stable(3).await;
+    let leader = cluster.leader().await.consensus.clone();
+    // Of two followers that have the whole log, the one with the lower ID is preferred.
+    let first = cluster.nodes.iter().position(|node| node.consensus.node_id() != leader.node_id()).unwrap();
+    let follower = cluster.nodes.remove(first);
+    let id = follower.consensus.node_id().get();
+    within(follower.consensus.leader_changes().wait_for(Option::is_some)).await.unwrap();
+    within(follower.consensus.confirm_read()).await.unwrap();
+    within(follower.stop()).await;
+    let stopped = Some(Moment::now());
+    until("a heartbeat fails", || leader.inner.peers.priorities.last_failed_heartbeat(id) > stopped).await;
+    assert_ne!(within(leader.transfer_leadership(None)).await.unwrap().leader_id, id);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn another_nodes_directory_is_refused() {
     let engine = Arc::new(MemoryStorageEngine::default());
     let listener = listen().await;

@@ -42,6 +42,8 @@ pub(crate) struct Priorities {
     ranking: watch::Sender<Ranking>,
     /// The other members that responded to their last hello, each with whether it reported no obstacle to leading.
     responding: Mutex<BTreeMap<u32, bool>>,
+    /// When a heartbeat from this node to each member last failed.
+    failed_heartbeats: Mutex<BTreeMap<u32, Moment>>,
     /// The term in which an operator last asked this node to transfer leadership, and the successor.
     manual_transfer: Mutex<Option<(u64, u32)>>,
     /// The term in which this node leads because an operator chose it, and since when.
@@ -83,9 +85,18 @@ impl Priorities {
         self.responding.lock().remove(&id);
     }
 
+    pub(crate) fn note_failed_heartbeat(&self, id: u32, now: Moment) {
+        self.failed_heartbeats.lock().insert(id, now);
+    }
+
+    pub(crate) fn last_failed_heartbeat(&self, id: u32) -> Option<Moment> {
+        self.failed_heartbeats.lock().get(&id).copied()
+    }
+
     /// Forgets the nodes that are no longer members. This node, `me`, may not be one yet.
     pub(crate) fn keep_only(&self, me: u32, is_member: impl Fn(u32) -> bool) {
         self.responding.lock().retain(|id, _| is_member(*id));
+        self.failed_heartbeats.lock().retain(|id, _| is_member(*id));
         self.ranking.send_modify(|ranking| ranking.0.retain(|id, _| *id == me || is_member(*id)));
     }
 

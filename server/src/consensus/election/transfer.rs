@@ -180,7 +180,10 @@ impl Transfer {
         let metrics = metrics.borrow_watched();
         let live = responsive_members(&metrics, self.timings.liveness_timeout())?;
         let ids = metrics.membership_config.membership().get_joint_config().last().cloned().unwrap_or_default();
-        let others = live.iter().filter(|(id, _)| **id != metrics.id && ids.contains(id));
+        // A member that has just stopped still counts as responsive, and a transfer to it would pause writes.
+        let heard = |id: u32| Some((*metrics.heartbeat.as_ref()?.get(&id)?)?.into_inner().0);
+        let is_up = |id: u32| self.priorities.last_failed_heartbeat(id) < heard(id);
+        let others = live.iter().filter(|(id, _)| **id != metrics.id && ids.contains(id) && is_up(**id));
         let ready: Vec<(u64, u32)> = others.map(|(id, behind)| (*behind, *id)).collect();
         let term = metrics.current_term;
         drop(metrics);

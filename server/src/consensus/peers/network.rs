@@ -40,6 +40,7 @@ use super::wire::{
     append_result_from_wire, append_to_wire, log_id_to_wire, unreachable, vote_request_to_wire,
     vote_response_from_wire, vote_to_wire,
 };
+use crate::clock::Moment;
 use crate::consensus::election::{LeaderInfo, Leadership, Priorities, Promises};
 use crate::consensus::log::RaftSnapshot;
 use crate::consensus::snapshots::Snapshot;
@@ -434,7 +435,10 @@ impl Connection {
             self.heartbeats = Some(heartbeats);
             Ok(answer)
         });
-        let answer = answered.await.map_err(|status| self.unreachable(status))?;
+        let answer = answered.await.map_err(|status| {
+            self.peers.priorities.note_failed_heartbeat(self.target, Moment::now());
+            self.unreachable(status)
+        })?;
         self.peers.promises.note(self.target, &answer);
         match append_result_from_wire(answer, self.peers.local.node_id)? {
             // openraft knows already, or learns it by its next append.
