@@ -99,7 +99,7 @@ public abstract class Held internal constructor(internal val resource: Resource)
     internal fun failWorkIfLost() {
         val loss = query(Library::holdError) ?: return
         val text = "the lock, leadership or lease was lost before the block ended ($lossReason): another client may have held it"
-        throw DEngineException(loss.kind, Outcome.UNKNOWN, text).apply { initCause(loss) }
+        throw DEngineException(loss.code, Outcome.UNKNOWN, text).apply { initCause(loss) }
     }
 
     /** Asks the library, which forgets the handle once [resource] is garbage-collected. */
