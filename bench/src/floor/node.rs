@@ -174,7 +174,7 @@ fn members(address: String) -> v1::MembersResponse {
     let leader = v1::LeaderHint { node_id: 1, client_address: address.clone(), term: 1, ..v1::LeaderHint::default() };
     let role = MemberRole::Voter.into();
     let member = v1::Member { id: 1, role, client_address: address, ..v1::Member::default() };
-    v1::MembersResponse { header: Some(header(0)), members: vec![member], leader: Some(leader), unix_time_ms: 0 }
+    v1::MembersResponse { header: Some(header(0)), members: vec![member], leader: Some(leader), unix_time_ms: None }
 }
 
 #[derive(Clone)]

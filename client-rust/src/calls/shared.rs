@@ -123,11 +123,6 @@ impl Shared {
         Deadline::new(at, None, self.closed())
     }
 
-    /// The addresses of all known nodes.
-    pub(crate) fn addresses(&self) -> Vec<Address> {
-        self.state.lock().topology.addresses()
-    }
-
     /// The address of a request to one particular node.
     pub(crate) fn address_of(&self, operation: &'static str, address: &str) -> Result<Address, Error> {
         match &self.settings.in_process {

@@ -305,7 +305,7 @@ impl Once {
 
     /// Returns the cluster's clock, and how far `time` is ahead of it.
     async fn compare_with_clock(&self, time: SystemTime) -> Result<(ClusterClock, Duration), Error> {
-        let clock = ClusterClock::read(&self.client, OPERATION, time - Self::AHEAD_MAX).await?;
+        let clock = ClusterClock::read(&self.client, OPERATION).await?;
         Ok((clock, time.duration_since(clock.now()).unwrap_or_default()))
     }
 

@@ -1932,9 +1932,10 @@ pub struct MembersResponse {
     /// Absent while no leader is known.
     #[prost(message, optional, tag = "3")]
     pub leader: ::core::option::Option<LeaderHint>,
-    /// The responding node's wall clock, as Unix time in milliseconds; 0 from releases up to 0.4.0.
-    #[prost(uint64, tag = "4")]
-    pub unix_time_ms: u64,
+    /// The median of the voters' wall clocks, as Unix time in milliseconds; 0 until the responding node has heard the clocks
+    /// of a quorum. Absent from releases up to 0.4.0.
+    #[prost(uint64, optional, tag = "4")]
+    pub unix_time_ms: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeMemberRequest {
@@ -5416,6 +5417,9 @@ pub struct HelloResponse {
     /// read only `applies_plans`, `knows_users`, `knows_bcrypt` and `knows_counters`.
     #[prost(uint32, tag = "32")]
     pub feature_level: u32,
+    /// The responding node's wall clock, as Unix time in milliseconds; 0 from releases up to 0.4.0.
+    #[prost(uint64, tag = "33")]
+    pub unix_time_ms: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogId {

@@ -26,10 +26,12 @@
 //! handle                 the facade
 //! disk_space             more of the facade: what it takes to keep the disks from filling
 //! roles                  more of the facade: which members are reported as voters
+//! cluster_time           more of the facade: the median of the voters' wall clocks
 //! peer_service  start    what the peers may ask, and all of it put together
 //! offline                work on the data directory of a stopped node
 //! ```
 
+mod cluster_time;
 mod disk_space;
 mod election;
 mod failure;

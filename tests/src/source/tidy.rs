@@ -125,6 +125,7 @@ const HOUSES: [House; 3] = [
             "handle",
             "disk_space",
             "roles",
+            "cluster_time",
             "peer_service",
             "start",
             "offline",

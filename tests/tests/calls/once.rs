@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use d_engine_client::{ErrorKind, JobRun, KeyRange, Once, OnceResult, RunStatus, SkipReason};
 use d_engine_tests::cluster::{Cluster, Shape};
-use d_engine_tests::wait::{self, PATIENCE};
+use d_engine_tests::wait::PATIENCE;
 use tokio::task::JoinSet;
 
 const YEAR: Duration = Duration::from_secs(365 * 86_400);
@@ -46,29 +46,28 @@ async fn racing_replicas_win_each_time_exactly_once_across_a_failover() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_and_a_leader_that_are_a_year_ahead_do_not_block_the_job() {
-    let cluster = Cluster::start_with(Shape { wall_clocks: true, ..Shape::stable() }).await;
-    let (client, now) = (cluster.client(PATIENCE), UNIX_EPOCH + UNIX_EPOCH.elapsed().unwrap());
-    let step = |id, years: i64| cluster.wall_clock(id).unwrap().step(years * i64::try_from(YEAR.as_secs()).unwrap());
-    step(cluster.leader(&[]).await, 1);
-    // On a busy machine, both followers may be too slow to be counted. Each try therefore has a job of its own.
-    let job = wait::until("a time in the future to be rejected", PATIENCE, || async {
-        let job = format!("{:?}", UNIX_EPOCH.elapsed().unwrap());
-        let error = client.once(&job, now + YEAR).claim().await.err()?;
-        assert_eq!(error.kind(), ErrorKind::FailedPrecondition, "{error}");
-        Some(job)
-    })
-    .await;
-    win(client.once(&job, now)).await.finish(Ok(())).await.unwrap();
+async fn a_replica_and_its_node_that_are_a_year_ahead_do_not_block_the_job() {
+    let cluster = Cluster::start_with(Shape { wall_clocks: true, ..Shape::default() }).await;
+    let now = UNIX_EPOCH + UNIX_EPOCH.elapsed().unwrap();
+    cluster.wall_clock(1).unwrap().step(YEAR.as_secs().try_into().unwrap());
+    // Like the client of an embedded engine, this one reaches only the node that shares its clock.
+    let ahead = cluster.endpoints().client_of_one(0, PATIENCE);
+    let error = ahead.once("job", now + YEAR).claim().await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::FailedPrecondition, "{error}");
+    drop(win(cluster.client(PATIENCE).once("job", now)).await);
+}
 
-    // If all clocks were wrong, the job is blocked, but not silently.
-    (1..=3).for_each(|id| step(id, 1));
-    win(client.once(&job, now + YEAR)).await.finish(Ok(())).await.unwrap();
-    (1..=3).for_each(|id| step(id, 0));
-    let (error, key) = (client.once(&job, now).claim().await.unwrap_err(), format!("once/{job}@last"));
-    assert!(error.message().contains(&key), "{error}");
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_that_the_clock_of_the_whole_cluster_has_blocked_names_its_key() {
+    let cluster = Cluster::start_with(Shape { nodes: 1, wall_clocks: true, ..Shape::default() }).await;
+    let (client, now) = (cluster.client(PATIENCE), UNIX_EPOCH + UNIX_EPOCH.elapsed().unwrap());
+    cluster.wall_clock(1).unwrap().step(YEAR.as_secs().try_into().unwrap());
+    win(client.once("job", now + YEAR)).await.finish(Ok(())).await.unwrap();
+    cluster.wall_clock(1).unwrap().step(0);
+    let (error, key) = (client.once("job", now).claim().await.unwrap_err(), "once/job@last");
+    assert!(error.message().contains(key), "{error}");
     client.delete(key).await.unwrap();
-    drop(win(client.once(&job, now)).await);
+    drop(win(client.once("job", now)).await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -129,6 +129,7 @@ impl Bootstrap {
             replacement_rejection: self.self_replacement.rejection(route.from),
             state_machine: self.local.state_machine.to_owned(),
             applied_index: Some(metrics.last_applied.as_ref().map_or(0, |id| id.index())),
+            unix_time_ms: crate::clock::milliseconds(crate::clock::unix_time()),
         }
     }
 

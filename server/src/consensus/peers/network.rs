@@ -85,8 +85,9 @@ pub(crate) struct Peers {
     known_addresses: Arc<Mutex<HashMap<u32, KnownAddress>>>,
     /// Why each member could not be reached the last time that a call to it failed.
     failures: Arc<Mutex<HashMap<u32, String>>>,
-    /// Each member's last response to the regular hello, which tells its version even while it is down.
-    pub(crate) last_hellos: Arc<Mutex<HashMap<u32, v1::HelloResponse>>>,
+    /// Each member's last response to the regular hello, and when it arrived. It tells the member's version and clock
+    /// even while the member is down.
+    pub(crate) last_hellos: Arc<Mutex<HashMap<u32, (v1::HelloResponse, Moment)>>>,
     pub(crate) announced_commit: Arc<AnnouncedCommit>,
     pub(crate) recent_requesters: Arc<RecentRequesters>,
     pub(crate) promises: Arc<Promises>,

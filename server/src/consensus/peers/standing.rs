@@ -11,6 +11,7 @@ use tokio::sync::watch;
 
 use super::links::ConnectionClass;
 use super::network::Peers;
+use crate::clock::Moment;
 use crate::consensus::types::{Member, Membership};
 
 /// The pause between two rounds of hellos, in multiples of `Links::stall`.
@@ -84,7 +85,7 @@ async fn check(peers: &Peers, id: u32, address: &str, incarnation: u64, class: C
         Ok(hello) if (hello.node_id, hello.incarnation) == (id, incarnation) => {
             peers.clear_failure(id);
             peers.forget_other_process(id, Some(hello.process));
-            peers.last_hellos.lock().insert(id, hello);
+            peers.last_hellos.lock().insert(id, (hello, Moment::now()));
             // Only one connection counts, or a name with several addresses would change the file in every round.
             if let Some(reached) = link.reached().filter(|_| class == ConnectionClass::Data) {
                 peers.links.address_book.record(address, reached);

@@ -36,7 +36,7 @@ impl Engine {
             header: self.header(self.revision()),
             members,
             leader: self.leader_hint(),
-            unix_time_ms: 0,
+            unix_time_ms: None,
         }
     }
 
@@ -113,7 +113,7 @@ impl Engine {
         _: v1::MembersRequest,
         _: Deadline,
     ) -> Ready<Result<v1::MembersResponse, EngineError>> {
-        let unix_time_ms = milliseconds(crate::clock::unix_time());
+        let unix_time_ms = Some(self.inner.consensus.cluster_time_ms().unwrap_or(0));
         ready(self.check_membership().map(|()| v1::MembersResponse { unix_time_ms, ..self.members() }))
     }
 

@@ -582,7 +582,7 @@ impl Cluster for Service {
             let script = self.0.lock();
             (script.members.clone(), script.leader.clone())
         };
-        self.answer(|_, header| Ok(v1::MembersResponse { header: Some(header), members, leader, unix_time_ms: 0 }))
+        self.answer(|_, header| Ok(v1::MembersResponse { header: Some(header), members, leader, unix_time_ms: None }))
     }
 
     async fn status(&self, _: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {

@@ -1,0 +1,44 @@
+//! The cluster's wall clock: the median of its voters' clocks, so that no single machine decides what time it is.
+
+use super::handle::Consensus;
+use crate::clock::{Moment, milliseconds, unix_time};
+
+impl Consensus {
+    /// The median as Unix time in milliseconds; `None` until this node has heard the clocks of a quorum.
+    ///
+    /// Another voter's clock is the one in its last response to the regular hello, advanced by the monotonic clock. So
+    /// this sends no request, and a voter that is down still counts.
+    pub(crate) fn cluster_time_ms(&self) -> Option<u64> {
+        let members = self.reported_members();
+        let voters = members.iter().filter(|(_, reported)| reported.is_voter);
+        let hellos = self.inner.peers.last_hellos.lock();
+        let clocks = voters.map(|(id, _)| {
+            if *id == self.node_id() {
+                return Some(milliseconds(unix_time()));
+            }
+            let (hello, received) = hellos.get(&id.get()).filter(|(hello, _)| hello.unix_time_ms > 0)?;
+            Some(hello.unix_time_ms.saturating_add(milliseconds(Moment::now().since(*received))))
+        });
+        median_of_quorum(&clocks.collect::<Vec<_>>())
+    }
+}
+
+fn median_of_quorum(clocks: &[Option<u64>]) -> Option<u64> {
+    let mut known: Vec<u64> = clocks.iter().flatten().copied().collect();
+    known.sort_unstable();
+    // Of two clocks the earlier one counts: a scheduled time that is wrongly rejected does no lasting harm.
+    (known.len() > clocks.len() / 2).then(|| known[(known.len() - 1) / 2])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_clock_that_is_ahead_never_decides() {
+        assert_eq!(median_of_quorum(&[Some(900), Some(1), Some(2)]), Some(2));
+        assert_eq!(median_of_quorum(&[Some(900), Some(1), None]), Some(1));
+        assert_eq!(median_of_quorum(&[Some(900), None, None]), None);
+        assert_eq!(median_of_quorum(&[]), None);
+    }
+}
