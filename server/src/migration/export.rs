@@ -16,7 +16,7 @@ use super::bolt::writer::{Layout, Writer};
 use super::extension::{self, Extension, Fingerprint};
 use super::source::Lease;
 use crate::backup::{Archive, Backup, BackupError, Output, io_error};
-use crate::storage::versions::{KeyVersion, OrderedCheckpoint, RecordKey, VersionStore};
+use crate::storage::versions::{KeyVersion, OrderedCheckpoint, RecordKey, Sorted, VersionStore};
 
 /// The result of [`convert_to_etcd`].
 #[derive(Clone, Debug)]
@@ -58,10 +58,11 @@ fn export(
     manifest: &v1::ArchiveManifest,
     out: &mut dyn Output,
 ) -> Result<Vec<String>, BackupError> {
-    checkpoint.sort(|version| out.check_open().map(|()| key_value(version).encoded_len()).map_err(unwritten))?;
-    let (layout, _) = write(checkpoint, manifest, None, io::sink())?;
+    let sorted =
+        checkpoint.sort(|version| out.check_open().map(|()| key_value(version).encoded_len()).map_err(unwritten))?;
+    let (layout, _) = write(checkpoint, &sorted, manifest, None, io::sink())?;
     out.announce(layout.bytes());
-    let (written, warnings) = write(checkpoint, manifest, Some(layout), out)?;
+    let (written, warnings) = write(checkpoint, &sorted, manifest, Some(layout), out)?;
     match written == layout {
         true => Ok(warnings),
         false => Err(unwritten(io::Error::other("the store's files changed while they were being read"))),
@@ -71,6 +72,7 @@ fn export(
 /// Without a `layout`, this is the dry run that finds it, and reads no values.
 fn write(
     checkpoint: &OrderedCheckpoint,
+    sorted: &Sorted,
     manifest: &v1::ArchiveManifest,
     layout: Option<Layout>,
     out: impl Write,
@@ -79,7 +81,7 @@ fn write(
     let mut writer = Writer::begin(out, layout.unwrap_or_default()).map_err(unwritten)?;
 
     let (mut changes, mut last, mut number) = (0, Revision(0), 0);
-    checkpoint.for_each(|listed| {
+    checkpoint.for_each(sorted, |listed| {
         number = if listed.revision == last { number + 1 } else { 0 };
         (changes, last) = (changes + 1, listed.revision);
         let value = match layout {
@@ -138,9 +140,8 @@ fn write(
 
 /// The key of a change in the history.
 fn position(revision: Revision, number: u64, is_deletion: bool) -> Vec<u8> {
-    let mut key = [&revision.get().to_be_bytes()[..], b"_", &number.to_be_bytes()].concat();
-    key.extend(is_deletion.then_some(b't'));
-    key
+    let mark: &[u8] = if is_deletion { b"t" } else { b"" };
+    [&revision.get().to_be_bytes()[..], b"_", &number.to_be_bytes(), mark].concat()
 }
 
 fn key_value(version: &KeyVersion) -> etcd::KeyValue {

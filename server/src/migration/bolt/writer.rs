@@ -130,6 +130,7 @@ impl<W: Write> Writer<W> {
 
     fn node(&mut self, level: usize, flags: u32, elements: &[Element]) -> io::Result<u64> {
         let mut body = vec![0; elements.len() * ELEMENT_BYTES];
+        body.reserve(elements.iter().map(|(key, value)| key.len() + value.len()).sum());
         for (index, (key, value)) in elements.iter().enumerate() {
             let offset = index * ELEMENT_BYTES;
             let (position, key_bytes) = (narrow(body.len() - offset)?, narrow(key.len())?);

@@ -1,31 +1,30 @@
 //! Reads the versions of a checkpoint in the order of revisions, in bounded memory.
 //!
 //! Versions are stored in the order of keys, and the index lists only those since the last compaction. So their keys are
-//! sorted on disk, by a temporary RocksDB inside the checkpoint. The values stay where they are.
+//! sorted in a temporary file inside the checkpoint. Large values stay where they are. An entry of that file is:
 //! ```text
-//! order/     <revision> <key of the version>     whether it is a deletion, its size
+//! <whether it is a deletion> <its size> <length of the key> <key of the version> <its record, if that is small>
 //! ```
 
 use std::path::{Path, PathBuf};
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use d_engine_proto::Revision;
-use rocksdb::{DB, DBCompressionType, ReadOptions, WriteOptions};
+use rocksdb::{DB, ReadOptions};
 
 use super::database::{open_error, read_state, table_options};
 use super::encoding::{self, Malformed, RECORD_INTERVALS};
+use super::sorter::{Sorted, Sorter};
 use super::{KeyVersion, RecordKey, StoreState};
-use crate::storage::{StorageError, directory, rocksdb_options};
+use crate::storage::{StorageError, rocksdb_options};
 
-const ORDER_DIRECTORY: &str = "order";
-const MEMTABLE_BYTES: usize = 8 << 20;
-/// Left free for a node on the same disk, which stops if a write fails.
-const DISK_RESERVE_BYTES: u64 = 128 << 20;
+const ORDER_FILE: &str = "order";
+/// A record of up to this size is sorted with its key, which costs less than a random read.
+const SORTED_RECORD_BYTES_MAX: usize = 256;
 
 /// An open checkpoint that nothing else uses. All methods block on the disk.
 pub(crate) struct OrderedCheckpoint {
     copy: DB,
-    order: DB,
     /// What errors call it.
     source: PathBuf,
     state: StoreState,
@@ -42,24 +41,40 @@ pub(crate) struct Listed<'a> {
     /// As measured for [`OrderedCheckpoint::sort`].
     pub(crate) size: usize,
     version_key: &'a [u8],
+    /// Empty if it is large.
+    record: &'a [u8],
+}
+
+impl<'a> Listed<'a> {
+    fn encode(out: &mut Vec<u8>, is_deletion: bool, size: usize, version_key: &[u8], record: &[u8]) {
+        out.clear();
+        out.push(is_deletion.into());
+        out.extend_from_slice(&size.to_ne_bytes());
+        out.extend_from_slice(&version_key.len().to_ne_bytes());
+        out.extend_from_slice(version_key);
+        if record.len() <= SORTED_RECORD_BYTES_MAX {
+            out.extend_from_slice(record);
+        }
+    }
+
+    fn decode(entry: &'a [u8]) -> Option<Self> {
+        let (deletes, rest) = entry.split_first()?;
+        let (size, rest) = rest.split_first_chunk()?;
+        let (key_bytes, rest) = rest.split_first_chunk()?;
+        let (version_key, record) = rest.split_at_checked(usize::from_ne_bytes(*key_bytes))?;
+        let (_, revision) = encoding::split_version_key(version_key).ok()?;
+        Some(Self { revision, is_deletion: *deletes == 1, size: usize::from_ne_bytes(*size), version_key, record })
+    }
 }
 
 impl OrderedCheckpoint {
     /// Opens `copy`, a checkpoint of the store in `source`.
     pub(crate) fn open(copy: &Path, source: &Path) -> Result<Self, StorageError> {
-        let (mut options, path) = (rocksdb_options::defaults(), copy.join(ORDER_DIRECTORY));
         let mut reading = rocksdb_options::defaults();
         reading.set_block_based_table_factory(&table_options());
         let copy = DB::open_for_read_only(&reading, copy, false).map_err(|error| open_error(source, &error))?;
         let state = read_state(&copy, source)?;
-        options.create_if_missing(true);
-        options.set_compression_type(DBCompressionType::None);
-        options.set_write_buffer_size(MEMTABLE_BYTES);
-        rocksdb_options::bound_log_and_manifest(&mut options);
-        let order =
-            rocksdb_options::fail_when_disk_is_full(&mut options, &path).and_then(|()| DB::open(&options, &path));
-        let order = order.map_err(|error| directory::refused("create", &path, &error))?;
-        Ok(Self { copy, order, source: source.to_owned(), state, in_memory: Box::new(|_| None) })
+        Ok(Self { copy, source: source.to_owned(), state, in_memory: Box::new(|_| None) })
     }
 
     /// Lets [`read`](Self::read) try the memory of a running node first: on disk, each version costs a random read.
@@ -76,51 +91,44 @@ impl OrderedCheckpoint {
     pub(crate) fn sort<E: From<StorageError>>(
         &self,
         mut measure: impl FnMut(&KeyVersion) -> Result<usize, E>,
-    ) -> Result<(), E> {
-        let mut options = WriteOptions::default();
-        options.disable_wal(true);
-        let mut bytes = 0;
-        let mut list = |version: &KeyVersion| -> Result<(), E> {
+    ) -> Result<Sorted, E> {
+        let mut sorter = Sorter::create(self.copy.path().join(ORDER_FILE))?;
+        let (start, end) = encoding::version_bounds(&[], None);
+        let (mut previous, mut entry) = (None::<KeyVersion>, Vec::new());
+        self.scan::<E>(&start, &end, |key, record| {
+            let next = self.decode(key, record)?;
+            let is_old = next.mod_revision < self.state.compacted;
+            // The cleaner may not have removed a compacted version yet.
+            if let Some(kept) = previous.take().filter(|previous| !is_old || previous.key() != next.key()) {
+                sorter.add(kept.mod_revision, &entry)?;
+            }
             // The empty key only marks a jump of the revision.
-            if version.key().is_empty() || version.is_deletion() && version.mod_revision < self.state.compacted {
+            if next.key().is_empty() || next.is_deletion() && is_old {
                 return Ok(());
             }
-            let mut key = version.mod_revision.get().to_be_bytes().to_vec();
-            encoding::put_version_key(&mut key, version.key(), version.mod_revision);
-            let value = [&[u8::from(version.is_deletion())][..], &measure(version)?.to_ne_bytes()].concat();
-            if bytes % MEMTABLE_BYTES + key.len() >= MEMTABLE_BYTES {
-                self.check_space(bytes as u64)?;
-            }
-            bytes += key.len();
-            let written = self.order.put_opt(key, value, &options);
-            Ok(written.map_err(|error| directory::refused("sort keys in", self.order.path(), &error))?)
-        };
-        let (start, end) = encoding::version_bounds(&[], None);
-        let mut previous: Option<KeyVersion> = None;
-        self.scan(&self.copy, &start, &end, |key, record| {
-            let next = self.decode(key, record)?;
-            // The cleaner may not have removed it yet.
-            let is_compacted = |old: &KeyVersion| old.key() == next.key() && next.mod_revision < self.state.compacted;
-            previous.replace(next.clone()).filter(|old| !is_compacted(old)).map_or(Ok(()), |old| list(&old))
+            Listed::encode(&mut entry, next.is_deletion(), measure(&next)?, key, record);
+            previous = Some(next);
+            Ok(())
         })?;
-        previous.map_or(Ok(()), |last| list(&last))
+        if let Some(last) = previous {
+            sorter.add(last.mod_revision, &entry)?;
+        }
+        Ok(sorter.finish()?)
     }
 
     /// Visits what [`sort`](Self::sort) has listed, in the order of revisions and, within one, of keys.
     pub(crate) fn for_each<E: From<StorageError>>(
         &self,
+        sorted: &Sorted,
         mut visit: impl FnMut(Listed<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
-        self.scan(&self.order, &[0], &[0xff], |mut key, value| {
-            let (Ok(revision), Some(size)) = (key.try_get_u64(), value.last_chunk()) else {
-                return Err(self.corrupt(key, &Malformed::TooShort).into());
-            };
-            let (revision, size) = (Revision(revision), usize::from_ne_bytes(*size));
-            visit(Listed { revision, is_deletion: value[0] == 1, size, version_key: key })
-        })
+        sorted.for_each(|entry| visit(Listed::decode(entry).ok_or_else(|| self.corrupt(entry, &Malformed::TooShort))?))
     }
 
     pub(crate) fn read(&self, listed: &Listed<'_>) -> Result<KeyVersion, StorageError> {
+        if !listed.record.is_empty() {
+            return self.decode(listed.version_key, listed.record);
+        }
         let (key, revision) = encoding::decode_version_key(listed.version_key)
             .map_err(|error| self.corrupt(listed.version_key, &error))?;
         if let Some(version) = (self.in_memory)(&key).filter(|version| version.mod_revision == revision) {
@@ -136,28 +144,15 @@ impl OrderedCheckpoint {
         mut visit: impl FnMut(RecordKey, Bytes) -> Result<(), E>,
     ) -> Result<(), E> {
         RECORD_INTERVALS.into_iter().try_for_each(|(start, end)| {
-            self.scan(&self.copy, start, end, |key, record| {
+            self.scan(start, end, |key, record| {
                 let (key, record) = encoding::decode_record(key, record).map_err(|error| self.corrupt(key, &error))?;
                 visit(key, record)
             })
         })
     }
 
-    /// A merge may write the `sorted` bytes once more.
-    fn check_space(&self, sorted: u64) -> Result<(), StorageError> {
-        match directory::disk_space(self.order.path()) {
-            Ok(disk) if disk.size_bytes > 0 && disk.free_bytes < sorted + DISK_RESERVE_BYTES => Err(StorageError::Io {
-                action: "sort keys in",
-                path: self.order.path().to_owned(),
-                message: "the disk is nearly full: free some space, or save a backup in d-engine's format".to_owned(),
-            }),
-            _ => Ok(()),
-        }
-    }
-
     fn scan<E: From<StorageError>>(
         &self,
-        database: &DB,
         start: &[u8],
         end: &[u8],
         mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
@@ -165,7 +160,7 @@ impl OrderedCheckpoint {
         let mut options = ReadOptions::default();
         options.fill_cache(false);
         options.set_iterate_upper_bound(end);
-        let mut records = database.raw_iterator_opt(options);
+        let mut records = self.copy.raw_iterator_opt(options);
         records.seek(start);
         while let Some((key, value)) = records.item() {
             visit(key, value)?;
