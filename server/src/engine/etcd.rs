@@ -10,7 +10,7 @@ use d_engine_proto::{ErrorCode, LeaseId, Revision};
 use tokio::sync::SemaphorePermit;
 
 use super::auth::audit::is_denial;
-use super::read::responses::Allowance;
+use super::read::responses::{Allowance, WHOLE_POOL};
 use super::read::{Reading, read_barrier};
 use super::write::OnFollower;
 use super::{Deadline, Engine, EngineError, TURN, deadline_exceeded};
@@ -94,9 +94,15 @@ impl Engine {
         selection: v1::Selection,
         linearizable: bool,
         deadline: Deadline,
-        allowance: Allowance,
+        mut allowance: Allowance,
         finish: fn(Option<v1::ResponseHeader>, Picked) -> T,
     ) -> Result<T, EngineError> {
+        // Old keys, and old values that are sorted, cannot be deferred, and may be far larger than the current store.
+        let bytes_max = self.inner.disks.response_capacity().max(WHOLE_POOL.own_bytes);
+        let is_limited_by_memory = selection.revision != 0 && allowance.bytes_max > bytes_max;
+        if is_limited_by_memory {
+            allowance.bytes_max = bytes_max;
+        }
         let options = v1::ReadOptions { revision: selection.revision, ..v1::ReadOptions::default() };
         let is_small = kv::names_one_key(&selection);
         let read = Reading::<v1::Selection, _, _> {
@@ -108,7 +114,19 @@ impl Engine {
             is_small,
             allowance,
         };
-        self.read_with_retry(self.policy_of(linearizable), options, deadline, selection, read).await
+        match self.read_with_retry(self.policy_of(linearizable), options, deadline, selection, read).await {
+            Err(EngineError::Refused(KvError::AnswerTooLarge)) if is_limited_by_memory => {
+                let message = format!(
+                    "the range at a past revision needs more than the {} MiB of memory that this node can spare: set a \
+                     smaller limit, or read a narrower range",
+                    bytes_max >> 20
+                );
+                // Not `ResourceExhausted`, which etcd's clients see as "too many requests".
+                let detail = v1::ErrorDetail::of(ErrorCode::InvalidArgument, v1::Outcome::NotApplied);
+                Err(EngineError::rejected(detail, message))
+            }
+            picked => picked,
+        }
     }
 
     /// The hash of all keys and values in this node's state, at a past revision or now (0). The header has the current

@@ -118,6 +118,11 @@ impl Ram {
         if self.is_virtual { quarter } else { quarter.min(RESERVE_BYTES + self.limit_bytes / 32) }
     }
 
+    /// What one response may take without touching the reserve. A response takes more memory than it counts.
+    pub(crate) fn response_capacity(self) -> u64 {
+        self.free_bytes().saturating_sub(self.reserve_bytes()) / 2
+    }
+
     /// The size up to which a store may grow until the next measurement. It has `store_bytes` now, which is
     /// `freed_bytes` less than the most that it had in this process.
     pub(crate) fn store_capacity(self, store_bytes: u64, freed_bytes: u64, was_full: bool) -> u64 {

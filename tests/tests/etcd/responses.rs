@@ -96,6 +96,26 @@ async fn deleted_values_are_read_while_they_are_sent_and_a_compaction_ends_that(
 }
 
 #[tokio::test]
+async fn a_past_range_exceeds_the_pool_only_if_memory_is_free() {
+    let (mut cluster, revision) = large_store().await;
+    let node = cluster.node_mut(1);
+    let sort_target = etcd::range_request::SortTarget::Value.into();
+    let sorted = |limit| etcd::RangeRequest { sort_target, limit, keys_only: true, ..list_large(revision) };
+    let mut kv = Client::new(node.address).kv;
+    kv.delete_range(delete_large()).await.unwrap();
+    assert_eq!(kv.range(sorted(0)).await.unwrap().into_inner().kvs.len(), KEYS);
+
+    node.stop().await;
+    node.set_environment("D_ENGINE__STORE__MEMORY_LIMIT_BYTES", "200000000");
+    node.start();
+    node.ready().await;
+    let mut kv = Client::new(node.address).kv;
+    assert_eq!(kv.range(sorted(3)).await.unwrap().into_inner().kvs.len(), 3);
+    let error = kv.range(sorted(0)).await.map(drop).unwrap_err();
+    assert!(error.message().contains("set a smaller limit"), "{error}");
+}
+
+#[tokio::test]
 async fn past_ranges_of_a_transaction_share_one_limit() {
     let cluster = Cluster::start_with(Shape { nodes: 1, ..Shape::default() }).await;
     let mut kv = Client::new(cluster.node(1).address).kv.max_decoding_message_size(usize::MAX);

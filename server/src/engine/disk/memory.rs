@@ -43,7 +43,11 @@ impl Disks {
             let bytes = self.store_bytes();
             peak_bytes = bytes.max(peak_bytes);
             let was_full = self.own_capacity().is_some_and(|capacity| bytes >= capacity);
-            let each = limit.measure().into_iter().map(|ram| ram.store_capacity(bytes, peak_bytes - bytes, was_full));
+            let measured = limit.measure();
+            if let Some(capacity) = measured.iter().map(|ram| ram.response_capacity()).min() {
+                self.response_capacity.store(capacity, Ordering::Relaxed);
+            }
+            let each = measured.into_iter().map(|ram| ram.store_capacity(bytes, peak_bytes - bytes, was_full));
             // A process that has run out of file descriptors cannot measure.
             let capacity = each.min().or(self.own_capacity()).unwrap_or(u64::MAX);
             let headroom_bytes = capacity.saturating_sub(bytes);
@@ -57,6 +61,11 @@ impl Disks {
             let pause = Duration::from_millis(headroom_bytes / GROWTH_BYTES_PER_MS);
             tokio::time::sleep(pause.clamp(MEASURE_PAUSE_MIN, MEASURE_PAUSE_MAX)).await;
         }
+    }
+
+    /// The bytes that one response may take, by the last measurement.
+    pub(in crate::engine) fn response_capacity(&self) -> usize {
+        usize::try_from(self.response_capacity.load(Ordering::Relaxed)).unwrap_or(usize::MAX)
     }
 
     /// `None`: this node has much headroom, or knows no limit.

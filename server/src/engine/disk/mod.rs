@@ -70,6 +70,8 @@ pub(super) struct Disks {
     budget: Budget,
     /// The size of the store at which this node's memory is full, or the greatest number while it has much headroom.
     store_capacity: AtomicU64,
+    /// The bytes that one response may take on this node, or the greatest number if it knows no limit.
+    response_capacity: AtomicU64,
     /// The last measurement; `None` before the first.
     own: watch::Sender<Option<Measurement>>,
     /// The compacted revision up to which this node has freed all the space that it can.
@@ -119,6 +121,7 @@ impl Disks {
             may_compact: config.history_retention.is_some(),
             budget: Budget::default(),
             store_capacity: AtomicU64::new(u64::MAX),
+            response_capacity: AtomicU64::new(u64::MAX),
             own: watch::Sender::new(None),
             reclaimed: watch::Sender::new(None),
             compaction_request: watch::Sender::new(None),

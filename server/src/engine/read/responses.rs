@@ -29,7 +29,7 @@ use crate::state_machine::kv::KvError;
 pub(crate) const SMALL_RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// Bytes of each pool. A pool grants permits while it has any bytes left, so it may exceed this by one response.
 const POOL_BYTES: u64 = WHOLE_POOL.own_bytes as u64;
-const WHOLE_POOL: Cost = Cost { own_bytes: 64 << 20, shared_bytes: 0 };
+pub(in crate::engine) const WHOLE_POOL: Cost = Cost { own_bytes: 64 << 20, shared_bytes: 0 };
 /// Bytes beside the largest response at which a pool aborts stalled responses although no request waits.
 const OVERFULL_BYTES: u64 = 2 * POOL_BYTES;
 /// Bytes of the largest response in the pool for pages. No response of d-engine's own API is larger.
