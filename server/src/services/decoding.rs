@@ -10,11 +10,15 @@
 //! rule. Which fields are lists follows from the protocol's descriptors, so a new method needs no change here.
 //!
 //! The pipeline applies the rules to each operation, and etcd's gateway applies them to JSON.
+//!
+//! HTTP/2 interleaves concurrent requests, so all of them may be nearly complete before the engine can reject the first.
+//! Therefore the large unary requests of a connection also have a common limit while they arrive.
 
 mod entries;
 mod schema;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use axum::body::{Body, BodyDataStream};
 use axum::extract::Request;
@@ -31,6 +35,7 @@ use super::gate::{Credentials, Gate};
 use super::{MEMBERS, etcd};
 use crate::engine::{ENVELOPE_BYTES, EngineError};
 use crate::limits::{LIST_ENTRIES_MAX, LIST_ENTRY_BYTES, UNAUTHENTICATED_BYTES_MAX};
+use crate::tls::{Caller, Traffic};
 use entries::EntryCounter;
 use schema::{Method, SCHEMA, Shape};
 
@@ -85,13 +90,16 @@ pub(super) struct Decoding {
     /// `None`: the port serves only peers.
     gate: Option<Gate>,
     etcd: etcd::Settings,
+    /// Of one connection. It is more than the engine would accept at once.
+    arriving_bytes_max: usize,
 }
 
 impl Decoding {
-    pub(super) fn new(gate: Option<Gate>, etcd: etcd::Settings) -> Arc<Self> {
+    pub(super) fn new(gate: Option<Gate>, etcd: etcd::Settings, pending_bytes_max: usize) -> Arc<Self> {
         // Now, so that no request waits for it.
         std::sync::LazyLock::force(&SCHEMA);
-        Arc::new(Self { gate, etcd })
+        let arriving_bytes_max = pending_bytes_max.max(etcd.message_bytes_max()).saturating_mul(2);
+        Arc::new(Self { gate, etcd, arriving_bytes_max })
     }
 
     /// The request with a body of plain messages, which ends with an error at the first one that breaks a rule.
@@ -107,11 +115,14 @@ impl Decoding {
             return request;
         }
         let unchecked = (!is_peer).then(|| Credentials::of(request.headers(), request.extensions()));
+        let caller = request.extensions().get::<Caller>().filter(|_| method.is_unary && !is_peer);
+        let arriving = caller.map(|caller| Arriving { traffic: Arc::clone(&caller.traffic), bytes: 0 });
         request.map(|body| {
             let reader = Reader {
                 decoding: self,
                 method,
                 unchecked,
+                arriving,
                 body: body.into_data_stream(),
                 compressed: is_compressed.then(BytesMut::new),
                 meter: Meter::new(method.input.filter(|_| !is_pipeline)),
@@ -123,12 +134,25 @@ impl Decoding {
     }
 }
 
+/// One request's part of [`Traffic::arriving_bytes`].
+struct Arriving {
+    traffic: Arc<Traffic>,
+    bytes: usize,
+}
+
+impl Drop for Arriving {
+    fn drop(&mut self) {
+        self.traffic.arriving_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
 /// Reads the body of one request.
 struct Reader {
     decoding: Arc<Decoding>,
     method: &'static Method,
     /// The caller's credentials, until a message has needed them.
     unchecked: Option<Credentials>,
+    arriving: Option<Arriving>,
     body: BodyDataStream,
     /// What has arrived and is not decompressed yet. `None`: the request is not compressed.
     compressed: Option<BytesMut>,
@@ -152,6 +176,7 @@ impl Reader {
         let size = self.meter.read(&data).map_err(|malformed| Status::internal(malformed.to_string()))?;
         if !size.is_small() {
             self.authenticate().await?;
+            self.reserve(size.bytes).await?;
         }
         match self.method.is_etcd {
             true if size.entries > self.decoding.etcd.entries_max() => Err(etcd::too_many_entries(&self.method.name)),
@@ -173,6 +198,7 @@ impl Reader {
             if let Some(bytes) = compressed.first_chunk().map(length_in) {
                 if bytes > UNAUTHENTICATED_BYTES_MAX {
                     self.authenticate().await?;
+                    self.reserve(bytes).await?;
                 }
                 if bytes > bytes_max || compressed.len() - ENVELOPE_BYTES >= bytes {
                     break compressed.len().min(bytes.saturating_add(ENVELOPE_BYTES));
@@ -194,6 +220,25 @@ impl Reader {
             }
         }
         decompress(message, bytes_max).await.map(Some)
+    }
+
+    /// Counts a unary request, once, or rejects it. It cannot wait: its unread data would use up the connection's window.
+    async fn reserve(&mut self, bytes: usize) -> Result<(), Status> {
+        // The service rejects a message that is too large, at once and with a better error.
+        let fits = bytes <= self.decoding.etcd.message_bytes_max();
+        let Some(arriving) = self.arriving.as_mut().filter(|arriving| arriving.bytes == 0 && fits) else {
+            return Ok(());
+        };
+        arriving.bytes = bytes;
+        if arriving.traffic.arriving_bytes.fetch_add(bytes, Ordering::Relaxed) < self.decoding.arriving_bytes_max {
+            return Ok(());
+        }
+        self.arriving = None;
+        // h2 closes a connection that keeps sending data on streams that were reset.
+        while self.receive().await?.is_some() {}
+        let reason = "too many large requests are arriving on this connection: send fewer at once".to_owned();
+        let error = EngineError::Overloaded { reason };
+        Err(if self.method.is_etcd { etcd::to_status(error) } else { to_status(error) })
     }
 
     /// Authenticates the caller, once for each request.
@@ -256,6 +301,35 @@ mod tests {
 
     use super::*;
     use crate::services::pipeline::enveloped;
+
+    #[tokio::test]
+    async fn large_requests_of_one_connection_share_a_limit_while_they_arrive() {
+        let decoding = Decoding::new(None, etcd::Settings::of(&crate::config::RaftNodeConfig::default()), 4_000_000);
+        let put = v1::PutRequest { value: vec![0; 1_000_000].into(), ..Default::default() };
+        let message = enveloped([vec![0; ENVELOPE_BYTES], put.encode_to_vec()].concat()).unwrap();
+        let begin = async |caller: &Caller| {
+            let request = http::Request::post("/d_engine.v1.Kv/Put").extension(caller.clone());
+            let request = request.body(Body::from(message[..100].to_vec())).unwrap();
+            let mut body = Arc::clone(&decoding).bound(request).into_body().into_data_stream();
+            let first = body.try_next().await;
+            first.map(|_| body).map_err(|error| Status::from_error(error.into_inner()).code())
+        };
+        let connect = || Caller {
+            address: None,
+            speaks_tls: false,
+            identity: None,
+            member_called: None,
+            traffic: Arc::default(),
+        };
+        let (busy, mut arriving) = (connect(), Vec::new());
+        for _ in 0..8 {
+            arriving.push(begin(&busy).await.unwrap());
+        }
+        assert_eq!(begin(&busy).await.err(), Some(Code::ResourceExhausted));
+        assert!(begin(&connect()).await.is_ok());
+        arriving.pop();
+        assert!(begin(&busy).await.is_ok());
+    }
 
     #[test]
     fn each_message_of_a_stream_is_measured_by_itself_wherever_the_stream_is_cut() {

@@ -39,6 +39,8 @@ const STARTS_PER_PASS: usize = 16;
 pub(crate) struct Traffic {
     /// Requests whose response has not begun.
     pub(crate) in_progress: AtomicUsize,
+    /// The announced bytes of the large unary requests that are still arriving.
+    pub(crate) arriving_bytes: AtomicUsize,
     /// Has [`STARTS_PER_PASS`] permits.
     pub(crate) starts: Semaphore,
     /// Whether `d-engine top` knows the connection.
@@ -55,6 +57,7 @@ impl Default for Traffic {
         let (requests, received_bytes, sent_bytes) = Default::default();
         Self {
             in_progress: AtomicUsize::new(0),
+            arriving_bytes: AtomicUsize::new(0),
             starts: Semaphore::new(STARTS_PER_PASS),
             is_registered: AtomicBool::new(false),
             sender: parking_lot::Mutex::default(),

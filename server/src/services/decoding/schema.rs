@@ -26,6 +26,8 @@ pub(super) struct Method {
     /// As in the metrics: `Kv/Put`, or `etcdserverpb.KV/Put`.
     pub(super) name: String,
     pub(super) is_etcd: bool,
+    /// Whether its request is a single message.
+    pub(super) is_unary: bool,
     /// Of its request. `None`: that has no lists.
     pub(super) input: Option<Shape>,
 }
@@ -44,7 +46,7 @@ pub(super) struct Field {
 
 impl Schema {
     fn new() -> Self {
-        let unknown = Method { name: "unknown".to_owned(), is_etcd: false, input: None };
+        let unknown = Method { name: "unknown".to_owned(), is_etcd: false, is_unary: false, input: None };
         let mut schema = Self { methods: HashMap::new(), unknown, operation: None, shapes: Vec::new() };
         let descriptors = [
             FILE_DESCRIPTOR_SET,
@@ -60,7 +62,9 @@ impl Schema {
                     let path = format!("/{}/{}", service.full_name(), method.name());
                     let name = path.strip_prefix(PACKAGE).unwrap_or(&path[1..]).to_owned();
                     let input = schema.add(&method.input());
-                    schema.methods.insert(path, Method { name, is_etcd, input });
+                    schema
+                        .methods
+                        .insert(path, Method { name, is_etcd, is_unary: !method.is_client_streaming(), input });
                 }
             }
         }
