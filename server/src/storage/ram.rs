@@ -15,6 +15,8 @@ const MIB: u64 = 1 << 20;
 const RESERVE_BYTES: u64 = 128 * MIB;
 /// What a node needs after it has loaded its store, to replay the log and to serve deletes.
 const START_BYTES: u64 = 64 * MIB;
+/// With less free memory, the kernel keeps evicting the node's code, and loading crawls instead of failing.
+const CODE_BYTES: u64 = 24 * MIB;
 /// Memory is measured whenever this much more of a store has been loaded.
 const LOAD_STEP_BYTES: u64 = 2 * MIB;
 /// cgroup v1 shows a greater number if there is no limit.
@@ -118,6 +120,12 @@ impl Ram {
         if self.is_virtual { quarter } else { quarter.min(RESERVE_BYTES + self.limit_bytes / 32) }
     }
 
+    /// Never asks for more than the reserve, so that a node can load the store that it has accepted.
+    fn can_load(self) -> bool {
+        let reserve = self.reserve_bytes();
+        self.free_bytes() >= (reserve / 4).clamp(CODE_BYTES, START_BYTES).min(reserve)
+    }
+
     /// What one response may take without touching the reserve. A response takes more memory than it counts.
     pub(crate) fn response_capacity(self) -> u64 {
         self.free_bytes().saturating_sub(self.reserve_bytes()) / 2
@@ -159,10 +167,9 @@ impl LoadGuard {
 
     /// Whether a pass over the store that has done `done_bytes` may go on with `bytes` more.
     pub(crate) fn has_room(&self, done_bytes: u64, bytes: u64) -> bool {
-        let is_reached = |ram: &Ram| ram.free_bytes() < START_BYTES.min(ram.reserve_bytes() / 4);
         if done_bytes % LOAD_STEP_BYTES + bytes >= LOAD_STEP_BYTES
             && self.reached.get().is_none()
-            && let Some(ram) = self.limit.measure().into_iter().find(is_reached)
+            && let Some(ram) = self.limit.measure().into_iter().find(|ram| !ram.can_load())
         {
             let _ = self.reached.set((ram, self.read_bytes.load(Ordering::Relaxed)));
         }
@@ -236,6 +243,12 @@ mod tests {
         assert!(may_grow(8192, 7600, 7000, 0, false), "far beyond the sizing guide");
         assert!(may_grow(128, 70, 30, 0, false), "a small container");
         assert!(may_grow(8192, 8100, 500, 0, false), "the application uses the memory");
+    }
+
+    #[test]
+    fn loading_in_a_small_container_leaves_room_for_the_code() {
+        let ram = |used: u64| Ram { source: "", is_virtual: false, limit_bytes: 128 * MIB, used_bytes: used * MIB };
+        assert!(ram(96).can_load() && !ram(113).can_load());
     }
 
     #[test]
