@@ -512,6 +512,7 @@ impl<'a> Attempts<'a> {
             match failure.code() {
                 Some(ErrorCode::SessionExpired) => {
                     self.shared.sessions.expired(used);
+                    // Guard: in-doubt
                     if !self.in_doubt {
                         self.number = None;
                         return Decision::Retry { elsewhere: false, at_least: Duration::ZERO };

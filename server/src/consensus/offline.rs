@@ -43,6 +43,7 @@ pub(crate) fn begin_cluster(
 ) -> Beginning {
     let position = position.unwrap_or(RESTORED_POSITION);
     // Several voters have no random cluster ID, so their term must set them apart: see `election::restored`.
+    // Guard: restore-term
     let term = if voters.len() > 1 { position.term.max(term_of_restore()) } else { position.term };
     let incarnation = voters.get(&node_id).map_or(0, |member| member.incarnation);
     let identity = Identity { node_id, incarnation, cluster_id: Some(cluster_id) };

@@ -310,6 +310,7 @@ impl Leadership {
                 let max = self.store_time_max.load(Ordering::Acquire);
                 (now.saturating_add_signed(self.store_clock.load(Ordering::Acquire)).min(max), max)
             } else {
+                // Guard: store-clock
                 (duration_nanoseconds(applied.0), 0)
             };
             self.store_clock.store(time.cast_signed().saturating_sub(now.cast_signed()), Ordering::Release);
@@ -470,6 +471,7 @@ impl Monitor {
         self.leadership.role.store(observed.role as u8, Ordering::Relaxed);
         self.leadership.term.store(observed.term, Ordering::Relaxed);
         let acknowledged = if observed.sole_voter { Some(now) } else { observed.quorum_acknowledged };
+        // Guard: lease-end, first-entry
         let (info, lease_end) = if observed.role == Role::Leader {
             let end = acknowledged.map(|acknowledged| acknowledged + observed.lease);
             let valid = end.filter(|end| reign_is_applied && *end > now);

@@ -52,6 +52,7 @@ impl SetBack {
             file.save(file.lost().filter(|lost| Some(*lost) > log_end)).map(|()| file)
         }));
         let file = opened.await.map_err(|error| StartError::Raft(error.to_string()))?.flatten().map_err(Arc::new)?;
+        // Guard: rollback-record
         let lost = file.lost().map(from_position).inspect(warn_of_loss);
         Ok(Arc::new(Self {
             persistence,

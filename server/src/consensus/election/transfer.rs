@@ -156,6 +156,7 @@ impl Transfer {
         if origin == Origin::Operator {
             self.priorities.note_manual_transfer(term, successor);
         }
+        // Guard: transfer
         tracing::info!(successor, "transferring leadership");
         let _no_lease_meanwhile = self.leadership.renounce(term);
         let mut leaders = self.leadership.subscribe();

@@ -176,6 +176,7 @@ impl Bootstrap {
             }
             has_met_cluster |=
                 local_membership.is_member || !are_all_empty(&hellos) || self.misdirected.get().is_some();
+            // Guard: ask-joining
             let awaits_joining = has_met_cluster || rounds < JOINING_ROUNDS;
             let awaited = missing.keys().filter(|id| awaits_joining || !self.is_joining(**id));
             match next_step(self.standing(&local_membership), &hellos, awaited.count()) {
@@ -199,6 +200,7 @@ impl Bootstrap {
                     }
                     period = (2 * period).min(HELLO_PERIOD_MAX);
                 }
+                // Guard: existing-cluster
                 Step::FormCluster if self.may_form_cluster().await => {
                     self.listen_for_former_cluster().await?;
                     self.form_cluster(&raft, &log, &hellos).await;

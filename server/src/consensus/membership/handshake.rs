@@ -112,6 +112,7 @@ pub(super) enum Standing {
 
 /// Decides the next step from the responses that count, and the number of nodes that gave none.
 pub(super) fn next_step(standing: Standing, hellos: &Hellos, missing: usize) -> Step {
+    // Guard: all-respond, empty-majority
     match (standing, missing) {
         (Standing::Recorded, 0) => Step::Confirm,
         (Standing::Unrecorded, 0) => Step::Announce,

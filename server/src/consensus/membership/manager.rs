@@ -137,6 +137,7 @@ impl MembershipTask {
             let over = vote_withholding.is_over();
             // Revoked if the entry that named this node is truncated. That is in time: the leader that truncates it was
             // heard just now, so no campaign is due.
+            // Guard: rollback-campaign
             self.succession.allow(is_member && over && self.set_back.is_over());
             tokio::select! {
                 changed = WatchReceiver::changed(&mut metrics) => if changed.is_err() {

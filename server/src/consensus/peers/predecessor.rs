@@ -32,6 +32,7 @@ pub(crate) fn names(vote: &RaftVote, id: u32) -> bool {
 /// `vote`, or only its term if it names `id`. A node that adopts the result follows no leader, and votes for no
 /// candidate in that term.
 pub(crate) fn without_name(vote: RaftVote, id: u32) -> RaftVote {
+    // Guard: own-vote
     if names(&vote, id) { RaftVote::new(vote.leader_id().term, NOBODY) } else { vote }
 }
 

@@ -258,6 +258,7 @@ impl Batcher {
         };
         let write = self.raft.write(encoded).responder(Callback { committed, completed: Box::new(answer_all) });
         let write = match stamp {
+            // Guard: stamp-term
             Some(stamp) => write.with_leader(stamp.term),
             None => write,
         };

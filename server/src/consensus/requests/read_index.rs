@@ -139,6 +139,7 @@ impl State {
     /// The commit index, if this node leads and has committed an entry of its own term.
     fn read_index(&self) -> Option<LogIndex> {
         let is_own = |id: &LogId| **id.committed_leader_id() == self.vote.leader_id().term;
+        // Guard: own-term-commit
         self.committed.filter(|id| self.leads && is_own(id)).map(|id| LogIndex(id.index()))
     }
 
@@ -151,6 +152,7 @@ impl State {
 
     /// The member that `asker` claims to be, if it has this node's vote and the two are a quorum.
     fn completes_quorum(&self, asker: &Asker) -> Option<&Member> {
+        // Guard: reader-quorum
         let member = self.membership.get_node(&asker.id).filter(|member| member.incarnation == asker.incarnation);
         member.filter(|_| asker.vote == self.vote && self.is_quorum_with(&[asker.id]))
     }
@@ -211,6 +213,7 @@ impl Local {
         }
         let id = state.vote.leader_id().voted_for;
         let leader = state.membership.get_node(&id).filter(|_| state.vote.is_committed() && id != state.id);
+        // Guard: reader-vote
         let asked = self.peers.read_index(id, leader.ok_or(ReadIndexError::NoLeader)?, &state.vote).await;
         asked.map_err(|status| ReadIndexError::Unconfirmed { reason: format!("leader {id}: {}", status.message()) })
     }
@@ -221,6 +224,7 @@ impl Local {
 
     async fn confirm_in(&self, state: &State) -> Confirmed {
         let index = match state.read_index() {
+            // Guard: quorum
             Some(index) if self.is_acknowledged(state).await => index,
             _ => self.ask_openraft().await?,
         };

@@ -113,11 +113,13 @@ impl Store {
     /// Applies the leader's review of leases that it keeps.
     fn review(&mut self, term: Term, leases: Vec<Reviewed>, changes: &mut Vec<Change>) {
         // Another leader may have renewed them since, or this one in a later reign.
+        // Guard: review-term
         if self.state.position.is_none_or(|position| position.term != term) {
             return;
         }
         let now = self.now();
         for Reviewed { lease, deadline, renewed } in leases {
+            // Guard: review-deadline
             if !self.leases.is_as_reviewed(lease, deadline) {
                 continue;
             }

@@ -104,16 +104,21 @@ impl Store {
             self.leases.renew(lease, now, false);
         }
         let sessions: Vec<SessionId> = self.sessions.records().map(|(id, _)| id).collect();
+        // Guard: restore-sessions
         for session in sessions {
             self.sessions.close(session);
         }
         let (clock, epoch) = (revision_at(unix_time).get(), self.state.epoch);
+        // Guard: restore-revision
         let revision = Revision(jump(self.state.revision.get(), epoch, clock));
         self.state.position = Some(position);
         self.state.membership = Some((position, membership));
+        // Guard: restore-epoch
         self.state.epoch = Epoch(unix_time.as_secs().max(epoch.get() + 1));
         self.state.revision = revision;
+        // Guard: restore-compaction
         self.state.compacted = revision;
+        // Guard: restore-ids
         self.state.last_lease = LeaseId(jump(self.state.last_lease.get(), epoch, clock));
         self.state.last_session = SessionId(jump(self.state.last_session.get(), epoch, clock));
         let records = self.leases.take_records().chain(self.sessions.take_records()).collect();
@@ -129,6 +134,7 @@ fn jump(last: u64, epoch: Epoch, clock: u64) -> u64 {
     }
     // The clock is wrong, or the counter comes from elsewhere, as etcd's lease ids do. The age of the epoch still puts a
     // later restore of its backups above an earlier one, if that leaves room among etcd's signed ids.
+    // Guard: restore-gap
     let least = last.saturating_add(REVISION_GAP);
     let later = least.saturating_add(clock.saturating_sub(start_of(epoch)));
     if later < CHOSEN_LEASE_MAX - REVISION_GAP { later } else { least }

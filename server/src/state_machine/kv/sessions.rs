@@ -125,6 +125,7 @@ impl Sessions {
 
     fn prolonged(&mut self, id: SessionId, now: StoreTime, user: u64) -> Result<&mut Session, KvError> {
         let session = self.by_id.get_mut(&id).filter(|session| !session.is_anothers(user));
+        // Guard: session-expired
         let session = Arc::make_mut(session.ok_or(KvError::SessionExpired { session: id })?);
         session.user = session.user.max(user);
         let deadline = now.after_ms(session.ttl_ms);
@@ -204,9 +205,11 @@ impl Session {
     /// The answer that a call was given, `None` if it was never applied.
     fn recall(&self, call: &Call) -> Result<Option<Bytes>, KvError> {
         let (sequence, acknowledged_through) = (call.sequence, self.answers.acknowledged_through());
+        // Guard: late-copy
         if sequence <= acknowledged_through {
             return Err(KvError::AlreadyAcknowledged { sequence, acknowledged_through });
         }
+        // Guard: repetition
         match self.answers.get(sequence) {
             Some(answer) if answer.payload_hash != call.payload_hash => Err(KvError::SequenceReused { sequence }),
             Some(answer) => {

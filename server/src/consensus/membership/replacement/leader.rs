@@ -127,6 +127,7 @@ impl MembershipTask {
         let mut member = view.members.get(&id).cloned().ok_or(ChangeError::NoMember { id: id.into() })?;
         let set = |member: &Member| ChangeMembers::SetNodes(BTreeMap::from([(id, member.clone())]));
         let after = |last_membership_log_id| Some(Precondition::LastMembershipLogId { last_membership_log_id });
+        // Guard: replace-learner
         let mut position = view.position;
         if view.voters.contains(&id) {
             member.promotable = true;
