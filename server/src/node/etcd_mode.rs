@@ -1,8 +1,9 @@
-//! What etcd's recovery procedures expect of a start. Both replace the data directory's contents by a restored node.
+//! What etcd's recovery procedures expect of a start.
 //!
 //! | found | action |
 //! | --- | --- |
 //! | `member`, as `etcdutl snapshot restore` has written it | converts it |
+//! | the node's data, but no `member` any more | rejects the start |
 //! | `--force-new-cluster`, which the previous start did not have | recovers a cluster of one from the node's data |
 //!
 //! etcd obeys that flag at every start. Left in a unit file, it splits a cluster that has grown since.
@@ -40,33 +41,61 @@ pub(super) fn prepare(config: &RaftNodeConfig) -> Result<(), NodeError> {
         convert(root, restored, log_engine)?;
     }
     let forced = root.join(FORCED_FILE);
-    match (config.etcd.mode.as_ref().is_some_and(|mode| mode.force_new_cluster), forced.exists()) {
+    match (has_force_flag(config), forced.exists()) {
         (true, false) => force_new_cluster(config, log_engine)?,
         (true, true) => tracing::warn!(
             "ignoring --force-new-cluster, because the previous start had it too: remove the flag; to force another new \
              cluster, delete {} and restart",
             text::path(&forced)
         ),
-        (false, true) => fs::remove_file(&forced).map_err(|error| io_error("remove", &forced, &error))?,
-        (false, false) => {}
+        (false, _) => {}
     }
     Ok(())
 }
 
-/// Records that a node has opened `root` while it had no data of etcd. Any that appears later is a restore.
-pub(super) fn note_start(root: &Path) {
-    if etcd_marker::etcd_data(root).is_none()
+/// Records a start, once the node holds the lock of its data. A second process that fails to get that lock must not make
+/// the running node's `--force-new-cluster` count again.
+pub(super) fn note_start(config: &RaftNodeConfig) -> Result<(), StorageError> {
+    let root = &config.cluster.db_root_dir;
+    let forced = root.join(FORCED_FILE);
+    if !has_force_flag(config) && forced.exists() {
+        fs::remove_file(&forced).map_err(|error| io_error("remove", &forced, &error))?;
+    }
+    // From now on, whatever replaces or deletes the marker was meant for the member's data.
+    if etcd_marker::is_marked(root)
         && !root.join(ETCD_MODE_FILE).exists()
         && let Err(error) = write(root, ETCD_MODE_FILE, "d-engine has run here in place of etcd.\n")
     {
         tracing::warn!(%error, "a restore that replaces only the directory `member` would be ignored");
     }
+    Ok(())
+}
+
+fn has_force_flag(config: &RaftNodeConfig) -> bool {
+    config.etcd.mode.as_ref().is_some_and(|mode| mode.force_new_cluster)
+}
+
+/// etcd's procedures empty a member by deleting `member`. If the members that a forced cluster has left behind started
+/// with their data after that, they would form the old cluster again. The data stays, because a rollback to 0.4.0
+/// deletes that directory too.
+fn refuse_if_half_emptied(root: &Path) -> Result<(), NodeError> {
+    if !(has_node_data(root) && root.join(ETCD_MODE_FILE).exists() && etcd_marker::is_deleted(root)) {
+        return Ok(());
+    }
+    Err(NodeError::Access {
+        key: "cluster.db_root_dir",
+        path: root.to_owned(),
+        problem: "still has the member's data, although member/snap/db was deleted".to_owned(),
+        remedy: "to start without that data, empty the whole directory; to keep it, delete the file ETCD_MODE there",
+    })
 }
 
 fn restored_by_etcdutl(config: &RaftNodeConfig) -> Result<Option<EtcdutlRestore>, NodeError> {
     let root = &config.cluster.db_root_dir;
+    let Some(mode) = &config.etcd.mode else { return Ok(None) };
+    refuse_if_half_emptied(root)?;
     let member = etcd_marker::etcd_data(root).filter(|member| member != root && !etcd_marker::is_corrupt(root));
-    let (Some(mode), Some(member)) = (&config.etcd.mode, member) else { return Ok(None) };
+    let Some(member) = member else { return Ok(None) };
     // Earlier releases ran beside etcd's data, so the node's own may be newer.
     if has_node_data(root) && !root.join(ETCD_MODE_FILE).exists() {
         return Ok(None);

@@ -35,7 +35,7 @@ pub(crate) const NEW_CLUSTER_FILE: &str = "NEW_CLUSTER";
 pub(crate) const FORMER_MEMBER_FILE: &str = "FORMER_MEMBER";
 /// The file that says that the last start had etcd's `--force-new-cluster`.
 pub(crate) const FORCED_FILE: &str = "FORCED_NEW_CLUSTER";
-/// The file that says that a node has run in etcd mode, and that the directory had no data of etcd then.
+/// The file that says that a node has run in etcd mode, and that the directory had the [`etcd_marker`] then.
 pub(crate) const ETCD_MODE_FILE: &str = "ETCD_MODE";
 
 /// Whether a node has started on this data directory, or a backup was restored into it.

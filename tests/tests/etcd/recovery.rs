@@ -182,6 +182,9 @@ async fn force_new_cluster_recovers_a_survivor_and_does_not_split_the_grown_clus
     let id = members.add(2, false).await.id;
     members.start(2, &format!("{forced} --initial-cluster-state=existing"));
     members.move_leader(id).await;
+    // A start without the flag does not count if it fails.
+    members.start(3, "--data-dir m1.etcd");
+    members.logs(3, "is in use by another process").await;
     for n in [1, 2] {
         members.start(n, &forced);
         assert_eq!(member_list(&members, n).await, (new, 2));
@@ -192,6 +195,21 @@ async fn force_new_cluster_recovers_a_survivor_and_does_not_split_the_grown_clus
     members.running.clear();
     members.start(2, &forced);
     assert_eq!((member_list(&members, 2).await.1, members.get(2, "key").await.len()), (1, 1));
+}
+
+#[tokio::test]
+async fn member_that_was_emptied_like_etcd_does_not_serve_its_old_data() {
+    let (mut members, _) = single("").await;
+    members.running.clear();
+    let (data, list) = (members.directory.path().join("m1.etcd"), members.initial_cluster(&[1]));
+    fs::remove_dir_all(data.join("member")).unwrap();
+    for flag in ["", "--force-new-cluster", "--check-config"] {
+        members.start(1, &format!("{list} {flag}"));
+        members.logs(1, "still has the member's data").await;
+    }
+    fs::remove_file(data.join("ETCD_MODE")).unwrap();
+    members.start(1, &list);
+    assert_eq!(members.get(1, "first").await.len(), 1);
 }
 
 #[tokio::test]

@@ -65,6 +65,16 @@ pub(crate) fn is_corrupt(data_directory: &Path) -> bool {
     super::has_node_data(data_directory) && has_no_log && has_no_database && !is_marker(&member)
 }
 
+/// Whether a data directory has an intact marker.
+pub(crate) fn is_marked(data_directory: &Path) -> bool {
+    is_marker(&data_directory.join(MEMBER))
+}
+
+/// Whether a data directory has neither the marker's file nor etcd's database in its place.
+pub(crate) fn is_deleted(data_directory: &Path) -> bool {
+    matches!(data_directory.join(MEMBER).join(DATABASE).try_exists(), Ok(false))
+}
+
 /// Whether this entry of a data directory is the marker.
 pub(crate) fn is_marker(entry: &Path) -> bool {
     let mut start = [0; FIRST_LINE.len()];
