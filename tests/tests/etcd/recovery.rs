@@ -213,6 +213,26 @@ async fn member_that_was_emptied_like_etcd_does_not_serve_its_old_data() {
 }
 
 #[tokio::test]
+async fn tokens_are_valid_on_all_members_while_a_ttl_is_rolled_out() {
+    let mut members = Members::new("http");
+    let list = members.initial_cluster(&[1, 2]);
+    members.start(1, &list);
+    members.start(2, &format!("{list} --auth-token-ttl=3600"));
+    members.put(1, binary::put("key", "v")).await;
+    enable_auth(&members.client(1)).await;
+    for (issuer, other) in [(1, 2), (2, 1)] {
+        let read = || async {
+            let login = etcd::AuthenticateRequest { name: "root".into(), password: "of root".into() };
+            let token = members.client(issuer).auth.authenticate(login).await.ok()?.into_inner().token;
+            let mut request = tonic::Request::new(etcd::RangeRequest { key: "key".into(), ..Default::default() });
+            request.metadata_mut().insert("token", token.parse().unwrap());
+            members.client(other).kv.range(request).await.ok()
+        };
+        wait::until("a read with the other member's token", PATIENCE, read).await;
+    }
+}
+
+#[tokio::test]
 async fn token_expires_and_a_new_login_replaces_it() {
     let (mut members, client) = single("").await;
     let unlimited = enable_auth(&client).await;

@@ -22,18 +22,28 @@ type TokenId = (u64, u64);
 pub(super) struct Expiry {
     ttl: u64,
     idle_timeout: u64,
+    /// When this member started.
+    started: u64,
     /// When tokens were last used on this member, the newer generation first.
     uses: Mutex<[BTreeMap<TokenId, u64>; 2]>,
 }
 
 impl Expiry {
     pub(super) fn new(ttl: Duration, idle_timeout: Duration) -> Self {
-        Self { ttl: milliseconds(ttl), idle_timeout: milliseconds(idle_timeout), uses: Mutex::default() }
+        let [ttl, idle_timeout] = [ttl, idle_timeout].map(milliseconds);
+        let expiry = Self { ttl, idle_timeout, started: 0, uses: Mutex::default() };
+        Self { started: expiry.now().unwrap_or(0), ..expiry }
     }
 
     /// The Unix time, if tokens expire.
     pub(super) fn now(&self) -> Option<u64> {
         (self.ttl > 0 || self.idle_timeout > 0).then(|| milliseconds(unix_time()))
+    }
+
+    /// Whether a token without a time may be used `now`. During the rolling restart that sets a limit, the other members
+    /// still issue such tokens, so a new login would not help the client.
+    fn admits_timeless(&self, now: u64) -> bool {
+        [self.ttl, self.idle_timeout].into_iter().all(|limit| limit == 0 || now.saturating_sub(self.started) <= limit)
     }
 
     /// Whether a token may be used `now`. Only the use of a genuine one postpones its idle timeout.
@@ -65,8 +75,10 @@ impl Engine {
         let Some(now) = expiry.now() else { return false };
         let Some(token) = Token::parse(text) else { return false };
         let is_genuine = || self.inner.kv.with_store(|store| token.is_known(store.access()));
-        // A token without a time was issued before tokens had a limit.
-        token.issued_ms.is_none_or(|issued| !expiry.admits((token.number, issued), now, is_genuine))
+        match token.issued_ms {
+            Some(issued) => !expiry.admits((token.number, issued), now, is_genuine),
+            None => !expiry.admits_timeless(now),
+        }
     }
 }
 
