@@ -1,7 +1,7 @@
 package dengine
 
-import dengine.internal.OperationField
 import dengine.internal.changed
+import dengine.internal.generated.OperationField
 import dengine.internal.patiently
 import dengine.testing.DEngineCluster
 import java.net.InetAddress
