@@ -366,7 +366,16 @@ fn answer(request: &v1::TxnRequest, response: v1::TxnResponse, header: Header) -
             (Operation::DeleteRange(_), Answer::DeleteRange(delete)) => TxnResult::DeleteRange(delete.into()),
             (Operation::Increment(_), Answer::Increment(increment)) => TxnResult::Increment(increment.into()),
             (Operation::Txn(asked), Answer::Txn(txn)) => TxnResult::Txn(answer(asked, txn, header)?),
-            _ => return None,
+            (
+                _,
+                Answer::Put(_)
+                | Answer::Get(_)
+                | Answer::Range(_)
+                | Answer::Delete(_)
+                | Answer::DeleteRange(_)
+                | Answer::Increment(_)
+                | Answer::Txn(_),
+            ) => return None,
         };
         match &mut result {
             TxnResult::Put(put) => put.header = header,

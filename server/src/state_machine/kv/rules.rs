@@ -380,7 +380,9 @@ fn keys_put_by(branch: &[v1::TxnOperation]) -> Result<BTreeSet<&Bytes>, KvError>
             Some(Operation::Put(put)) => BTreeSet::from([&put.key]),
             Some(Operation::Increment(increment)) => BTreeSet::from([&increment.key]),
             Some(Operation::Txn(nested)) => keys_put(nested)?,
-            _ => continue,
+            Some(Operation::Get(_) | Operation::Range(_) | Operation::Delete(_) | Operation::DeleteRange(_)) | None => {
+                continue;
+            }
         };
         for key in more {
             if !keys.insert(key) {
