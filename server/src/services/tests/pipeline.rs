@@ -178,7 +178,7 @@ fn comparable(mut reply: Reply) -> Reply {
         Reply::ChangeAccess(answer) => &mut answer.header,
         Reply::ShowAccess(answer) => &mut answer.header,
         Reply::Members(answer) => {
-            answer.leader = None;
+            (answer.leader, answer.unix_time_ms) = Default::default();
             for member in &mut answer.members {
                 (member.peer_address, member.client_address) = Default::default();
             }
