@@ -82,6 +82,10 @@ soak: setup-test ## Runs the fault test for an hour and draws it; DURATION=600, 
 simulate: setup-test ## Runs the deterministic fault simulation: SEED=7, SECONDS=100, MINUTES=10
 	@$(XTASK) simulate $(if $(SEED),--seed $(SEED)) $(if $(SECONDS),--seconds $(SECONDS)) $(if $(MINUTES),--minutes $(MINUTES))
 
+.PHONY: models
+models: setup-install ## Checks the protocol models; WHAT=reads: only that model, WITHOUT=quorum: shows why that guard is needed
+	@$(XTASK) models $(WHAT) $(if $(WITHOUT),--without $(WITHOUT))
+
 # On two cores, it compiles for a quarter of an hour, and runs for 40 minutes.
 arm64: setup-arm64 ## Runs the tests of server, client and clusters on ARM64, under QEMU
 	@$(XTASK) arm64 nextest run $(addprefix --package d-engine-,server client cli tests) --lib \

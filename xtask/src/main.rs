@@ -5,7 +5,7 @@
 //! | [`setup`] | Installs missing tools |
 //! | [`suite`] | `make test`: the table of stages, the scheduler and the report |
 //! | [`languages`] | One module per language: how its client is built, checked and packaged |
-//! | [`conformance`], [`faults`], [`simulation`], [`compatibility`], [`fuzz`] | The test suites that nextest does not run |
+//! | [`conformance`], [`faults`], [`simulation`], [`models`], [`compatibility`], [`fuzz`] | The test suites that nextest does not run |
 //! | [`package`] | The server's packages, and a whole release |
 //! | [`bench`](mod@bench), [`sources`] | Benchmarks; formatting, code generation and the documentation site |
 //! | [`cargo`], [`build_directory`], [`librocksdb`] | Cargo with a shared build directory and a cached RocksDB |
@@ -26,6 +26,7 @@ mod faults;
 mod fuzz;
 mod languages;
 mod librocksdb;
+mod models;
 mod package;
 mod platform;
 mod process;
@@ -105,6 +106,8 @@ enum Task {
     /// Tests the simulation itself
     #[command(subcommand)]
     Simulation(simulation::Task),
+    /// Checks the protocol models, with and without each of their guards
+    Models(models::Options),
     /// Runs the examples that docs/guides/clients.md shows, with the libraries that the test stages have built
     Programs { languages: Vec<Language> },
     /// Runs clippy for other platforms, as `rustup target list` names them
@@ -209,6 +212,7 @@ fn run(x: &Checkout, task: Task) -> Result<()> {
         Task::Soak(Forwarded { args }) => faults::soak(x, &args),
         Task::Simulate(Forwarded { args }) => x.cmd(simulation::build(x)?).args(args).exec(),
         Task::Simulation(task) => task.run(x),
+        Task::Models(options) => models::run(x, &options),
         Task::Programs { languages } => languages.into_iter().try_for_each(|language| language.check_program(x)),
         Task::Targets { targets } => rust::check_targets(x, &targets),
         Task::Upgrade { commit } => compatibility::upgrade(x, &commit),

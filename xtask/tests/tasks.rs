@@ -235,6 +235,18 @@ fn lead_is_installed_without_compiling_rocksdb() {
 }
 
 #[test]
+fn guard_of_a_model_must_be_marked_in_the_code() {
+    let machine = Machine::new();
+    machine.write("checkout/tests/models/reads.pml", "/*\n * holds:\n * needs: quorum applied\n */");
+    machine.write("checkout/server/src/consensus/read.rs", "    // Guard: applied, quorum\n");
+    assert!(machine.run("test model_guards").status.success());
+    machine.write("checkout/server/src/consensus/read.rs", "    // Guard: applied, reader-quorum\n");
+    let output = machine.run("test model_guards");
+    assert!(!output.status.success());
+    assert!(String::from_utf8_lossy(&output.stdout).contains("in the code: quorum."), "{output:?}");
+}
+
+#[test]
 fn long_stages_run_by_their_inputs_and_the_remaining_time_and_the_report_names_the_others() {
     let machine = Machine::new();
     for program in ["go", "mvn", "npm", "rustup", "unshare", "swift"] {
@@ -255,7 +267,7 @@ fn long_stages_run_by_their_inputs_and_the_remaining_time_and_the_report_names_t
     };
 
     let late = after(64, "0");
-    assert!(late.contains("uniffi: not run: it does not fit") && late.contains(", 3 left out"), "{late}");
+    assert!(late.contains("uniffi: not run: it does not fit") && late.contains(", 4 left out"), "{late}");
     let early = after(0, "0");
     assert!(starts_first(&early, "uniffi", "targets") && starts_first(&early, "targets", "swift"), "{early}");
     let again = after(0, "2");

@@ -6,7 +6,7 @@ use anyhow::Result;
 
 use crate::checkout::Checkout;
 use crate::languages::{self, c, go, kotlin, node, python, rust, swift};
-use crate::{adapters, compatibility, conformance, faults, fuzz, package, simulation, sources};
+use crate::{adapters, compatibility, conformance, faults, fuzz, models, package, simulation, sources};
 
 /// Which command runs a stage.
 #[derive(Clone, Copy, PartialEq)]
@@ -92,9 +92,11 @@ pub const STAGES: &[Stage] = &[
     Stage { name: "go_benchmarks", set: TestAll, start: Alone, run: go::test_benchmarks },
     Stage { name: "simulation", set: TestAll, start: Alone, run: simulation::test },
     Stage { name: "simulation_lint", set: TestAll, start: Alone, run: simulation::lint },
+    Stage { name: "model_guards", set: TestAll, start: Alone, run: models::check_guards },
     rotating("uniffi", 3, &[COMMON, &["bindings/uniffi", "kotlin/src", "swift"]], kotlin::check_generated),
     rotating("targets", 8, &[COMMON, CLIENT, &["server", "cli", "lead", "src"]], |x| rust::check_targets(x, &[])),
     rotating("swift", 6, &[COMMON, CLIENT, SWIFT], swift::test),
+    rotating("models", 2, &[models::INPUTS], |x| models::run(x, &models::Options::default())),
     Stage { name: "upgrade", set: ByName, start: Alone, run: upgrade },
     Stage { name: "etcd", set: ByName, start: Alone, run: |x| compatibility::etcd::run(x, &[]) },
     Stage { name: "guard", set: ByName, start: Alone, run: |x| rust::guard(x, &[]) },
