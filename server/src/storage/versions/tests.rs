@@ -236,8 +236,13 @@ fn damage_to_a_table_is_never_served() {
     for table in tables(directory.path()) {
         let length = fs::metadata(&table).unwrap().len();
         for offset in (0..length).step_by(37) {
-            flip(&table, offset);
-            let outcome = read_everything(directory.path());
+            // A copy, because RocksDB may replace a table whenever the store is open.
+            let copy = tempfile::tempdir().unwrap();
+            for file in fs::read_dir(directory.path()).unwrap().map(Result::unwrap) {
+                fs::copy(file.path(), copy.path().join(file.file_name())).unwrap();
+            }
+            flip(&copy.path().join(table.file_name().unwrap()), offset);
+            let outcome = read_everything(copy.path());
             match outcome {
                 // Bytes that nothing reads, such as padding.
                 Ok(found) => assert_eq!(found, expected, "{} at {offset}", table.display()),
@@ -245,7 +250,6 @@ fn damage_to_a_table_is_never_served() {
                     assert!(matches!(error, StorageError::Corrupt { .. }), "{} at {offset}: {error}", table.display());
                 }
             }
-            flip(&table, offset);
         }
     }
     assert_eq!(read_everything(directory.path()).unwrap(), expected);
