@@ -74,8 +74,8 @@ struct Planned {
     mishap: Mishap,
     /// The bytes that the request contains.
     about: Vec<u8>,
-    /// Whether the request has passed.
-    asked: bool,
+    /// The ID of the request's stream, once the request has passed.
+    stream: Option<Vec<u8>>,
 }
 
 /// The faults that apply to all connections.
@@ -170,7 +170,7 @@ impl Proxy {
 
     /// Plans one fault for the next request that contains `about`, or for the answer after it.
     pub fn plan_fault(&self, way: Way, about: &str, mishap: Mishap) {
-        let planned = Planned { way, mishap, about: about.as_bytes().to_vec(), asked: false };
+        let planned = Planned { way, mishap, about: about.as_bytes().to_vec(), stream: None };
         self.inner.mode.send_modify(|mode| mode.next = Some(planned));
     }
 
@@ -345,13 +345,13 @@ impl Lane<'_> {
         if frame[3] != DATA || frame.len() == HEAD_BYTES {
             return None;
         }
-        let mut found = None;
+        let (mut found, stream) = (None, &frame[5..HEAD_BYTES]);
         self.mode.send_if_modified(|mode| {
             let Some(next) = &mut mode.next else { return false };
             let asks = self.way == Way::Request && contains(frame, &next.about);
             if asks && next.way == Way::Answer {
-                next.asked = true;
-            } else if asks || (self.way == Way::Answer && next.asked) {
+                next.stream = Some(stream.to_vec());
+            } else if asks || (self.way == Way::Answer && next.stream.as_deref() == Some(stream)) {
                 found = Some(next.mishap);
                 mode.next = None;
                 mode.happened += 1;

@@ -31,7 +31,7 @@ const ANSWER_DELAY: Duration = Duration::from_millis(2400);
 const NOTHING_TIMES_OUT: Duration = Duration::from_secs(40);
 /// What a busy machine may add to a deadline.
 const MARGIN: Duration = Duration::from_secs(3);
-/// How often a case is tried if unexpected elections interfere.
+/// How often a case is tried until it happens as planned.
 const TRIES: usize = 5;
 /// Calls spend most of the time waiting for a timeout, so this many clusters share the lines.
 const CLUSTERS: usize = 8;
@@ -163,7 +163,7 @@ impl Fault {
 
     /// Whether calls are meant to time out.
     fn is_silent(self) -> bool {
-        ["silence", "black hole", "half open", "late", "refused"].contains(&self.what) || self.what.starts_with("delay")
+        ["silence", "black hole", "half open", "late"].contains(&self.what) || self.what.starts_with("delay")
     }
 }
 
@@ -248,7 +248,7 @@ impl Matrix {
         let _ = leader.kv().delete(request).await;
     }
 
-    /// Runs one case; `None` if an unexpected election interfered.
+    /// Runs one case; `None` if an election or a refresh has kept it from happening as planned.
     async fn run(&mut self, fault: Fault, other_leader: bool, call: Call, expected: &Course) -> Option<Course> {
         self.cases += 1;
         let key = format!("case {:04}", self.cases);
@@ -322,6 +322,10 @@ impl Matrix {
             return None;
         }
         if let Place::Proxy(_) = fault.place {
+            // A slow response makes the client refresh its member list, which may name the new leader before the call.
+            if other_leader && happened == 0 {
+                return None;
+            }
             assert_eq!(happened, 1, "{key}: it did not happen: {result:?} after {attempts} attempts");
         }
         let seen = match result {
@@ -367,11 +371,7 @@ async fn go_through(mut matrix: Matrix, lines: Lines) -> Vec<String> {
                         break;
                     }
                 }
-                let mut seen = seen.expect("elections come and go without end");
-                // On a busy machine, the deadline may come before the last attempt learns that it was refused.
-                if what == "refused" && expected.seen != "ok" && seen.seen.starts_with("DeadlineExceeded") {
-                    seen.seen.clone_from(&expected.seen);
-                }
+                let seen = seen.expect("the case never happens as planned");
                 if !expected.allows(&seen) {
                     wrong.push(format!("{route:?}, {place}, {what}, {leader} leader, {call:?}: {seen}, not {cell}"));
                 }

@@ -101,8 +101,8 @@ pub(crate) const TABLE: &[Line] = &[
         ["LeadershipLost Unknown 1 once",         "ok 2+ once",                            COMMITTED],
         [ENDED,                                   "ok 2+ once",                            COMMITTED]),
     ("after-commit", "refuse Internal Unknown",
-        ["Internal Unknown 1 once",               "Internal Unknown 1 once",               COMMITTED],
-        [ENDED,                                   ENDED,                                   COMMITTED]),
+        ["Internal Unknown 1 once",               "ok 2+ once",                            COMMITTED],
+        [ENDED,                                   "ok 2+ once",                            COMMITTED]),
     ("after-commit", "refuse AlreadyAcknowledged Applied",
         [SESSION,                                 "AlreadyAcknowledged Applied 1 once",    SESSION],
         [SESSION,                                 ENDED,                                   SESSION]),
@@ -139,9 +139,9 @@ pub(crate) const TABLE: &[Line] = &[
         ["ok 1 once",                             "ok 2+ once",                            "ok 2+ never"],
         ["ok 1 once",                             "ok 2+ once",                            "ok 2+ never"]),
 
-    // Not sent: nothing listens where the leader was.
+    // Not sent: nothing listens where the leader was. If it still leads, a follower forwards the write.
     ("connect", "refused",
-        ["Unavailable NotApplied 2+ never",       "Unavailable NotApplied 2+ never",       "ok 2+ never"],
+        ["ok 1+ once",                            "ok 1+ once",                            "ok 2+ never"],
         ["ok 1+ once",                            "ok 1+ once",                            "ok 1+ never"]),
 
     // Lost on the way to the server. Another leader: the fault hits the request on its way to the former one.
