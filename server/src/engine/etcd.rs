@@ -98,11 +98,11 @@ impl Engine {
         finish: fn(Option<v1::ResponseHeader>, Picked) -> T,
     ) -> Result<T, EngineError> {
         // Old keys, and old values that are sorted, cannot be deferred, and may be far larger than the current store.
-        let bytes_max = self.inner.disks.response_capacity().max(WHOLE_POOL.own_bytes);
-        let is_limited_by_memory = selection.revision != 0 && allowance.bytes_max > bytes_max;
+        let is_limited_by_memory = selection.revision != 0 && allowance.bytes_max > WHOLE_POOL.own_bytes;
         if is_limited_by_memory {
-            allowance.bytes_max = bytes_max;
+            allowance.bytes_max = self.inner.disks.response_capacity().max(WHOLE_POOL.own_bytes);
         }
+        let bytes_max = allowance.bytes_max;
         let options = v1::ReadOptions { revision: selection.revision, ..v1::ReadOptions::default() };
         let is_small = kv::names_one_key(&selection);
         let read = Reading::<v1::Selection, _, _> {

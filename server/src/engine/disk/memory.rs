@@ -27,6 +27,7 @@ const PENDING_COST_MIN: u64 = 8 << 20;
 impl Engine {
     /// Measures this node's memory from now on. Without this call, only that of other members limits the store.
     pub(crate) fn limit_memory(&self, limit: MemoryLimit) {
+        let _ = self.inner.disks.memory_limit.set(limit);
         if limit.measure().is_empty() {
             self.inner.metrics.memory_headroom(u64::MAX);
         } else {
@@ -43,11 +44,7 @@ impl Disks {
             let bytes = self.store_bytes();
             peak_bytes = bytes.max(peak_bytes);
             let was_full = self.own_capacity().is_some_and(|capacity| bytes >= capacity);
-            let measured = limit.measure();
-            if let Some(capacity) = measured.iter().map(|ram| ram.response_capacity()).min() {
-                self.response_capacity.store(capacity, Ordering::Relaxed);
-            }
-            let each = measured.into_iter().map(|ram| ram.store_capacity(bytes, peak_bytes - bytes, was_full));
+            let each = limit.measure().into_iter().map(|ram| ram.store_capacity(bytes, peak_bytes - bytes, was_full));
             // A process that has run out of file descriptors cannot measure.
             let capacity = each.min().or(self.own_capacity()).unwrap_or(u64::MAX);
             let headroom_bytes = capacity.saturating_sub(bytes);
@@ -63,9 +60,11 @@ impl Disks {
         }
     }
 
-    /// The bytes that one response may take, by the last measurement.
+    /// The bytes that one response may take. Measures anew: the allocator may still hold the previous response.
     pub(in crate::engine) fn response_capacity(&self) -> usize {
-        usize::try_from(self.response_capacity.load(Ordering::Relaxed)).unwrap_or(usize::MAX)
+        let measured = self.memory_limit.get().map(|limit| limit.measure()).unwrap_or_default();
+        let capacity = measured.iter().map(|ram| ram.response_capacity()).min();
+        capacity.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX)
     }
 
     /// `None`: this node has much headroom, or knows no limit.

@@ -19,7 +19,7 @@ mod report;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -37,6 +37,7 @@ use crate::consensus::{Consensus, Role};
 use crate::metrics::Metrics;
 use crate::state_machine::kv::{Author, KeyAccess, KvStateMachine, Store, any_access};
 use crate::storage::layout::LOG_DIRECTORY;
+use crate::storage::ram::MemoryLimit;
 use crate::storage::space::{HistoryUsage, Space};
 use crate::storage::{DiskSpace, StorageError, disk_space};
 use budget::Budget;
@@ -70,8 +71,7 @@ pub(super) struct Disks {
     budget: Budget,
     /// The size of the store at which this node's memory is full, or the greatest number while it has much headroom.
     store_capacity: AtomicU64,
-    /// The bytes that one response may take on this node, or the greatest number if it knows no limit.
-    response_capacity: AtomicU64,
+    memory_limit: OnceLock<MemoryLimit>,
     /// The last measurement; `None` before the first.
     own: watch::Sender<Option<Measurement>>,
     /// The compacted revision up to which this node has freed all the space that it can.
@@ -121,7 +121,7 @@ impl Disks {
             may_compact: config.history_retention.is_some(),
             budget: Budget::default(),
             store_capacity: AtomicU64::new(u64::MAX),
-            response_capacity: AtomicU64::new(u64::MAX),
+            memory_limit: OnceLock::new(),
             own: watch::Sender::new(None),
             reclaimed: watch::Sender::new(None),
             compaction_request: watch::Sender::new(None),
