@@ -21,7 +21,9 @@ class LockProviderIT extends AbstractExtensibleLockProviderIntegrationTest {
 
     @BeforeEach
     void connect(DEngineClient client) {
-        this.client = client;
+        this.client = client.withTimeout(Duration.ofMinutes(1));
+        // Some locks of the suite last two seconds, which connecting and loading classes must not use up.
+        getLockProvider().lock(lockConfig("warm-up")).orElseThrow().unlock();
     }
 
     @Override
