@@ -863,8 +863,8 @@ export interface MembersResponse {
   members: Member[];
   /** Absent while no leader is known. */
   leader: LeaderHint | undefined;
-  /** The responding node's wall clock, as Unix time in milliseconds; 0 from releases up to 0.4.0. */
-  unixTimeMs: number;
+  /** The median of the voters' wall clocks, as Unix time in milliseconds; 0 until the responding node has heard the clocks of a quorum. Absent from releases up to 0.4.0. */
+  unixTimeMs: number | undefined;
 }
 
 export function readMembersResponse(r: Reader, end: number): MembersResponse {
@@ -873,7 +873,7 @@ export function readMembersResponse(r: Reader, end: number): MembersResponse {
     revision: 0n,
     members: [],
     leader: undefined,
-    unixTimeMs: 0,
+    unixTimeMs: undefined,
   };
   while (r.at < end) {
     switch (r.tag()) {

@@ -1309,8 +1309,9 @@ pub struct LoginRequest {
 pub struct LoginResponse {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<ResponseHeader>,
-    /// Opaque. Valid on every member until the password is changed or the user is deleted. If it was issued without a
-    /// quorum, a member accepts it only for the status and the member list until that member has caught up with a quorum.
+    /// Opaque. Valid on every member until it expires, the password is changed or the user is deleted. If it was issued
+    /// without a quorum, a member accepts it only for the status and the member list until that member has caught up with
+    /// a quorum.
     #[prost(string, tag = "2")]
     pub token: ::prost::alloc::string::String,
 }

@@ -553,7 +553,7 @@ struct MembersResponseMessage {
     private(set) var header: UnsafeRawBufferPointer?
     private(set) var members: [UnsafeRawBufferPointer] = []
     private(set) var leader: UnsafeRawBufferPointer?
-    private(set) var unixTimeMs = 0 as UInt64
+    private(set) var unixTimeMs: UInt64?
 
     init(_ bytes: UnsafeRawBufferPointer) throws(DEngineError) {
         var fields = Fields(bytes)

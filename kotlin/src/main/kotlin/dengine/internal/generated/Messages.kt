@@ -621,7 +621,7 @@ internal class MembersResponseMessage(reader: Reader) {
     val members = mutableListOf<Reader>()
     var leader: Reader? = null
         private set
-    var unixTimeMs = 0L
+    var unixTimeMs: Long? = null
         private set
 
     init {
