@@ -150,9 +150,10 @@ fn with_default_methods(code: String) -> String {
 mod tests {
     #[test]
     fn server_traits_require_only_the_released_methods() {
-        let required = |(_, code): &(_, Vec<u8>)| String::from_utf8_lossy(code).matches("tonic::Status>;").count();
-        let required: usize = super::generated_files().iter().map(required).sum();
-        assert_eq!(required, 173, "add the new method to `with_default_methods`");
+        let code: Vec<u8> = super::generated_files().into_iter().flat_map(|(_, code)| code).collect();
+        let has_no_body = |line: &&str| line.ends_with("tonic::Status>;") && !line.contains("type Future");
+        let required = String::from_utf8_lossy(&code).lines().filter(has_no_body).count();
+        assert_eq!(required, 84, "add the new method to `with_default_methods`");
     }
 
     #[test]

@@ -274,8 +274,8 @@ async fn an_engine_without_its_cluster_is_not_ready() {
     let mut fleet = Fleet::prepared(3);
     let engine = fleet.start(1).await;
     let error = engine.wait_ready(Duration::from_millis(100)).await.unwrap_err();
-    assert!(error.to_string().contains("initial members"), "{error}");
-    assert!(engine.problem().is_some_and(|problem| problem.contains("initial members")));
+    assert!(error.to_string().contains("initial member"), "{error}");
+    assert!(engine.problem().is_some_and(|problem| problem.contains("initial member")));
     assert!(!engine.is_leader() && engine.leader_info().is_none());
     for error in [
         engine.client().put("k", "v").await.unwrap_err(),
