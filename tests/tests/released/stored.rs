@@ -170,7 +170,6 @@ async fn a_cluster_of_the_first_release_serves_the_clients_of_etcd_once_every_me
     native.demote_member(NodeId(2)).await.unwrap();
     cluster.node_mut(2).kill();
     // A leader remembers the level of a member that is down, until it restarts.
-    cluster.node_mut(1).kill();
     cluster.node_mut(1).restart().await;
     native.put("old", "value").await.unwrap();
 
