@@ -350,7 +350,8 @@ impl Engine {
         match (ErrorCode::from_number(detail.code), detail.outcome()) {
             (Some(ErrorCode::NotLeader), v1::Outcome::NotApplied) => self.not_leader(),
             (Some(ErrorCode::Unavailable), v1::Outcome::NotApplied) if !is_application => self.not_leader(),
-            (Some(ErrorCode::Unavailable), v1::Outcome::Unknown) if is_application && Deadline::now() >= deadline => {
+            // The timer of a client ends at the same time, and both must report the same error.
+            (Some(ErrorCode::Unavailable), v1::Outcome::Unknown) if Deadline::now() >= deadline => {
                 crate::engine::undecided("the leader to respond")
             }
             _ => error,
