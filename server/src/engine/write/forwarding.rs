@@ -344,7 +344,7 @@ impl Engine {
     }
 
     /// What no leader has taken is refused as by any node that does not lead: the node itself is well. The application
-    /// that embeds the node cannot turn to another one, so it gets the reason instead, and a timeout as a timeout.
+    /// that embeds the node cannot turn to another one, so it gets the reason instead.
     pub(super) fn explain_attempt(&self, error: EngineError, deadline: Deadline) -> EngineError {
         let (detail, is_application) = (error.detail(), self.caller.is_none());
         match (ErrorCode::from_number(detail.code), detail.outcome()) {
