@@ -436,6 +436,7 @@ impl ChangeReader {
                 }
             }
         })
+        .fuse()
         .boxed()
     }
 

@@ -236,6 +236,7 @@ async fn a_cache_says_whether_it_is_fresh() {
     assert_eq!(cache.error().map(|error| error.kind()), Some(ErrorKind::Closed));
     assert_eq!(cache.wait_for(Revision(99)).await.unwrap_err().kind(), ErrorKind::Closed);
     assert_eq!(soon("the end of changes", changes.next()).await, None);
+    assert_eq!(changes.next().await, None, "reading again after the end must not panic");
     assert!(cache.get("k/0").is_some(), "what it held stays readable");
 }
 
