@@ -50,19 +50,19 @@ byte length, committed;
 byte store_time, deadline = TTL;
 bit is_alive = true, is_kept;
 
-/* The leader. It reigns once it has applied the `inherited` entries of earlier terms. */
+/* The leader. It is ready once it has applied the `inherited` entries of earlier terms. */
 byte term = 1, inherited;
 byte clock;             /* its store time */
 byte remembered;        /* the store time of the last renewal in its memory */
-byte handed_over;       /* the old deadline, while the first renewal is committed but not applied */
-bit reigns = true, was_kept_by_deposed;
+byte transferred;       /* the old deadline, while the first renewal is committed but not applied */
+bit is_ready = true, was_kept_by_deposed;
 /* A review that waits in the queue of its leader, and the store time of an entry that is held up in term 1. */
 byte reviewed_in, review_found, review_renewed, held_stamp;
 
 /* Real time, and the time until which the client may rely on the lease. */
 byte now, promised = TTL;
 
-#define KEEPS (is_kept || handed_over == deadline)
+#define KEEPS (is_kept || transferred == deadline)
 #define DEADLINE_IN_MEMORY MAX(deadline, remembered + TTL)
 #define HAS_ROOM (length < ENTRIES)
 #define REVIEW_COUNTS ((!first.is_void || WITHOUT(review_term)) && (first.found == deadline || WITHOUT(review_deadline)))
@@ -96,25 +96,25 @@ inline apply_first() {
         :: else -> expire()
         fi
     END;
-    WHEN(is_kept) handed_over = 0 END;
+    WHEN(is_kept) transferred = 0 END;
     remove(0); committed--; inherited = MAX(inherited - 1, 0)
 }
 
 active proctype cluster() provided (is_alive) {
     do
     /* Store time can also stop, while the leader has no quorum. */
-    :: d_step { now < TIME && reigns -> now++; clock++; printf("time %d, store time %d\n", now, clock) }
+    :: d_step { now < TIME && is_ready -> now++; clock++; printf("time %d, store time %d\n", now, clock) }
     :: d_step { now < TIME -> now++; printf("time %d\n", now) }
 
-    /* Renewals. One that a leader proposes before it reigns has the store time 0. */
-    :: d_step { HAS_ROOM -> propose(RENEWAL); last.sent = now; last.found = (KEPT && reigns && !is_kept -> deadline : 0) }
-    :: d_step { reigns && KEEPS && (DEADLINE_IN_MEMORY > clock || WITHOUT(renewal_in_time)) -> remembered = clock; confirm(now) }
+    /* Renewals. One that a leader proposes before it is ready has the store time 0. */
+    :: d_step { HAS_ROOM -> propose(RENEWAL); last.sent = now; last.found = (KEPT && is_ready && !is_kept -> deadline : 0) }
+    :: d_step { is_ready && KEEPS && (DEADLINE_IN_MEMORY > clock || WITHOUT(renewal_in_time)) -> remembered = clock; confirm(now) }
     :: d_step { was_kept_by_deposed -> printf("on a deposed leader, "); confirm(now) }
 
     /* Expiry. Any entry ends a lease that is due, but only a review ends one that the leader keeps. */
     :: d_step { HAS_ROOM && clock > store_time -> propose(TICK) }
     :: d_step {
-        reigns && is_kept && !reviewed_in && (DEADLINE_IN_MEMORY <= clock || DEADLINE_IN_MEMORY > deadline) ->
+        is_ready && is_kept && !reviewed_in && (DEADLINE_IN_MEMORY <= clock || DEADLINE_IN_MEMORY > deadline) ->
         reviewed_in = term; review_found = deadline; review_renewed = (DEADLINE_IN_MEMORY > clock -> DEADLINE_IN_MEMORY : 0);
         printf("the leader reviews the lease: new deadline %d\n", review_renewed)
     }
@@ -131,7 +131,7 @@ active proctype cluster() provided (is_alive) {
         committed < length ->
         WHEN(entry[committed].kind == RENEWAL && entry[committed].found)
             WHEN(entry[committed].found > clock || WITHOUT(hand_over))
-                handed_over = entry[committed].found; remembered = MAX(remembered, entry[committed].stamp)
+                transferred = entry[committed].found; remembered = MAX(remembered, entry[committed].stamp)
             END;
             entry[committed].found = 0
         END;
@@ -148,12 +148,12 @@ active proctype cluster() provided (is_alive) {
         :: length > committed -> remove(committed)
         :: else -> break
         od;
-        term++; inherited = length; reigns = false; clock = 0; remembered = 0; handed_over = 0;
+        term++; inherited = length; is_ready = false; clock = 0; remembered = 0; transferred = 0;
         printf("failover to term %d\n", term)
     }
     :: d_step {
-        !reigns && !inherited ->
-        reigns = true; clock = (WITHOUT(store_clock) && term == 3 -> now : store_time);
+        !is_ready && !inherited ->
+        is_ready = true; clock = (WITHOUT(store_clock) && term == 3 -> now : store_time);
         WHEN(!WITHOUT(renewals)) remembered = clock END;
         printf("the leader starts from store time %d\n", clock)
     }
