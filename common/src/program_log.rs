@@ -22,7 +22,7 @@ const LINES_WAITING_MAX: usize = 8192;
 /// How long a program that ends waits for its last lines to be written.
 const LAST_LINES_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Writes the lines that still wait when it is dropped, for [`LAST_LINES_TIMEOUT`] at most.
+/// Writes the lines that still wait when it is dropped, for `LAST_LINES_TIMEOUT` at most.
 #[must_use = "lines that wait at the end are lost without it"]
 #[derive(Debug)]
 pub struct LastLines(Option<WorkerGuard>);
@@ -57,7 +57,7 @@ pub fn report_panics(lines: &NonBlocking) {
 }
 
 /// Writes the last line of a program, such as the reason of its end, to standard error. Gives up if nobody takes it for
-/// [`LAST_LINES_TIMEOUT`].
+/// `LAST_LINES_TIMEOUT`.
 pub fn last_message(text: &str) {
     let line = Arc::new(format!("{text}\n"));
     let written = Arc::clone(&line);

@@ -271,7 +271,7 @@ impl From<v1::CompareAndSwapResponse> for CompareAndSwapResponse {
 }
 
 impl From<v1::TxnResponse> for CompareAndSwapResponse {
-    /// Converts the response to a transaction made by [`swap_with_ttl`].
+    /// Converts the response to a transaction that swaps a value and gives it a TTL.
     fn from(mut response: v1::TxnResponse) -> Self {
         let current = match response.results.pop().and_then(|result| result.result) {
             Some(v1::txn_result::Result::Get(get)) => get.kv.map(KeyValue::from),

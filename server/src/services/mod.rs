@@ -1,4 +1,4 @@
-//! gRPC: the services of the protocol as thin adapters over [`Engine`], and the server they run in.
+//! gRPC: the services of the protocol as thin adapters over `Engine`, and the server they run in.
 //!
 //! The only module that names tonic's server types, apart from the service that peers talk to. It decides nothing about
 //! keys, values or consensus; it gives every call a deadline and every error its details, and bounds every resource

@@ -44,7 +44,11 @@ pub fn build_release(x: &Checkout, selection: &[&str]) -> Result<()> {
 
 pub fn lint(x: &Checkout) -> Result<()> {
     let x = cargo::prepare(x, Rocksdb::Prebuilt)?;
-    Ok(cmd!(x, "cargo clippy --workspace --all-targets -- -D warnings").run()?)
+    cmd!(x, "cargo clippy --workspace --all-targets -- -D warnings").run()?;
+    // The C library has the same name as the crate `d-engine`. With the examples, the dependencies have the features
+    // with which clippy has just checked them.
+    let doc = cmd!(x, "cargo doc --workspace --exclude d-engine-c --lib --examples --no-deps --keep-going");
+    Ok(doc.env("RUSTDOCFLAGS", "-D warnings").run()?)
 }
 
 /// The stage `quick_tests`: the unit tests, among them the server's in-process clusters, and the client's tests.
