@@ -301,17 +301,7 @@ async fn a_rolled_back_voter_elects_only_a_candidate_with_what_it_lost_even_afte
         previous: Some(v1::LogId { term: leader.term, index: 500 }),
         ..Default::default()
     };
-    // openraft may acknowledge the leader before it has looked for the entry.
-    within(async {
-        loop {
-            let mut answers = voter.heartbeat(stream::iter([heartbeat.clone()])).await.unwrap().into_inner();
-            let answer = answers.message().await.unwrap().unwrap();
-            if matches!(answer.result, Some(v1::append_response::Result::Conflict(_))) {
-                break;
-            }
-        }
-    })
-    .await;
+    within(async { while !reports_conflict(&mut voter, &heartbeat).await {} }).await;
     let candidacy = |index| v1::VoteRequest { last_log: Some(v1::LogId { term: leader.term, index }), ..request };
     assert!(!within(voter.vote(candidacy(499))).await.unwrap().into_inner().granted);
 
@@ -325,4 +315,52 @@ async fn a_rolled_back_voter_elects_only_a_candidate_with_what_it_lost_even_afte
     let (mut voter, _) = reach(&cluster, &restarted).await;
     assert!(!within(voter.vote(candidacy(499))).await.unwrap().into_inner().granted);
     assert!(within(voter.vote(candidacy(500))).await.unwrap().into_inner().granted);
+}
+
+/// A known limit of the fault model, and the counterexample of `tests/models/rollback.pml` with `DELAYED=1`. A heartbeat
+/// names the last entry whose acknowledgement has reached the leader. While a later acknowledgement is on its way, the
+/// voter cannot learn that it has lost that entry.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rollback_goes_unnoticed_while_the_last_acknowledgement_is_delayed() {
+    for is_delayed in [false, true] {
+        let (mut cluster, _, request) = voter_and_candidate().await;
+        let leader = cluster.leader().await.consensus.leader().unwrap();
+        let (members, route) = (cluster.members(), request.route.unwrap());
+        let node = cluster.nodes.remove(route.to as usize - 1);
+        let image = node.list.applied().position.unwrap();
+        cluster.write(&Bytes::from_static(b"acknowledged")).await;
+        until("the voter has the write", || !node.list.commands().is_empty()).await;
+        let written = node.list.applied().position.unwrap();
+        node.stop().await;
+
+        let log = cluster.engines[route.to as usize - 1].clone();
+        let rollback = [StorageOperation::TruncateAfter(Some(image.index)), StorageOperation::SaveCommitted(image)];
+        log.write(&rollback, Durability::Fsync).unwrap();
+        // On a new port, so that only this test reaches it.
+        let restarted = Node::start_with(STABLE, route.to, &members, log, listen().await).await;
+        until("it has read its vote", || restarted.consensus.progress().term == Term(leader.term)).await;
+        let (mut voter, _) = reach(&cluster, &restarted).await;
+
+        let log_id = |at: LogPosition| Some(v1::LogId { term: at.term.get(), index: at.index.get() });
+        let heartbeat = v1::AppendRequest {
+            route: Some(v1::Route { from: leader.leader_id, ..route }),
+            vote: Some(v1::Vote { term: leader.term, node_id: leader.leader_id, committed: true }),
+            previous: log_id(if is_delayed { image } else { written }),
+            ..Default::default()
+        };
+        if is_delayed {
+            assert!(!reports_conflict(&mut voter, &heartbeat).await);
+        } else {
+            within(async { while !reports_conflict(&mut voter, &heartbeat).await {} }).await;
+        }
+        let without_the_write = v1::VoteRequest { last_log: log_id(image), ..request };
+        assert_eq!(within(voter.vote(without_the_write)).await.unwrap().into_inner().granted, is_delayed);
+    }
+}
+
+/// Sends a heartbeat. openraft may acknowledge the leader before it has looked for the entry that the heartbeat names.
+async fn reports_conflict(voter: &mut PeerClient<Channel>, heartbeat: &v1::AppendRequest) -> bool {
+    let mut responses = within(voter.heartbeat(stream::iter([heartbeat.clone()]))).await.unwrap().into_inner();
+    let response = within(responses.message()).await.unwrap().unwrap();
+    matches!(response.result, Some(v1::append_response::Result::Conflict(_)))
 }
