@@ -3,13 +3,10 @@
 mod batch;
 mod confirm;
 mod copy;
-mod document;
 mod edit;
 mod export;
-mod format;
 mod import;
 mod incr;
-mod json;
 mod list;
 mod oversized;
 

@@ -1,6 +1,6 @@
 //! What d-engine's server, client and binaries share and is not protocol: parsing [`text`] that people wrote, redacting
-//! [`secret`]s, the environment [`variables`] of clients, the [`clock`] for leases, connections and DNS ([`net`]), and
-//! non-blocking log output (`program_log`).
+//! [`secret`]s, the environment [`variables`] of clients, the [`clock`] for leases, connections and DNS ([`net`]),
+//! non-blocking log output (`program_log`), and the guards and marks of the [`simulation`].
 //!
 //! This crate is internal: applications do not depend on it directly. It depends on no other crate of the workspace.
 
@@ -9,5 +9,6 @@ pub mod net;
 #[cfg(feature = "program-log")]
 pub mod program_log;
 pub mod secret;
+pub mod simulation;
 pub mod text;
 pub mod variables;

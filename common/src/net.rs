@@ -1,4 +1,4 @@
-//! The network of servers and clients: the operating system's, or in a simulation that of `turmoil`.
+//! The network of servers and clients: the operating system's, or the one that a simulation supplies.
 
 #[cfg(not(simulation))]
 mod dialer;
@@ -6,6 +6,8 @@ mod dialer;
 mod search;
 #[cfg(simulation)]
 mod simulated;
+#[cfg(simulation)]
+mod simulated_tcp;
 
 #[cfg(not(simulation))]
 pub use dialer::Dialer;
@@ -19,7 +21,7 @@ pub use tokio::net::{TcpListener, TcpStream};
 #[cfg(simulation)]
 pub use simulated::{Dialer, HttpConnector, bind, lookup};
 #[cfg(simulation)]
-pub use turmoil::net::{TcpListener, TcpStream};
+pub use simulated_tcp::{NETWORK, Network, Socket, TcpListener, TcpStream};
 
 /// A connection that a [`Dialer`] has made.
 #[derive(Debug)]

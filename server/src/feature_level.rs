@@ -48,8 +48,17 @@ levels! {
 }
 
 impl FeatureLevel {
-    /// The level that this node advertises.
+    /// The highest level that this version supports.
     pub(crate) const LATEST: Self = Self::ALL[Self::ALL.len() - 1];
+
+    /// The level that this node advertises. A simulated node may pose as an older version.
+    pub(crate) fn advertised() -> Self {
+        #[cfg(simulation)]
+        if let Some(number) = crate::work::HOST.get().and_then(|host| (host.feature_level)()) {
+            return Self::ALL.iter().copied().rfind(|level| level.number() <= number).unwrap_or(Self::Base);
+        }
+        Self::LATEST
+    }
 
     pub(crate) const fn number(self) -> u32 {
         self as u32

@@ -9,7 +9,7 @@ use clap::Args;
 use xshell::cmd;
 
 use crate::checkout::{Checkout, file_name};
-use crate::setup;
+use crate::{setup, simulation};
 
 const DIRECTORY: &str = "tests/models";
 
@@ -77,15 +77,12 @@ pub fn check_guards(x: &Checkout) -> Result<()> {
 }
 
 fn check_names(x: &Checkout, searches: &[Search]) -> Result<()> {
-    let marker = "// Guard: ";
-    let marked = cmd!(x, "grep -rhF --include=*.rs {marker} {INPUTS...}").ignore_status().read()?;
-    let lists = marked.lines().filter_map(|line| line.trim_start().strip_prefix(marker));
-    let in_code: Vec<&str> = lists.flat_map(|names| names.split(", ")).collect();
+    let in_code = simulation::guards_in_code(x)?;
     let in_models = searches.iter().filter_map(|search| search.without.as_deref());
-    let lost: Vec<&str> = in_models.filter(|guard| !in_code.contains(guard)).collect();
+    let lost: Vec<&str> = in_models.filter(|guard| !in_code.contains(*guard)).collect();
     ensure!(
         lost.is_empty(),
-        "the models need guards that no comment `{marker}NAME` marks in the code: {}. Restore them, or update the \
+        "the models need guards that no `guard!` or `without!` names in the code: {}. Restore them, or update the \
          models: see {DIRECTORY}/README.md",
         lost.join(", ")
     );

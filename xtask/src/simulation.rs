@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use clap::Subcommand;
 use xshell::cmd;
 
@@ -17,14 +17,14 @@ use crate::suite;
 
 const SELECTION: [&str; 5] =
     ["--workspace", "--bin", "d-engine-simulation", "--features", "d-engine-simulation/simulation"];
-const GUARDS: &str = "tests/simulation/guards.patch";
+const GUARDS: &str = "tests/simulation/guards.md";
 
 #[derive(Subcommand)]
 pub enum Task {
     /// Disables one safety check of the server after the other, and shows how soon the simulation finds the bug.
-    /// MINUTES limits the search for each
+    /// MINUTES limits the search for each, and OPTIMISED selects the fast build
     Guards {
-        /// Names from guards.patch; all by default
+        /// Names from tests/simulation/guards.md; all by default
         names: Vec<String>,
     },
 }
@@ -46,7 +46,7 @@ pub fn build(x: &Checkout) -> Result<PathBuf> {
     cmd!(
         cargo,
         "cargo build --quiet --profile {profile} --config profile.dev.package.d-engine-tests.opt-level=2
-            --config profile.dev.package.turmoil.opt-level=2 {SELECTION...}"
+            {SELECTION...}"
     )
     .run()?;
     let built = x.target.join(directory);
@@ -56,7 +56,7 @@ pub fn build(x: &Checkout) -> Result<PathBuf> {
 
 /// The stage `simulation`.
 pub fn test(x: &Checkout) -> Result<()> {
-    cmd!(x, "git apply --check {GUARDS}").run().context("a guard has changed: see tests/simulation/README.md")?;
+    check_guard_table(x)?;
     Ok(x.cmd(build(x)?).args(["--from", &suite::seed(x), "--minutes", "1"]).run()?)
 }
 
@@ -81,46 +81,29 @@ pub fn lint(x: &Checkout) -> Result<()> {
     Ok(cmd!(x, "cargo check {SELECTION...}").run()?)
 }
 
-/// The patch is applied to a copy of the checkout. It makes each guard depend on the variable WITHOUT, so that one
-/// build serves for all of them.
 fn guards(x: &Checkout, names: &[String]) -> Result<()> {
-    let patch = x.read_file(GUARDS)?;
-    let added = patch.lines().filter(|line| line.starts_with('+'));
-    let all: BTreeSet<&str> = added.filter_map(|line| line.rsplit_once("is_out(\"")?.1.split('"').next()).collect();
-    let names: Vec<&str> =
-        if names.is_empty() { Vec::from_iter(all) } else { names.iter().map(String::as_str).collect() };
-
-    let copy = x.cache.join("guards/checkout");
-    x.remove_path(&copy)?;
-    x.create_dir(&copy)?;
-    let files = cmd!(x, "git ls-files -z --cached --others --exclude-standard").read()?;
-    cmd!(x, "xargs -0 cp --parents --archive --target-directory={copy}").stdin(files).run()?;
-    let x = &x.with_root(&copy).with_target(&x.cache.join("guards/target")).with("OPTIMISED", "1");
-    cmd!(x, "git apply {GUARDS}").run()?;
     let (simulate, minutes) = (build(x)?, x.setting("MINUTES").unwrap_or_else(|| "10".to_owned()));
+    Ok(cmd!(x, "{simulate} guards {names...} --minutes {minutes}").run()?)
+}
 
-    let mut missed = Vec::new();
-    for guard in names {
-        let output =
-            cmd!(x, "{simulate} --from 1 --minutes {minutes}").env("WITHOUT", guard).ignore_status().output()?;
-        eprint!("{}", String::from_utf8_lossy(&output.stderr));
-        let printed = String::from_utf8_lossy(&output.stdout);
-        let last = printed.lines().last().unwrap_or_default();
-        println!("{guard:<18} {}", last.split(':').next().unwrap_or_default());
-        let words: Vec<&str> = last.split(' ').collect();
-        let seed = words.windows(3).find(|it| it[0] == "seed" && it[2].starts_with("failed")).map(|it| it[1]);
-        match seed {
-            Some(seed) if cmd!(x, "{simulate} --seed {seed}").ignore_stdout().run().is_ok() => {
-                for reason in printed.lines().filter_map(|line| line.strip_prefix(&format!("seed {seed} fails: "))) {
-                    println!("{:18} {reason:.100}", "");
-                }
-            }
-            _ => {
-                println!("{:18} NOT FOUND{}", "", seed.map_or("", |_| ": that seed fails with the guard, too"));
-                missed.push(guard);
-            }
-        }
+/// The names in every `guard!` and `without!` of the server and the Rust client. Needs no build.
+pub fn guards_in_code(x: &Checkout) -> Result<BTreeSet<String>> {
+    let files = cmd!(x, "grep -rlsF --include=*.rs -e guard! -e without! server/src client-rust/src");
+    let mut names = BTreeSet::new();
+    for file in files.ignore_status().read()?.lines() {
+        let code: String = x.read_file(file)?.lines().filter_map(|line| line.split("//").next()).collect();
+        let arguments = ["guard!(", "without!("].into_iter().flat_map(|start| code.split(start).skip(1));
+        names.extend(arguments.filter_map(|rest| rest.split('"').nth(1)).map(str::to_owned));
     }
-    ensure!(missed.is_empty(), "the simulation found no bug without: {}", missed.join(", "));
+    Ok(names)
+}
+
+/// Also notices a guard that the code has lost, and a misspelt name.
+fn check_guard_table(x: &Checkout) -> Result<()> {
+    let (page, in_code) = (x.read_file(GUARDS)?, guards_in_code(x)?);
+    let cells = page.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
+    let listed: BTreeSet<String> = cells.filter(|cell| !cell.contains('!')).map(str::to_owned).collect();
+    let differing: Vec<&str> = listed.symmetric_difference(&in_code).map(String::as_str).collect();
+    ensure!(differing.is_empty(), "these guards are only in the code or only in {GUARDS}: {}", differing.join(", "));
     Ok(())
 }

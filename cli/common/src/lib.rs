@@ -1,10 +1,13 @@
 //! What the command line shares with the console: how they learn the state of a cluster, and the words and notations in
 //! which both show it. With `d-engine-lead`, it shares [`credentials`], [`signals`] and the [`supervisor`].
+//! With the fuzz targets, it shares the parsers in [`kv_file`].
 
 pub mod credentials;
 pub mod encoding;
 pub mod history;
+pub mod kv_file;
 pub mod members;
+pub mod request_size;
 pub mod signals;
 pub mod supervisor;
 pub mod units;

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use d_engine_cli_common::request_size::{OPERATION_OVERHEAD_BYTES, REQUEST_OVERHEAD_BYTES, check_put};
 use d_engine_cli_common::units;
 use d_engine_client::{Client, Compare, Error, ErrorKind, KeyValue, LeaseId, Op, Relation, Revision, Txn};
 use d_engine_proto::limits;
@@ -16,9 +17,6 @@ use crate::failure::Failure;
 use crate::output;
 use crate::signals::EndSignals;
 
-/// Upper bounds for what the encoding adds to an operation, and to a request.
-const OPERATION_OVERHEAD_BYTES: u64 = 32;
-const REQUEST_OVERHEAD_BYTES: u64 = 48;
 /// The size at which a batch is full. A single change may be larger.
 const BATCH_BYTES_MAX: u64 = 1 << 20;
 /// The number of keys that one read asks for.
@@ -45,19 +43,7 @@ impl Change {
     /// Checks that a request can carry this change.
     pub(super) fn check(&self) -> Result<(), String> {
         let Some((key, value)) = &self.put else { return Ok(()) };
-        let excess = (self.bytes() + REQUEST_OVERHEAD_BYTES).saturating_sub(limits::REQUEST_BYTES_MAX);
-        match key.len() as u64 {
-            0 => Err("the key is empty".to_owned()),
-            bytes if bytes > limits::KEY_BYTES_MAX => {
-                Err(format!("the key has {bytes} bytes, but the limit is {} (key_bytes_max)", limits::KEY_BYTES_MAX))
-            }
-            _ if excess > 0 => Err(format!(
-                "the value has {} bytes, which is {excess} too many for a request of {} bytes (request_bytes_max)",
-                value.len(),
-                limits::REQUEST_BYTES_MAX
-            )),
-            _ => Ok(()),
-        }
+        check_put(key, value, self.bytes())
     }
 
     /// The size of the keys and values of each operation.

@@ -3,11 +3,12 @@
 use std::io::{IsTerminal, stderr, stdout};
 
 use clap::{Args, value_parser};
+use d_engine_cli_common::kv_file::{format, skipped_leased};
 use d_engine_cli_common::units;
 use d_engine_client::{Error, ErrorKind, KeyRange, Revision};
 use indicatif::ProgressBar;
 
-use super::{batch, document, format, oversized};
+use super::{batch, oversized};
 use crate::args::{ClientArgs, OutputFormat, trimmed};
 use crate::failure::Failure;
 use crate::output;
@@ -77,7 +78,7 @@ pub(super) async fn run(export: ExportArgs, args: &ClientArgs) -> Result<(), Fai
     output::line(format::END)?;
     bar.finish_and_clear();
     if skipped > 0 {
-        output::message(&format!("d-engine: {}", document::skipped_leased(skipped)));
+        output::message(&format!("d-engine: {}", skipped_leased(skipped)));
     }
     output::message(&format!("exported {} at revision {}", units::keys(exported), revision.unwrap_or_default()));
     Ok(())

@@ -6,15 +6,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{Args, value_parser};
+use d_engine_cli_common::kv_file::{self, Document, JsonFormat, format};
 use d_engine_client::{Client, KeyRange, KeyValue};
 use d_engine_common::text;
 use serde_json::{Value, json};
 use similar::{ChangeTag, TextDiff};
 
 use super::batch::{self, Change};
-use super::document::Document;
-use super::json::{self, JsonFormat};
-use super::{confirm, format, read_text};
+use super::{confirm, read_text};
 use crate::args::{ClientArgs, OutputFormat, path, trimmed};
 use crate::failure::Failure;
 use crate::output::{self, KeyJson};
@@ -83,7 +82,8 @@ impl Difference {
 pub(super) async fn run(import: ImportArgs, args: &ClientArgs) -> Result<(), Failure> {
     let name = if import.file == Path::new("-") { "standard input".to_owned() } else { text::path(&import.file) };
     let invalid = |problem: String| Failure::Usage(format!("cannot import {name}: {problem}. Nothing was written"));
-    let mut document = parse(&read_text(&import.file)?, &import).map_err(invalid)?;
+    let mut document =
+        kv_file::parse(&read_text(&import.file)?, import.json_format, import.include_leased).map_err(invalid)?;
     if import.prefix.is_some() && !import.prune {
         let problem = "--prefix names what --prune deletes. To import the keys under a prefix, pass --add-prefix";
         return Err(Failure::Usage(problem.to_owned()));
@@ -139,13 +139,6 @@ fn decode_prefix(flag: &str, prefix: Option<&str>, args: &ClientArgs) -> Result<
         }
         prefix => Ok(prefix),
     }
-}
-
-fn parse(text: &str, import: &ImportArgs) -> Result<Document, String> {
-    if import.json_format.is_some() || json::bracket(text).is_some() {
-        return json::parse(text, import.json_format, import.include_leased);
-    }
-    format::parse(text)
 }
 
 /// The range that `--prune` makes equal to the file, unless the file is unfit for that.

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use d_engine_common::clock::Moment;
+use d_engine_common::guard;
 use d_engine_proto::{ErrorCode, limits};
 use tokio::time::Instant;
 use tracing::Instrument;
@@ -512,8 +513,7 @@ impl<'a> Attempts<'a> {
             match failure.code() {
                 Some(ErrorCode::SessionExpired) => {
                     self.shared.sessions.expired(used);
-                    // Guard: in-doubt
-                    if !self.in_doubt {
+                    if guard!("in-doubt", !self.in_doubt) {
                         self.number = None;
                         return Decision::Retry { elsewhere: false, at_least: Duration::ZERO };
                     }

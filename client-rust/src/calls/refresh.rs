@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use d_engine_common::without;
 use d_engine_proto::{ErrorCode, v1};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -175,7 +176,7 @@ async fn refresh(shared: &Shared, queries: &mut MemberQueries<'_>) {
     if let Some(refusal) = refusal
         && !answered
     {
-        if refusal.kind == ErrorKind::WrongCluster {
+        if refusal.kind == ErrorKind::WrongCluster && !without!("restore-lock") {
             shared.cluster_replaced.notify_waiters();
         }
         state.topology.set_refusal(refusal);

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use d_engine_common::clock::Moment;
+use d_engine_common::without;
 use d_engine_proto::{DetailedStatus, ErrorCode, LeaseId, v1};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, Stream, stream};
@@ -353,7 +354,9 @@ async fn renew(shared: &Arc<Shared>, hold: &Hold) -> LossReason {
                     Decision::GiveUp => Duration::ZERO,
                 };
                 let redirected = shared.note_failure(&address, &failure);
-                if matches!(failure, Failure::WrongCluster(_)) || failure.is_refused_as(ErrorCode::WrongCluster) {
+                let is_other_cluster =
+                    matches!(failure, Failure::WrongCluster(_)) || failure.is_refused_as(ErrorCode::WrongCluster);
+                if is_other_cluster && !without!("restore-lock") {
                     return LossReason::ClusterRestored;
                 }
                 (redirected, at_least)

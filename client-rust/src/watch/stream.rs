@@ -13,6 +13,7 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use d_engine_common::without;
 use d_engine_proto::{ErrorCode, Revision, v1};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, Stream};
@@ -419,6 +420,9 @@ impl Resumable {
         };
         if served && active.begun.elapsed() >= SETTLED_AFTER {
             self.failures = 0;
+            if without!("watch-rotation") {
+                self.tried.clear();
+            }
         }
         let shared = self.client.shared();
         let pause = at_least.max(shared.backoff(self.failures));

@@ -10,9 +10,9 @@ use std::time::Duration;
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use tower_service::Service;
-use turmoil::net::{TcpListener, TcpStream};
 
 use super::Dialed;
+use super::simulated_tcp::{TcpListener, TcpStream, network};
 
 /// Longer than any call waits.
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(60);
@@ -113,7 +113,7 @@ impl Dialer {
 /// # Errors
 /// If the port is in use.
 pub async fn bind(address: &str) -> io::Result<TcpListener> {
-    TcpListener::bind(address).await
+    network()?.bind(address)
 }
 
 /// The address of `host:port`.
@@ -121,5 +121,5 @@ pub async fn bind(address: &str) -> io::Result<TcpListener> {
 /// # Errors
 /// If there is no such host.
 pub async fn lookup(address: String) -> io::Result<Vec<SocketAddr>> {
-    Ok(turmoil::net::lookup_host(address).await?.collect())
+    Ok(vec![network()?.lookup(&address)?])
 }

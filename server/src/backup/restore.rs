@@ -11,6 +11,7 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
+use d_engine_common::reached;
 use d_engine_proto::{Epoch, NodeId, Revision};
 
 use super::{Archive, BackupError, io_error};
@@ -102,6 +103,7 @@ pub fn force_recover(survivor: &Path, node: &NewNode) -> Result<Restored, Backup
     let log = survivor.join(LOG_DIRECTORY);
     fs::metadata(&log).map_err(io_error("open", &log))?;
     build(node, |state| {
+        reached!("restore/survivor");
         let unfinished = node.data_directory.join(UNFINISHED);
         let copy = WorkingCopy::of_log(survivor, &unfinished)?.with_state()?;
         let copied_log = unfinished.join(LOG_DIRECTORY);
@@ -120,6 +122,7 @@ fn catch_up(state: &Path, log: &Path, snapshots: &Path) -> Result<KvStateMachine
     let held = VersionStore::open_newest(state)?.recovered().position;
     let newer = newest_sound(snapshots, held)?;
     if let Some(newer) = &newer {
+        reached!("restore/survivor-snapshot");
         // It gets the plain name when the state is opened.
         versions::install(state, &newer.join(VERSIONS))?;
     }

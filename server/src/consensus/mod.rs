@@ -27,6 +27,7 @@
 //! disk_space             more of the facade: what it takes to keep the disks from filling
 //! roles                  more of the facade: which members are reported as voters
 //! cluster_time           more of the facade: the median of the voters' wall clocks
+//! inspection             more of the facade, only in the simulation: what its invariants look at
 //! peer_service  start    what the peers may ask, and all of it put together
 //! offline                work on the data directory of a stopped node
 //! ```
@@ -36,6 +37,8 @@ mod disk_space;
 mod election;
 mod failure;
 mod handle;
+#[cfg(simulation)]
+mod inspection;
 #[doc(hidden)]
 pub mod instruction_guard;
 mod log;

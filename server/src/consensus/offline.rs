@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use d_engine_common::{reached, without};
 use d_engine_proto::{LogIndex, NodeId};
 
 use super::election::{RESTORED_POSITION, term_of_restore};
@@ -43,8 +44,8 @@ pub(crate) fn begin_cluster(
 ) -> Beginning {
     let position = position.unwrap_or(RESTORED_POSITION);
     // Several voters have no random cluster ID, so their term must set them apart: see `election::restored`.
-    // Guard: restore-term
-    let term = if voters.len() > 1 { position.term.max(term_of_restore()) } else { position.term };
+    let needs_new_term = voters.len() > 1 && !without!("restore-term");
+    let term = if needs_new_term { position.term.max(term_of_restore()) } else { position.term };
     let incarnation = voters.get(&node_id).map_or(0, |member| member.incarnation);
     let identity = Identity { node_id, incarnation, cluster_id: Some(cluster_id) };
     let voters: BTreeMap<u32, Member> = voters.into_iter().map(|(id, member)| (id.get(), member)).collect();
@@ -127,6 +128,7 @@ pub(crate) fn replay_onto_snapshot(
         && purged < Some(position.index)
         && !holds(engine, position)?
     {
+        reached!("restore/overruled-log");
         return Ok(());
     }
     replay(engine, state_machine)

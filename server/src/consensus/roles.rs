@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use d_engine_common::guard;
 use d_engine_proto::NodeId;
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -76,7 +77,8 @@ impl Consensus {
 
 fn reported(latest: &StoredMembership, committed: &StoredMembership) -> ReportedMembers {
     // A new cluster has committed no members yet.
-    let committed = if committed.nodes().next().is_some() { committed } else { latest };
+    let is_new = committed.nodes().next().is_none();
+    let committed = if guard!("committed-members", is_new) { latest } else { committed };
     // In joint consensus, the first set has the previous voters, and the last set the next ones.
     let previous = committed.membership().get_joint_config().first();
     let next = latest.membership().get_joint_config().last();

@@ -215,9 +215,7 @@ impl Engine {
             let responses = Responses::new(replaced, &metrics);
             tasks.spawn(poison.guard("the response memory pool", responses.clone().run()));
             let disks = Arc::new(Disks::new(consensus.clone(), &kv, revision_times.clone(), &config, metrics.clone()));
-            if !cfg!(simulation) {
-                tasks.spawn(poison.guard("disk space monitoring", disks.clone().run()));
-            }
+            tasks.spawn(poison.guard("disk space monitoring", disks.clone().run()));
             tasks.spawn(poison.guard("state hashing", check::hash_states(kv.clone(), consensus.clone())));
             let directory = config.data_directories.first().cloned();
             tasks.spawn(poison.guard("divergence detection", check::stop_if_wrong(consensus.clone(), directory)));

@@ -31,8 +31,15 @@ impl MemoryLimit {
 
     /// Measures every limit that applies. Reads no disk. A simulation must not depend on the real machine.
     pub(crate) fn measure(self) -> Vec<Ram> {
-        if self == Self::OFF || cfg!(simulation) {
+        if self == Self::OFF {
             return Vec::new();
+        }
+        #[cfg(simulation)]
+        if let Some(host) = crate::work::HOST.get() {
+            let limit_bytes: u64 = 8 << 30;
+            let used = (host.free_memory_bytes)().map(|free_bytes| limit_bytes.saturating_sub(free_bytes));
+            let ram = |used_bytes| Ram { source: "the simulated machine", is_virtual: false, limit_bytes, used_bytes };
+            return used.map(ram).into_iter().collect();
         }
         self.measure_with(&|path| std::fs::read_to_string(path).unwrap_or_default())
     }

@@ -24,12 +24,34 @@ pub(crate) fn produce<T: Send + 'static>(
     Ok(receiver)
 }
 
-/// How long the next write to the disk of the running machine takes. The simulation says it.
-pub static DISK_TIME: OnceLock<fn() -> Duration> = OnceLock::new();
+/// The simulation sets this before it starts a node.
+pub static HOST: OnceLock<Host> = OnceLock::new();
+
+/// What a node asks the simulation about the machine that it runs on.
+#[derive(Debug)]
+pub struct Host {
+    /// How long the next write to the log's disk takes.
+    pub disk_time: fn() -> Duration,
+    /// How long the state machine hangs before the next entry.
+    pub apply_time: fn() -> Duration,
+    /// The free space on a disk of 64 GiB. `None`: it cannot be measured.
+    pub free_disk_bytes: fn() -> Option<u64>,
+    /// The free part of 8 GiB of memory. A node that gets `None` when it starts has no memory limit.
+    pub free_memory_bytes: fn() -> Option<u64>,
+    /// The feature level that the node advertises. `None`: the latest.
+    pub feature_level: fn() -> Option<u32>,
+}
 
 /// A write to the disk takes time, in which the node may crash.
 pub(crate) async fn disk_takes_time() {
-    tokio::time::sleep(DISK_TIME.get().map_or(Duration::ZERO, |time| time())).await;
+    tokio::time::sleep(HOST.get().map_or(Duration::ZERO, |host| (host.disk_time)())).await;
+}
+
+/// Waits while the state machine hangs.
+pub(crate) async fn apply_takes_time() {
+    if let Some(time) = HOST.get().map(|host| (host.apply_time)()).filter(|time| !time.is_zero()) {
+        tokio::time::sleep(time).await;
+    }
 }
 
 /// Stands for a thread. It ends with the node.

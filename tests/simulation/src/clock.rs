@@ -5,23 +5,21 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-/// More than there are machines. The clients are number 0.
-pub(crate) const HOSTS_MAX: usize = 16;
-
 /// What all clocks show at the start of a run: not zero, as programs subtract.
 const START: Duration = Duration::from_secs(1_000_000);
+/// Wall clocks show a day in 2027, because a restore derives revisions from the time since 2020.
+const WALL_SECONDS: i64 = 1_800_000_000;
 
 thread_local! {
     /// `None` on threads that do not simulate.
     static ELAPSED: Cell<Option<Duration>> = const { Cell::new(None) };
     static RANDOM: Cell<u64> = const { Cell::new(0) };
-    /// Whose code runs.
-    static HOST: Cell<usize> = const { Cell::new(0) };
-    static ERRORS: [Cell<ClockError>; HOSTS_MAX] = const { [const { Cell::new(ClockError::NONE) }; HOSTS_MAX] };
+    /// Of the host whose code runs.
+    static ERROR: Cell<ClockError> = const { Cell::new(ClockError::NONE) };
 }
 
 /// How the clocks of a machine differ from the time of the run.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ClockError {
     /// How much slower they run, in millionths.
     pub(crate) slow_ppm: u32,
@@ -58,31 +56,31 @@ pub(crate) fn set_elapsed(elapsed: Duration) {
     ELAPSED.set(Some(elapsed));
 }
 
-/// The machine whose code runs; 0: the clients.
-pub(crate) fn host() -> usize {
-    HOST.get()
+/// From now on, the clocks have this error.
+pub(crate) fn set_error(error: ClockError) {
+    ERROR.set(error);
 }
 
-/// From now on, the code of this machine runs.
-pub(crate) fn enter(host: usize) {
-    HOST.set(host);
-}
+/// The end of a fault. Faults of one kind may overlap, so it never moves back.
+#[derive(Default)]
+pub(crate) struct Until(Cell<Duration>);
 
-/// Runs code as that of a machine.
-pub(crate) fn on<T>(id: u32, code: impl FnOnce() -> T) -> T {
-    let before = HOST.replace(id as usize);
-    let result = code();
-    HOST.set(before);
-    result
-}
+impl Until {
+    pub(crate) fn extend(&self, end: Duration) {
+        self.0.set(self.0.get().max(end));
+    }
 
-/// Changes the clocks of a machine.
-pub(crate) fn disturb(id: u32, change: impl FnOnce(&mut ClockError)) {
-    ERRORS.with(|errors| {
-        let mut error = errors[id as usize].get();
-        change(&mut error);
-        errors[id as usize].set(error);
-    });
+    pub(crate) fn end(&self) -> Duration {
+        self.0.get()
+    }
+
+    pub(crate) fn remaining(&self) -> Duration {
+        self.end().saturating_sub(elapsed())
+    }
+
+    pub(crate) fn is_active(&self) -> bool {
+        elapsed() < self.end()
+    }
 }
 
 #[unsafe(no_mangle)]
@@ -92,9 +90,9 @@ extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -
         // SAFETY: the arguments are those of the caller.
         return unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) } as libc::c_int;
     };
-    let error = ERRORS.with(|errors| errors[HOST.get()].get());
+    let error = ERROR.get();
     let now = error.apply(elapsed);
-    let ahead = if clock == libc::CLOCK_REALTIME { error.wall_seconds } else { 0 };
+    let ahead = if clock == libc::CLOCK_REALTIME { WALL_SECONDS + error.wall_seconds } else { 0 };
     let now = libc::timespec { tv_sec: now.as_secs().cast_signed() + ahead, tv_nsec: now.subsec_nanos().into() };
     // SAFETY: the caller has to pass a place for the time.
     unsafe { time.write(now) };

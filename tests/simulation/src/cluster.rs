@@ -1,145 +1,228 @@
-//! The machines of a run, and the ways to switch them and their links off and on.
+//! All machines of a run, and what is known about them.
 
-use std::cell::RefCell;
-use std::path::Path;
+use std::cell::{Cell, RefCell};
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use d_engine_client::Client;
-use d_engine_tests::cluster::direct::DirectNode;
+use d_engine_client::{Client, NodeId};
+use d_engine_server::config::InitialClusterState;
+use d_engine_server::consensus::{Membership, StartError};
+use d_engine_server::node::NodeError;
 use d_engine_tests::cluster::endpoints::{Endpoints, NodeEndpoint};
-use d_engine_tests::wait;
+use tokio::sync::Notify;
 
+use crate::actions::access;
+use crate::clock::{self, ClockError};
+use crate::fault_model::FaultModel;
+use crate::host::Host;
 use crate::invariants::Invariants;
+use crate::ledger::Ledger;
 use crate::machine::Machine;
-use crate::settings::{Settings, address};
-use crate::trace;
+use crate::process::Process;
+use crate::settings::{Placement, Settings, client_address, peer_address, time_between};
+use crate::{network, trace};
 
-/// The host of all clients.
-pub(crate) const CLIENTS: &str = "clients";
-/// How long a message usually takes at most.
-pub(crate) const LATENCY_MAX: Duration = Duration::from_millis(15);
-/// Timeout of an operator's calls.
+/// Timeout of an operator's requests.
 pub(crate) const OPERATOR_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What only the run itself can do, between two steps.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Order {
-    /// Ends a node without any notice.
-    Crash(u32),
-    /// Starts it, or starts it again.
-    Start(u32),
-    /// From now on, messages from the first to the second are kept back. Those in the other direction arrive.
-    Deafen(u32, u32),
-    /// From now on, connections that one machine opens to another work, although their link is cut.
-    Admit { from: u32, to: u32 },
-    /// Ends either of these.
-    Hear,
-    /// Messages between a machine and all others take up to so long.
-    Slow(u32, Duration),
-}
-
-/// All machines.
 pub(crate) struct Cluster {
     pub(crate) settings: Settings,
-    pub(crate) machines: Vec<Rc<Machine>>,
+    /// The directory for all files.
+    pub(crate) place: PathBuf,
+    pub(crate) model: RefCell<FaultModel>,
     pub(crate) invariants: RefCell<Invariants>,
-    /// What is to be done after this step.
-    pub(crate) orders: RefCell<Vec<Order>>,
+    pub(crate) ledger: RefCell<Ledger>,
+    /// Clients in processes of their own, which can be paused.
+    pub(crate) applications: RefCell<Vec<Process<()>>>,
+    /// Notified when a protocol takes a step, such as an election. That is a good moment for a fault.
+    pub(crate) event: Notify,
+    machines: RefCell<Vec<Rc<Machine>>>,
+    /// Machines that are left from before a restore.
+    leftovers: RefCell<Vec<Rc<Machine>>>,
+    last_host: Cell<u16>,
+    /// For each node ID.
+    starts: Vec<Arc<AtomicU64>>,
 }
 
 impl Cluster {
-    /// The machines keep their files in `place`.
-    pub(crate) fn new(settings: Settings, place: &Path) -> Rc<Self> {
-        let machines = (1..=settings.nodes).map(|id| Machine::new(id, settings, place)).collect();
-        Rc::new(Self { settings, machines, invariants: RefCell::default(), orders: RefCell::default() })
+    /// A cluster without machines.
+    pub(crate) fn new(settings: Settings, place: &Path) -> Self {
+        Self {
+            settings,
+            place: place.to_owned(),
+            model: RefCell::default(),
+            invariants: RefCell::default(),
+            ledger: RefCell::default(),
+            applications: RefCell::default(),
+            event: Notify::new(),
+            machines: RefCell::default(),
+            leftovers: RefCell::default(),
+            last_host: Cell::new(0),
+            starts: (0..settings.nodes).map(|_| Arc::default()).collect(),
+        }
+    }
+
+    /// Runs every node and application for one step, and checks the invariants.
+    pub(crate) fn step(&self) -> Result<(), String> {
+        for machine in self.machines_and_leftovers() {
+            match machine.step() {
+                None => {}
+                Some(Ok(())) => machine.reconfigure(),
+                Some(Err(error)) => self.handle_failure(&machine, &error)?,
+            }
+        }
+        self.applications.borrow_mut().retain_mut(|application| application.step(self.settings.step).is_none());
+        let machines = self.machines();
+        // An old level is only advertised. As the leader, such a node would propose newer commands.
+        if let Some(leader) = self.leader() {
+            leader.host.old_level.take();
+        }
+        self.model.borrow_mut().observe(self, &machines)?;
+        self.invariants.borrow_mut().check(self, &machines)
+    }
+
+    fn handle_failure(&self, machine: &Rc<Machine>, error: &NodeError) -> Result<(), String> {
+        trace::say(&format!("{machine} has stopped: {error}"));
+        if !self.model.borrow().explains_failure(self, machine, error) {
+            return Err(format!("{machine} stopped by itself: {error}"));
+        }
+        machine.kill(clock::elapsed() + time_between(500, 4000));
+        if matches!(error, NodeError::Consensus(StartError::Refused(_))) {
+            machine.is_refused.set(true);
+            if self.machine(machine.id) != *machine && self.holder(machine.id).as_ref() != Some(machine) {
+                self.destroy(machine);
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn ids(&self) -> impl Iterator<Item = u32> + use<> {
         1..=self.settings.nodes
     }
 
-    pub(crate) fn machine(&self, id: u32) -> &Machine {
-        &self.machines[id as usize - 1]
+    pub(crate) fn machines(&self) -> Vec<Rc<Machine>> {
+        self.machines.borrow().clone()
     }
 
-    pub(crate) fn any(&self) -> u32 {
-        fastrand::u32(1..=self.settings.nodes)
+    pub(crate) fn machines_and_leftovers(&self) -> Vec<Rc<Machine>> {
+        [&self.machines.borrow()[..], &self.leftovers.borrow()[..]].concat()
     }
 
-    /// The last one that was seen to lead; any node before that.
-    pub(crate) fn leader(&self) -> u32 {
-        self.invariants.borrow().last_leader().unwrap_or(1)
+    /// The machine that clients and operators take for this member.
+    pub(crate) fn machine(&self, id: u32) -> Rc<Machine> {
+        let host = network::resolve(&client_address(id));
+        self.machines().into_iter().find(|machine| Some(machine.host.number) == host).expect("each ID has a machine")
+    }
+
+    /// The machine with the data of this member. Of several copies, it is the one at the member's address.
+    pub(crate) fn holder(&self, id: u32) -> Option<Rc<Machine>> {
+        let members = self.members();
+        let address = &members.get(NodeId(id))?.peer_address;
+        let copies = self.machines().into_iter().filter(|machine| machine.id == id && machine.is_in(&members));
+        copies.max_by_key(|machine| machine.peer_address() == *address)
+    }
+
+    pub(crate) fn any(&self) -> Rc<Machine> {
+        fastrand::choice(self.machines()).expect("there are machines")
+    }
+
+    /// The last machine that was elected, unless it was destroyed.
+    pub(crate) fn leader(&self) -> Option<Rc<Machine>> {
+        self.invariants.borrow().last_leader().filter(|leader| self.has(leader))
+    }
+
+    pub(crate) fn has(&self, machine: &Rc<Machine>) -> bool {
+        self.machines.borrow().contains(machine)
+    }
+
+    /// The last committed membership.
+    pub(crate) fn members(&self) -> Rc<Membership> {
+        self.invariants.borrow().memberships().last().cloned().unwrap_or_default()
+    }
+
+    /// Adds an empty machine that is configured with the known addresses of all members. It does not have its own yet.
+    pub(crate) fn add_machine(&self, id: u32) -> Rc<Machine> {
+        self.last_host.update(|last| last + 1);
+        let number = self.last_host.get();
+        let host = Host { number, name: format!("n{id}-{number}"), ..Host::default() };
+        // Clocks drift apart by less than the lease allows for. None is faster than those of clients, whose leases
+        // would end early.
+        host.clock.set(ClockError { slow_ppm: fastrand::u32(..40_000), wall_seconds: 0 });
+        let members = self.members();
+        let known = |id| members.get(NodeId(id)).map(|member| member.peer_address.clone());
+        let address = |id| known(id).filter(|known| network::resolve(known).is_some()).unwrap_or(peer_address(id));
+        let peers = self.ids().map(|id| (id, address(id))).collect();
+        let is_new = members.members.is_empty() || fastrand::bool();
+        let state = if is_new { InitialClusterState::New } else { InitialClusterState::Existing };
+        let placement = Placement { client_address: client_address(id), peers, joins: false, state };
+        let starts = Arc::clone(&self.starts[id as usize - 1]);
+        let machine = Machine::new(id, host, self.settings, placement, starts, &self.place);
+        self.machines.borrow_mut().push(Rc::clone(&machine));
+        machine
+    }
+
+    /// Adds an empty machine that takes over the addresses of a member.
+    pub(crate) fn add_successor(&self, id: u32) -> Rc<Machine> {
+        let successor = self.add_machine(id);
+        self.assign_addresses(&successor);
+        successor
+    }
+
+    /// Makes this the [`machine`](Self::machine) of its ID.
+    pub(crate) fn assign_addresses(&self, machine: &Machine) {
+        network::assign(&client_address(machine.id), machine.host.number);
+        self.assign_peer_address(machine);
+    }
+
+    pub(crate) fn assign_peer_address(&self, machine: &Machine) {
+        trace::say(&format!("{machine} gets the address {}", machine.peer_address()));
+        network::assign(&machine.peer_address(), machine.host.number);
+        self.invariants.borrow_mut().replacements.note_assignment(machine);
+    }
+
+    /// The machine and its data are gone for good.
+    pub(crate) fn destroy(&self, machine: &Rc<Machine>) {
+        trace::say(&format!("{machine} is destroyed"));
+        machine.kill(clock::elapsed());
+        machine.remove_files();
+        machine.image.take();
+        self.machines.borrow_mut().retain(|other| other != machine);
+        self.leftovers.borrow_mut().retain(|other| other != machine);
+    }
+
+    /// Destroys all machines but `leftover`, and forgets the cluster that they were.
+    pub(crate) fn abandon(&self, leftover: Option<&Rc<Machine>>) {
+        self.applications.take();
+        for machine in self.machines_and_leftovers().iter().filter(|machine| Some(*machine) != leftover) {
+            self.destroy(machine);
+        }
+        self.leftovers.replace(self.machines.take());
+        self.invariants.take();
+        self.model.take();
     }
 
     pub(crate) fn endpoints(&self) -> Endpoints {
-        let node = |id| NodeEndpoint { id, address: address(id), starts: Arc::clone(&self.machine(id).starts) };
-        Endpoints { clients: self.ids().map(address).collect(), nodes: self.ids().map(node).collect() }
+        let node = |(id, starts)| NodeEndpoint { id, address: client_address(id), starts: Arc::clone(starts) };
+        let nodes = self.ids().zip(&self.starts).map(node).collect();
+        Endpoints { clients: self.ids().map(client_address).collect(), nodes }
     }
 
-    /// A new connection to one node.
-    pub(crate) fn direct(&self, id: u32) -> DirectNode {
-        DirectNode::new(&address(id), OPERATOR_TIMEOUT, Arc::clone(&self.machine(id).starts))
-    }
-
-    /// A new client for an operator.
+    /// A new client with all permissions.
     pub(crate) fn client(&self) -> Client {
-        self.endpoints().client(OPERATOR_TIMEOUT)
-    }
-
-    pub(crate) fn order(&self, order: Order) {
-        self.orders.borrow_mut().push(order);
-    }
-
-    /// Ends a node: the machine loses power, or only the process is killed.
-    pub(crate) fn crash(&self, id: u32) {
-        trace::count("crash");
-        let disk = &self.machine(id).disk;
-        if !self.settings.syncs_later && fastrand::bool() {
-            let lost = disk.cut_power();
-            trace::say(&format!("n{id} loses power, and {lost} operations"));
-        } else {
-            disk.kill();
-            trace::say(&format!("n{id} is killed"));
+        let mut builder = Client::builder().endpoints(self.ids().map(client_address)).call_timeout(OPERATOR_TIMEOUT);
+        if self.ledger.borrow().has_authentication {
+            builder = builder.user(access::ROOT).password(access::PASSWORD);
         }
-        self.order(Order::Crash(id));
+        builder.build().expect("the options are valid")
     }
 
-    /// As [`crash`](Self::crash), and returns once the node is gone.
-    pub(crate) async fn crash_and_wait(&self, id: u32) {
-        self.crash(id);
-        wait::pass(2 * self.settings.step).await;
+    /// Fails the run because a client has seen a guarantee broken, unless the faults have exceeded the fault model.
+    pub(crate) fn report(&self, violation: String) {
+        if self.model.borrow().promises_safety() {
+            trace::fail(violation);
+        }
     }
-
-    pub(crate) fn start(&self, id: u32) {
-        trace::say(&format!("n{id} starts"));
-        self.order(Order::Start(id));
-    }
-
-    /// Waits until a node has ended by itself.
-    pub(crate) async fn ended(&self, id: u32) {
-        let has_ended = || async { self.machine(id).node().is_none().then_some(()) };
-        wait::until(&format!("n{id} to end"), wait::PATIENCE, has_ended).await;
-    }
-
-    /// Waits until a node has every entry that was committed before the call.
-    pub(crate) async fn caught_up(&self, id: u32) {
-        let committed = self.invariants.borrow().committed();
-        let has_them = || async { self.machine(id).stored().filter(|(_, last)| *last >= committed) };
-        wait::until(&format!("n{id} to catch up"), wait::PATIENCE, has_them).await;
-    }
-}
-
-/// Lets no message pass between two groups of hosts while `meanwhile` is awaited. Then they all arrive, as with TCP.
-pub(crate) async fn cut<T>(some: &[String], others: &[String], meanwhile: impl Future<Output = T>) -> T {
-    let links = || some.iter().flat_map(|one| others.iter().map(|other| (one.as_str(), other.as_str())));
-    let between = format!("between {} and {}", some.join(", "), others.join(", "));
-    trace::count("cut");
-    trace::say(&format!("the network is cut {between}"));
-    links().for_each(|(one, other)| turmoil::hold(one, other));
-    let result = meanwhile.await;
-    links().for_each(|(one, other)| turmoil::release(one, other));
-    trace::say(&format!("the cut {between} ends"));
-    result
 }

@@ -1,7 +1,6 @@
 //! The disk of a Raft log. A power cut takes what was not synced, except a random beginning of it. A killed process
 //! loses nothing that it wrote. Neither writes anything any more.
 
-use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,25 +11,7 @@ use d_engine_server::storage::{
 };
 use parking_lot::Mutex;
 
-use crate::clock::{self, HOSTS_MAX};
-
-thread_local! {
-    /// How many milliseconds a write takes at most, on each machine.
-    static TIME_MAX: [Cell<u64>; HOSTS_MAX] = const { [const { Cell::new(TIME_MAX_USUAL) }; HOSTS_MAX] };
-}
-
-const TIME_MAX_USUAL: u64 = 4;
-
-/// How long a write takes on the machine whose code runs.
-pub(crate) fn time() -> Duration {
-    Duration::from_millis(fastrand::u64(..TIME_MAX.with(|times| times[clock::host()].get())))
-}
-
-/// From now on, a write on this machine takes up to so long; `None`: as usual.
-pub(crate) fn slow_down(host: u32, time_max: Option<Duration>) {
-    let milliseconds = time_max.map_or(TIME_MAX_USUAL, |time| u64::try_from(time.as_millis() + 1).unwrap_or(u64::MAX));
-    TIME_MAX.with(|times| times[host as usize].set(milliseconds));
-}
+use crate::clock;
 
 /// A disk, whatever process uses it.
 #[derive(Clone, Default)]
@@ -52,6 +33,8 @@ struct Content {
     /// How often it was mounted. Only the last process may use it.
     mounts: u64,
     condition: Condition,
+    /// When the disk is sound again.
+    condition_end: Duration,
     written: MemoryStorageEngine,
     synced: MemoryStorageEngine,
     unsynced: Vec<StorageOperation>,
@@ -60,7 +43,7 @@ struct Content {
 /// The disk as one process sees it.
 pub(crate) struct Mounted {
     disk: Disk,
-    pub(crate) mount: u64,
+    mount: u64,
 }
 
 impl Disk {
@@ -68,11 +51,6 @@ impl Disk {
         let mut content = self.0.lock();
         content.mounts += 1;
         Mounted { disk: self.clone(), mount: content.mounts }
-    }
-
-    /// Whether the process that mounted the disk as this one may still use it.
-    pub(crate) fn belongs_to(&self, mount: u64) -> bool {
-        self.0.lock().mounts == mount
     }
 
     /// The process is killed. What it wrote is in the operating system.
@@ -92,7 +70,7 @@ impl Disk {
         lost
     }
 
-    /// What an image of the disk contains, after its process has ended.
+    /// What an image of the disk contains.
     pub(crate) fn image(&self) -> MemoryStorageEngine {
         self.0.lock().written.fork()
     }
@@ -133,13 +111,23 @@ impl Disk {
         found.iter().any(|record| record.position == entry) || purged >= Some(entry)
     }
 
-    /// The disk is in this condition from now on.
-    pub(crate) fn turn(&self, condition: Condition) {
-        self.0.lock().condition = condition;
+    /// The disk is in this condition until `end`.
+    pub(crate) fn turn(&self, condition: Condition, end: Duration) {
+        let mut content = self.0.lock();
+        (content.condition, content.condition_end) = (condition, end);
+    }
+
+    /// Whether it has been full or broken since then.
+    pub(crate) fn was_faulty_since(&self, time: Duration) -> bool {
+        self.0.lock().condition_end > time
     }
 }
 
 impl Content {
+    fn is(&self, condition: Condition) -> bool {
+        self.condition == condition && clock::elapsed() < self.condition_end
+    }
+
     fn sync(&mut self) -> Result<(), StorageError> {
         self.refuse_if_full()?;
         self.fail_if_broken("sync")?;
@@ -147,11 +135,11 @@ impl Content {
     }
 
     fn refuse_if_full(&self) -> Result<(), StorageError> {
-        if self.condition == Condition::Full { Err(failure("write to", "the disk is full")) } else { Ok(()) }
+        if self.is(Condition::Full) { Err(failure("write to", "the disk is full")) } else { Ok(()) }
     }
 
     fn fail_if_broken(&self, action: &'static str) -> Result<(), StorageError> {
-        let fails = self.condition == Condition::Broken && fastrand::u8(..4) == 0;
+        let fails = self.is(Condition::Broken) && fastrand::u8(..4) == 0;
         if fails { Err(failure(action, "input/output error")) } else { Ok(()) }
     }
 }

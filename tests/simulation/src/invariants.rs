@@ -5,93 +5,134 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use d_engine_client::{LogIndex, NodeId};
+use d_engine_client::LogIndex;
 use d_engine_server::consensus::{Consensus, Membership, Role};
 use d_engine_server::storage::LogPosition;
 
+use crate::cluster::Cluster;
+use crate::configuration::Configuration;
 use crate::machine::Machine;
-use crate::replacement::Rules;
+use crate::replacement::Replacements;
 use crate::{clock, trace};
 
 /// What is remembered of one cluster in order to check it.
 #[derive(Default)]
 pub(crate) struct Invariants {
     /// Who led in each term.
-    leaders: BTreeMap<u64, u32>,
+    leaders: BTreeMap<u64, Rc<Machine>>,
     /// The index of the last log entry that any node knew to be committed.
     known: LogIndex,
     /// The last entry that a leader was seen to commit.
     committed: Option<LogPosition>,
-    /// The members as a leader knew them when it was elected, or last committed an entry.
-    members: Membership,
+    /// Every committed membership, and the position of the last.
+    memberships: Vec<Rc<Membership>>,
+    membership_position: Option<LogPosition>,
     /// For each data directory, by its incarnation: the last entry that it has ever stored.
     stored: BTreeMap<u64, Option<LogPosition>>,
+    /// For each process, by its host and start: the last entry in its log that it knew to be committed.
+    held: BTreeMap<(u16, Duration), Option<LogPosition>>,
     /// By how many nanoseconds store time was behind the time of the run, when a leader last had its lease.
     store_time_lag: Option<i128>,
-    /// While a fault provokes a self-replacement.
-    pub(crate) replacement: Option<Rules>,
+    pub(crate) replacements: Replacements,
 }
 
 impl Invariants {
     /// The last one that was seen to lead.
-    pub(crate) fn last_leader(&self) -> Option<u32> {
-        self.leaders.last_key_value().map(|(_, id)| *id)
+    pub(crate) fn last_leader(&self) -> Option<Rc<Machine>> {
+        self.leaders.values().next_back().cloned()
     }
 
-    /// The last entry that a leader was seen to commit.
-    pub(crate) fn committed(&self) -> Option<LogPosition> {
-        self.committed
+    /// Every committed membership, in order.
+    pub(crate) fn memberships(&self) -> &[Rc<Membership>] {
+        &self.memberships
+    }
+
+    /// Whether the machine is no member, or has ceased to be one before it was added again.
+    pub(crate) fn was_removed(&self, machine: &Machine) -> bool {
+        let mut since_added = self.memberships.iter().skip_while(|members| !machine.is_in(members));
+        since_added.next().is_none() || since_added.any(|members| !machine.is_in(members))
     }
 
     /// To be called after every step. Returns the first invariant that does not hold.
-    pub(crate) fn check(&mut self, machines: &[Rc<Machine>]) -> Result<(), String> {
-        for (incarnation, last) in machines.iter().filter_map(|machine| machine.stored()) {
-            let stored = self.stored.entry(incarnation).or_default();
-            *stored = last.max(*stored);
+    pub(crate) fn check(&mut self, cluster: &Cluster, machines: &[Rc<Machine>]) -> Result<(), String> {
+        let safety = self.check_safety(cluster, machines);
+        if cluster.model.borrow().promises_safety() {
+            safety
+        } else {
+            machines.iter().try_for_each(|machine| self.a_member_keeps_what_it_knows_committed(machine))
+        }
+    }
+
+    fn check_safety(&mut self, cluster: &Cluster, machines: &[Rc<Machine>]) -> Result<(), String> {
+        for machine in machines {
+            let state = machine.stored();
+            let Some(identity) = state.identity else { continue };
+            let stored = self.stored.entry(identity.incarnation).or_default();
+            *stored = state.last.max(state.purged).max(*stored);
+            if machine.is_running() {
+                self.replacements.note_running(identity.incarnation);
+            }
         }
         let mut known = self.known;
         for machine in machines {
-            let Some(node) = &*machine.node() else { continue };
-            let progress = node.progress();
+            let Some(node) = &machine.node() else { continue };
+            let (progress, before) = (node.progress(), machine.configuration());
             known = known.max(progress.committed);
+            self.follow_membership(cluster, machine, node);
             if node.role() != Role::Leader {
                 continue;
             }
-            if let Some(rules) = &mut self.replacement {
-                rules.check(&node.membership())?;
-            }
-            if self.one_leader_in_a_term(node)? {
-                self.members = node.membership();
-                self.a_leader_is_a_member(machine)?;
+            if self.one_leader_in_a_term(machine, node)? {
+                cluster.event.notify_waiters();
+                a_leader_is_a_member(machine)?;
                 self.a_leader_has_what_was_committed(machine, node)?;
-            } else if progress.committed > self.known {
-                // Nobody has told it, as may happen in the step of its election. So the entry is of its own term.
+                continue;
+            }
+            self.replacements.check(machines, machine, &before)?;
+            if progress.committed > self.known {
+                // No other node has told it, as may happen in the step of its election. So the entry is of its own term.
                 let entry = LogPosition { term: node.term(), index: progress.committed };
-                self.a_majority_has(entry, node)?;
+                self.a_quorum_has(entry, machine, &before)?;
                 self.committed = self.committed.max(Some(entry));
             }
         }
         self.known = known;
         for machine in machines {
-            let Some(node) = &*machine.node() else { continue };
+            let Some(node) = machine.node() else { continue };
             // By the clock of its machine.
-            let (has_lease, store_time) = clock::on(machine.id, || (node.is_leader(), node.store_time()));
-            if let Some(store_time) = store_time.filter(|_| has_lease) {
-                self.only_the_last_leader_has_a_lease(node)?;
-                self.store_time_is_never_faster_than_time(node, store_time.0)?;
+            if let Some(store_time) = machine.host.enter(|| node.store_time().filter(|_| node.is_leader())) {
+                self.only_the_last_leader_has_a_lease(machine)?;
+                self.store_time_is_never_faster_than_time(machine, store_time.0)?;
             }
         }
         Ok(())
     }
 
+    fn follow_membership(&mut self, cluster: &Cluster, machine: &Machine, node: &Consensus) {
+        let (effective, committed) = node.membership_positions();
+        if effective != machine.configuration().position {
+            machine.configuration.replace(Rc::new(Configuration::of(node)));
+            cluster.event.notify_waiters();
+        }
+        if committed > self.membership_position {
+            let members = node.committed_membership();
+            trace::say(&format!("the voters are {:?} of {} members", node.voter_sets(), members.members.len()));
+            if let Some(before) = self.memberships.last() {
+                self.replacements.note_commit(before, &members);
+            }
+            self.memberships.push(Rc::new(members));
+            self.membership_position = committed;
+        }
+    }
+
     /// Leadership. Returns whether this leader is new.
-    fn one_leader_in_a_term(&mut self, leader: &Consensus) -> Result<bool, String> {
-        let (id, term) = (leader.node_id().get(), leader.term().get());
-        match self.leaders.insert(term, id) {
-            Some(first) if first == id => Ok(false),
-            Some(first) => Err(format!("n{first} and n{id} lead in term {term}")),
+    fn one_leader_in_a_term(&mut self, machine: &Rc<Machine>, leader: &Consensus) -> Result<bool, String> {
+        let term = leader.term().get();
+        match self.leaders.insert(term, Rc::clone(machine)) {
+            Some(first) if first == *machine => Ok(false),
+            Some(first) => Err(format!("{first} and {machine} lead in term {term}")),
             None => {
-                trace::say(&format!("n{id} leads in term {term}"));
+                trace::say(&format!("{machine} leads in term {term}"));
                 trace::count("new leader");
                 Ok(true)
             }
@@ -102,54 +143,58 @@ impl Invariants {
     fn a_leader_has_what_was_committed(&self, machine: &Machine, leader: &Consensus) -> Result<(), String> {
         match self.committed {
             Some(entry) if entry.term < leader.term() && !machine.disk.holds(entry) => {
-                Err(format!("n{} leads without {entry:?}, which was committed", machine.id))
+                Err(format!("{machine} leads without {entry:?}, which was committed"))
             }
             _ => Ok(()),
         }
     }
 
     /// Leadership: otherwise, a read by lease could miss a write.
-    fn only_the_last_leader_has_a_lease(&self, holder: &Consensus) -> Result<(), String> {
-        let (id, term) = (holder.node_id().get(), holder.term());
+    fn only_the_last_leader_has_a_lease(&self, holder: &Rc<Machine>) -> Result<(), String> {
         match self.leaders.last_key_value() {
-            Some((last, leader)) if *leader != id => {
-                Err(format!("n{id} answers reads by its lease of term {term}, and n{leader} leads in {last}"))
+            Some((term, leader)) if leader != holder => {
+                Err(format!("{holder} still has its lease, and {leader} leads in term {term}"))
             }
             _ => Ok(()),
         }
     }
 
     /// Leases of clients: they end by store time, and so would end early.
-    fn store_time_is_never_faster_than_time(&mut self, leader: &Consensus, store_time: Duration) -> Result<(), String> {
+    fn store_time_is_never_faster_than_time(&mut self, leader: &Machine, store_time: Duration) -> Result<(), String> {
         let lag = clock::elapsed().as_nanos().cast_signed() - store_time.as_nanos().cast_signed();
         match self.store_time_lag.replace(lag) {
-            Some(before) if lag < before => {
-                Err(format!("store time has gained {} ns on n{}", before - lag, leader.node_id()))
-            }
+            Some(before) if lag < before => Err(format!("store time has gained {} ns on {leader}", before - lag)),
             _ => Ok(()),
         }
     }
 
-    /// Membership: a node with another data directory is another node, whatever its id.
-    fn a_leader_is_a_member(&self, leader: &Machine) -> Result<(), String> {
-        let recorded = self.members.get(NodeId(leader.id)).map(|member| member.incarnation);
-        if recorded != leader.stored().map(|(incarnation, _)| incarnation) {
-            return Err(format!("n{} was elected, and its data directory is no member", leader.id));
+    /// All that is promised beyond the fault model. A leader may then announce the commit of an entry that it never sends.
+    fn a_member_keeps_what_it_knows_committed(&mut self, machine: &Machine) -> Result<(), String> {
+        let held = self.held.entry((machine.host.number, machine.started_at.get())).or_default();
+        if let Some(entry) = held.filter(|entry| machine.is_running() && !machine.disk.holds(*entry)) {
+            return Err(format!("{machine} has dropped the committed {entry:?}"));
         }
+        *held = machine.stored().committed.filter(|entry| machine.disk.holds(*entry)).or(*held);
         Ok(())
     }
 
-    /// Membership. The members may have changed in the same step, after the entry was committed.
-    fn a_majority_has(&mut self, entry: LogPosition, leader: &Consensus) -> Result<(), String> {
-        let before = std::mem::replace(&mut self.members, leader.membership());
-        let is_on_a_majority = |members: &Membership| {
-            let voters = || members.voters().filter_map(|id| members.get(id));
-            let having = voters().filter(|voter| self.stored.get(&voter.incarnation) >= Some(&Some(entry)));
-            2 * having.count() > voters().count()
-        };
-        if !is_on_a_majority(&before) && !is_on_a_majority(&self.members) {
-            return Err(format!("n{} has committed {entry:?}, which no majority has on disk", leader.node_id()));
+    /// Durability. The members may have changed in the same step, after the entry was committed.
+    fn a_quorum_has(&self, entry: LogPosition, leader: &Machine, before: &Configuration) -> Result<(), String> {
+        let has_entry = |incarnation| self.stored.get(&incarnation) >= Some(&Some(entry));
+        let after = leader.configuration();
+        // A leader that becomes the only voter commits that, and can begin the next change, within one step.
+        let was_alone = Some(entry) < after.position && after.voter_sets[0].iter().eq([&leader.id]);
+        let is_stored_alone = was_alone && leader.incarnation().is_some_and(has_entry);
+        if !is_stored_alone && !before.has_quorum(has_entry) && !after.has_quorum(has_entry) {
+            return Err(format!("{leader} has committed {entry:?}, which no quorum has on disk"));
         }
         Ok(())
     }
+}
+
+fn a_leader_is_a_member(leader: &Machine) -> Result<(), String> {
+    if !leader.is_in(&leader.configuration().members) {
+        return Err(format!("{leader} was elected, and its data directory is no member"));
+    }
+    Ok(())
 }

@@ -1,157 +1,218 @@
-//! A machine: its disk, its data directory, and the node that runs on it.
+//! A machine: one data directory, and a supervisor that keeps a node running on it. A machine never loses its data.
+//! Instead, it is destroyed, and an empty machine takes over its addresses.
 
-use std::cell::{Cell, Ref, RefCell};
-use std::fs;
+use std::cell::{Cell, RefCell};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use std::{fmt, fs};
 
-use d_engine_server::consensus::Consensus;
-use d_engine_server::node::NodeBuilder;
-use d_engine_server::storage::{Durability, LogPosition, MemoryStorageEngine, SegmentStorageEngine};
+use d_engine_client::NodeId;
+use d_engine_server::consensus::{Consensus, Membership, Role};
+use d_engine_server::node::{NodeBuilder, NodeError};
+use d_engine_server::storage::{Durability, LogPosition, MemoryStorageEngine, SegmentStorageEngine, StorageState};
+use d_engine_tests::cluster::direct::DirectNode;
 use tokio::sync::Notify;
 
+use crate::clock::{self, Until};
+use crate::configuration::Configuration;
 use crate::disk::Disk;
-use crate::settings::{Settings, name};
-use crate::trace;
+use crate::host::Host;
+use crate::process::Process;
+use crate::settings::{LEASE_MAX, PORT, Placement, Settings};
+use crate::{network, trace};
 
-/// A machine, whether or not its node runs.
+/// Longer than an election, so that a request outlasts one.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+
 pub(crate) struct Machine {
+    /// The ID of its node. Several machines may have the same.
     pub(crate) id: u32,
-    settings: Cell<Settings>,
-    /// The data directory of its node, without the log.
+    pub(crate) host: Rc<Host>,
+    /// The configuration of the next start.
+    pub(crate) settings: Cell<Settings>,
+    pub(crate) placement: RefCell<Placement>,
+    /// The data directory, without the log.
     pub(crate) directory: PathBuf,
     /// The log.
     pub(crate) disk: Disk,
-    /// The log in the image of the machine, if there is one.
-    image: RefCell<Option<MemoryStorageEngine>>,
-    pub(crate) told_to_stop: Notify,
-    /// Whether it is not in the cluster, and has to be added.
-    pub(crate) joins: Cell<bool>,
-    /// Whether its node may end by itself.
-    pub(crate) may_end: Cell<bool>,
-    /// How often it has lost its data.
-    pub(crate) losses: Cell<usize>,
-    /// A member that its next start's configuration lists at another address.
-    pub(crate) misplaced: Cell<Option<(u32, String)>>,
-    pub(crate) starts: Arc<AtomicU64>,
-    /// While the node runs.
+    pub(crate) image: RefCell<Option<Image>>,
+    /// A connection that reaches this machine, whichever has its member's addresses.
+    pub(crate) direct: DirectNode,
+    /// The supervisor starts no node before this.
+    pub(crate) downtime: Until,
+    /// The end of the last fault that may have kept its node from responding.
+    pub(crate) disturbance: Until,
+    pub(crate) started_at: Cell<Duration>,
+    /// Whether its node has ever stopped because the cluster refused it.
+    pub(crate) is_refused: Cell<bool>,
+    /// As last seen, also while the node is down.
+    pub(crate) configuration: RefCell<Rc<Configuration>>,
+    /// Counts the starts and ends of all processes with its ID.
+    starts: Arc<AtomicU64>,
+    process: RefCell<Option<Process<Result<(), NodeError>>>>,
     node: RefCell<Option<Consensus>>,
+    told_to_stop: Notify,
 }
 
 impl Machine {
-    pub(crate) fn new(id: u32, settings: Settings, place: &Path) -> Rc<Self> {
-        let machine = Self {
+    pub(crate) fn new(
+        id: u32,
+        host: Host,
+        settings: Settings,
+        placement: Placement,
+        starts: Arc<AtomicU64>,
+        place: &Path,
+    ) -> Rc<Self> {
+        let directory = place.join(&host.name);
+        let address = format!("{}:{PORT}", host.name);
+        network::assign(&address, host.number);
+        Rc::new(Self {
             id,
+            host: Rc::new(host),
             settings: Cell::new(settings),
-            directory: place.join(name(id)),
+            placement: RefCell::new(placement),
+            directory,
             disk: Disk::default(),
-            image: RefCell::new(None),
+            image: RefCell::default(),
+            direct: DirectNode::new(&address, REQUEST_TIMEOUT, Arc::clone(&starts)),
+            downtime: Until::default(),
+            disturbance: Until::default(),
+            started_at: Cell::new(clock::elapsed()),
+            is_refused: Cell::new(false),
+            configuration: RefCell::default(),
+            starts,
+            process: RefCell::default(),
+            node: RefCell::default(),
             told_to_stop: Notify::new(),
-            joins: Cell::new(false),
-            may_end: Cell::new(false),
-            losses: Cell::new(0),
-            misplaced: Cell::new(None),
-            starts: Arc::default(),
-            node: RefCell::new(None),
-        };
-        if let Some(release) = settings.upgrades {
-            release.unpack(id, &machine.directory);
-            machine.move_log_to_disk();
-        }
-        Rc::new(machine)
+        })
     }
 
-    /// Runs a node until it is told to stop, or must end.
-    pub(crate) async fn run(self: Rc<Self>) -> turmoil::Result {
+    /// Starts the node if that is due, and runs it for one step. Returns its result if it has ended.
+    pub(crate) fn step(self: &Rc<Self>) -> Option<Result<(), NodeError>> {
+        if !self.is_running() && !self.downtime.is_active() {
+            trace::say(&format!("{self} starts"));
+            self.starts.fetch_add(1, Ordering::SeqCst);
+            self.started_at.set(clock::elapsed());
+            self.disturbance.extend(clock::elapsed());
+            self.process.replace(Some(Process::start(Rc::clone(&self.host), Rc::clone(self).run())));
+        }
+        self.process.borrow_mut().as_mut()?.step(self.settings.get().step)
+    }
+
+    async fn run(self: Rc<Self>) -> Result<(), NodeError> {
+        let config = self.settings.get().config(self.id, self.directory.clone(), &self.placement.borrow());
+        let node = NodeBuilder::new(config).storage_engine(self.disk.mount()).start().await?;
+        self.node.replace(node.engine().map(|engine| engine.consensus().clone()));
+        node.run_until(self.told_to_stop.notified()).await
+    }
+
+    /// As SIGKILL. The node starts again at `restart`.
+    pub(crate) fn kill(&self, restart: Duration) {
+        self.downtime.extend(restart);
+        self.disturbance.extend(restart);
         self.starts.fetch_add(1, Ordering::SeqCst);
-        let mut config = self.settings.get().config(self.id, self.directory.clone(), self.joins.get());
-        if let Some((id, address)) = self.misplaced.take() {
-            config.cluster.initial_cluster[id as usize - 1].address = address;
-        }
-        let disk = self.disk.mount();
-        let mount = disk.mount;
-        let run = async {
-            let node = NodeBuilder::new(config).storage_engine(disk).start().await?;
-            self.node.replace(node.engine().map(|engine| engine.consensus().clone()));
-            node.run_until(self.told_to_stop.notified()).await
-        };
-        let ended = run.await;
-        self.forget_node();
-        match ended {
-            Ok(()) => Ok(()),
-            // It was killed, and noticed that first by its disk.
-            Err(_) if !self.disk.belongs_to(mount) => Ok(()),
-            Err(error) if self.may_end.get() => {
-                trace::say(&format!("n{} ended: {error}", self.id));
-                Ok(())
-            }
-            Err(error) => Err(format!("n{} ended by itself: {error}", self.id).into()),
-        }
-    }
-
-    /// `None` unless it runs.
-    pub(crate) fn node(&self) -> Ref<'_, Option<Consensus>> {
-        self.node.borrow()
-    }
-
-    /// To be called when its node is gone.
-    pub(crate) fn forget_node(&self) {
+        self.disk.kill();
         self.node.take();
+        self.process.take();
     }
 
-    /// The incarnation of its data directory, and the last entry that is stored there as safely as it is configured.
-    pub(crate) fn stored(&self) -> Option<(u64, Option<LogPosition>)> {
-        let durability = if self.settings.get().syncs_later { Durability::OperatingSystem } else { Durability::Fsync };
-        let state = self.disk.state(durability);
-        Some((state.identity?.incarnation, state.last.max(state.purged)))
+    /// As SIGTERM.
+    pub(crate) fn stop(&self) {
+        self.told_to_stop.notify_waiters();
     }
 
-    /// From its next start on, the node is configured differently.
+    /// Restarts the node with other settings. It stays down for a while, because with a shorter lease it would forget a
+    /// longer promise.
     pub(crate) fn reconfigure(&self) {
-        self.settings.set(self.settings.get().redrawn());
-        trace::say(&format!("n{} gets {:?}", self.id, self.settings.get()));
+        self.kill(clock::elapsed() + LEASE_MAX);
+        self.settings.update(Settings::redrawn);
     }
 
-    /// Sets the machine back to its image, if there is one, and returns true; otherwise, makes one. The node must have
-    /// ended.
-    pub(crate) fn set_back(&self) -> bool {
-        let image = self.directory.with_extension("image");
-        let Some(log) = self.image.take() else {
-            copy(&self.directory, &image).expect("the directory can be copied");
-            self.image.replace(Some(self.disk.image()));
-            return false;
-        };
-        self.disk.replace(&log);
-        fs::remove_dir_all(&self.directory).expect("the directory can be removed");
-        fs::rename(image, &self.directory).expect("its image can take its place");
-        true
-    }
-
-    /// The data is gone, as when the machine is replaced. The node must have ended.
-    pub(crate) fn lose_data(&self) {
-        self.losses.set(self.losses.get() + 1);
-        self.disk.replace(&MemoryStorageEngine::new());
-        if self.image.take().is_some() {
-            fs::remove_dir_all(self.directory.with_extension("image")).expect("the image can be removed");
+    /// As SIGSTOP, with SIGCONT at `end`.
+    pub(crate) fn pause(&self, end: Duration) {
+        if let Some(process) = &*self.process.borrow() {
+            process.pause.extend(end);
+            self.disturbance.extend(end);
         }
-        fs::remove_dir_all(&self.directory).expect("the directory can be removed");
     }
 
-    /// The machine is empty until it gets the returned log back with [`mount`](Self::mount). The node must have ended.
-    pub(crate) fn unmount(&self) -> MemoryStorageEngine {
-        let log = self.disk.image();
-        self.disk.replace(&MemoryStorageEngine::new());
-        fs::rename(&self.directory, self.directory.with_extension("volume")).expect("the directory can be moved");
-        log
+    pub(crate) fn is_running(&self) -> bool {
+        self.process.borrow().is_some()
     }
 
-    /// The node must have ended.
-    pub(crate) fn mount(&self, log: &MemoryStorageEngine) {
-        self.disk.replace(log);
-        fs::remove_dir_all(&self.directory).expect("the directory can be removed");
-        fs::rename(self.directory.with_extension("volume"), &self.directory).expect("the directory can be moved");
+    /// `None` unless the node has started.
+    pub(crate) fn node(&self) -> Option<Consensus> {
+        self.node.borrow().clone()
+    }
+
+    /// Whether the node believes that it leads.
+    pub(crate) fn leads(&self) -> bool {
+        self.node().is_some_and(|node| node.role() == Role::Leader)
+    }
+
+    pub(crate) fn configuration(&self) -> Rc<Configuration> {
+        Rc::clone(&self.configuration.borrow())
+    }
+
+    /// An address that no other machine ever has.
+    pub(crate) fn own_address(&self) -> String {
+        format!("{self}:{PORT}")
+    }
+
+    pub(crate) fn peer_address(&self) -> String {
+        self.placement.borrow().peers[&self.id].clone()
+    }
+
+    /// Whether connections to its peer address reach it.
+    pub(crate) fn has_its_address(&self) -> bool {
+        network::resolve(&self.peer_address()) == Some(self.host.number)
+    }
+
+    /// What the log has stored as safely as it is configured to.
+    pub(crate) fn stored(&self) -> StorageState {
+        self.disk.state(if self.settings.get().syncs_later { Durability::OperatingSystem } else { Durability::Fsync })
+    }
+
+    pub(crate) fn last_entry(&self) -> Option<LogPosition> {
+        let stored = self.stored();
+        stored.last.max(stored.purged)
+    }
+
+    pub(crate) fn incarnation(&self) -> Option<u64> {
+        Some(self.stored().identity?.incarnation)
+    }
+
+    pub(crate) fn cluster_id(&self) -> Option<u64> {
+        self.stored().identity?.cluster_id
+    }
+
+    /// A node with another data directory is another node, whatever its ID.
+    pub(crate) fn is_in(&self, members: &Membership) -> bool {
+        members.get(NodeId(self.id)).is_some_and(|member| Some(member.incarnation) == self.incarnation())
+    }
+
+    /// Copies the data as a snapshot of the volume would, also while the node runs. `None` before the first start.
+    pub(crate) fn take_image(&self) -> Option<Image> {
+        self.incarnation()?;
+        let directory = self.directory.with_extension(format!("image-{}", fastrand::u64(..)));
+        copy(&self.directory, &directory).expect("the directory can be copied");
+        Some(Image { directory, log: self.disk.image() })
+    }
+
+    /// Replaces all data. The node must be down.
+    pub(crate) fn load_image(&self, image: &Image) {
+        self.remove_files();
+        copy(&image.directory, &self.directory).expect("the image can be copied");
+        self.disk.replace(&image.log);
+    }
+
+    pub(crate) fn remove_files(&self) {
+        if self.directory.exists() {
+            fs::remove_dir_all(&self.directory).expect("the directory can be removed");
+        }
     }
 
     /// Takes the log that a release or a restore has written into the data directory.
@@ -159,6 +220,30 @@ impl Machine {
         let log = self.directory.join("log");
         self.disk.load(&SegmentStorageEngine::open(&log).expect("the log can be opened"));
         fs::remove_dir_all(log).expect("the log can be removed");
+    }
+}
+
+impl PartialEq for Machine {
+    fn eq(&self, other: &Self) -> bool {
+        self.host.number == other.host.number
+    }
+}
+
+impl fmt::Display for Machine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.host.name)
+    }
+}
+
+/// A copy of the data of a machine.
+pub(crate) struct Image {
+    directory: PathBuf,
+    log: MemoryStorageEngine,
+}
+
+impl Drop for Image {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir_all(&self.directory);
     }
 }
 

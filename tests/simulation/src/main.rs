@@ -1,39 +1,56 @@
 //! A whole cluster and its clients in one thread, in virtual time, decided by a seed: see `tests/simulation/README.md`.
 //!
 //! ```text
-//! seeds                tries one seed after the other, each in a process of its own
-//! run                  simulates one seed, step by step
-//! nemesis  operator    what goes wrong, and what an operator does meanwhile
-//! replacement          what goes wrong in a cluster that replaces its members by itself
-//! stale_reads          a leader that is deposed without noticing
-//! neighbours           two clients that random ones are no substitute for
-//! cluster  invariants  all machines, and what must hold for them at every step
-//! machine  disk        one of them
-//! settings  released   how a run begins
-//! clock  trace         the time of a run, and what has happened in it
+//! arguments  search  seed     the command line, many seeds, and one seed
+//! run  settings  released     the rounds of a run, and how it begins
+//! generator  actions          what happens in a round, and when
+//! recovery  restore           how a round ends
+//! fault_model                 what a run may demand after its faults
+//! invariants  replacement     what must hold at every step
+//! ledger  configuration       what clients were told, and which members a node knows
+//! cluster  machine            all machines, and one of them
+//! process  host  network      what nodes and clients run on
+//! disk  clock  trace          the log's disk, the time, and what has happened
 //! ```
 #![expect(clippy::expect_used, reason = "a failed step ends the run with a message")]
 
+mod actions;
+mod arguments;
 mod clock;
 mod cluster;
+mod configuration;
 mod disk;
+mod fault_model;
+mod generator;
+mod host;
 mod invariants;
+mod ledger;
 mod machine;
-mod neighbours;
-mod nemesis;
-mod operator;
+mod network;
+mod process;
+mod recovery;
 mod released;
 mod replacement;
+mod restore;
 mod run;
-mod seeds;
+mod search;
+mod seed;
 mod settings;
-mod stale_reads;
 mod trace;
+
+use clap::Parser;
+
+use arguments::{Arguments, Task};
 
 /// As in the server.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> std::process::ExitCode {
-    seeds::main()
+    let arguments = Arguments::parse();
+    match (&arguments.task, arguments.seed) {
+        (Some(Task::Guards { names }), _) => search::for_guards(&arguments, names),
+        (None, Some(seed)) => seed::run(seed, &arguments),
+        (None, None) => search::for_bugs(&arguments),
+    }
 }

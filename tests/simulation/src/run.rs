@@ -1,158 +1,195 @@
-//! One run: a cluster, its clients, its operator and the nemesis, step by step.
+//! One run, step by step. It consists of rounds: actions overlap for a while, and then the cluster has to recover.
 
-use std::cell::Cell;
-use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::rc::Rc;
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use d_engine_tests::load::episode::{Episode, History};
+use d_engine_client::Client;
+use d_engine_tests::judge::history::Operation;
+use d_engine_tests::load::episode::{Episode, History, check_linearizable};
+use d_engine_tests::wait;
 use fastrand::Rng;
-use turmoil::Sim;
 
-use crate::cluster::{CLIENTS, Cluster, LATENCY_MAX, Order};
-use crate::operator::Operator;
-use crate::settings::{PORT, Settings, name};
-use crate::{clock, disk, nemesis, trace};
+use crate::actions::{AUTHENTICATED_REQUESTS, Action, FAULTS, REQUESTS, access, leases, operator};
+use crate::cluster::Cluster;
+use crate::generator::Generator;
+use crate::process::Process;
+use crate::settings::{Settings, one_in, time_between};
+use crate::{clock, host, network, recovery, restore, trace};
 
-/// After the faults, clients have to finish within this time.
+/// The workload gives up after a minute without progress, so faults must end well before.
+const ROUND_MAX: Duration = Duration::from_secs(30);
+/// A round and its checks take no longer than this.
 const FINISH_MAX: Duration = Duration::from_secs(600);
 
 /// Steps done: a run in which it does not grow hangs.
 pub(crate) static STEPS: AtomicU64 = AtomicU64::new(0);
 
-/// Simulates `duration` and the end of what was begun then, on this thread, which must be new: the standard library
-/// draws the keys of its hash maps once for each thread. The nodes keep their files in `place`. Returns what clients
-/// saw, before a disaster and after it.
-pub(crate) fn simulate(seed: u64, duration: Duration, place: &Path) -> Result<Vec<History>, String> {
+/// What the clients of the workload saw in each round.
+#[derive(Default)]
+pub(crate) struct Seen {
+    histories: Vec<History>,
+    /// Of the rounds in which the cluster lost its quorum for good.
+    unfinished: Vec<Vec<Operation>>,
+}
+
+impl Seen {
+    /// Runs the checkers. `checker` is the binary for linearizability, which leaves its files in `place`.
+    pub(crate) fn check(&self, place: &Path, checker: &Path) -> Result<(), String> {
+        self.histories.iter().try_for_each(|history| history.judge(place, checker))?;
+        self.unfinished.iter().try_for_each(|operations| check_linearizable(operations, place, checker))
+    }
+}
+
+/// Simulates a workload of `duration` on this thread, which must be new: the standard library draws the keys of its
+/// hash maps once for each thread. The nodes keep their files in `place`. Without `actions`, the seed chooses them.
+pub(crate) fn simulate(seed: u64, duration: Duration, actions: Vec<String>, place: &Path) -> Result<Seen, String> {
     clock::simulate(seed);
-    d_engine_server::DISK_TIME.get_or_init(|| disk::time);
+    host::install();
+    network::install();
     let settings = Settings::draw();
     trace::say(&format!("{settings:?}"));
-    if settings.upgrades.is_some() {
-        trace::count("upgrade from a release");
-    }
-    let mut sim = turmoil::Builder::new()
-        .rng_seed(seed)
-        .tick_duration(settings.step)
-        .min_message_latency(Duration::ZERO)
-        .max_message_latency(LATENCY_MAX)
-        .tcp_capacity(1 << 16)
-        .simulation_duration(duration + FINISH_MAX)
-        .enable_random_order()
-        .build();
-    let cluster = Cluster::new(settings, place);
-    for machine in &cluster.machines {
-        // They drift apart by less than the lease allows for. None is faster than those of clients, whose leases would
-        // end early.
-        clock::disturb(machine.id, |error| error.slow_ppm = fastrand::u32(..40_000));
-        let machine = Rc::clone(machine);
-        sim.host(name(machine.id), move || Rc::clone(&machine).run());
-    }
-    let seen = Rc::<Cell<Vec<History>>>::default();
-    let (work, result) = (use_and_break(Rc::clone(&cluster), duration, place.to_owned()), Rc::clone(&seen));
-    sim.client(CLIENTS, async move {
-        result.set(work.await?);
-        Ok(())
-    });
-    let ended = step_to_the_end(&mut sim, &cluster);
-    trace::count_times("simulated second", sim.elapsed().as_secs());
+    // Every process refers to it, until this binary exits.
+    let cluster: &Cluster = Box::leak(Box::new(Cluster::new(settings, place)));
+    let rounds = u32::try_from(duration.as_secs().div_ceil(ROUND_MAX.as_secs())).unwrap_or(u32::MAX).max(1);
+    let run = Run { cluster, actions, seen: Seen::default() };
+    let mut clients = Process::start(host::current(), run.all_rounds(rounds, duration / rounds));
+    let seen = step_to_the_end(cluster, &mut clients, FINISH_MAX * rounds);
+    trace::count_times("simulated second", clock::elapsed().as_secs());
     // What the nodes log when they are dropped would hide the last events.
     trace::end();
-    ended.map(|()| seen.take())
+    cluster.abandon(None);
+    seen
 }
 
-fn step_to_the_end(sim: &mut Sim<'_>, cluster: &Cluster) -> Result<(), String> {
-    let mut leak = None;
-    loop {
-        clock::set_elapsed(sim.elapsed());
-        STEPS.fetch_add(1, Ordering::Relaxed);
-        let is_over = sim.step().map_err(|error| error.to_string())?;
-        if trace::has_panicked() {
-            return Err("a task panicked, see above".to_owned());
-        }
-        cluster.invariants.borrow_mut().check(&cluster.machines)?;
-        if is_over {
-            return Ok(());
-        }
-        for order in cluster.orders.take() {
-            carry_out(order, sim, cluster, &mut leak);
-        }
-        if let Some(leak) = leak {
-            deliver(sim, leak);
-        }
-    }
-}
-
-/// All that the host of the clients does.
-async fn use_and_break(cluster: Rc<Cluster>, duration: Duration, place: PathBuf) -> Result<Vec<History>, String> {
-    let mut operator = Operator::new(&cluster, &place);
-    if !cluster.settings.has_disaster {
-        return Ok(vec![episode(&cluster, &mut operator, 1, duration).await?]);
-    }
-    let before = episode(&cluster, &mut operator, 1, duration / 2).await?;
-    let Ok(watched) = &before.watched else { return Ok(vec![before]) };
-    operator.recover(&watched.truth).await?;
-    Ok(vec![before, episode(&cluster, &mut Operator::new(&cluster, &place), 2, duration / 2).await?])
-}
-
-async fn episode(
+fn step_to_the_end(
     cluster: &Cluster,
-    operator: &mut Operator<'_>,
-    number: usize,
-    duration: Duration,
-) -> Result<History, String> {
-    let (endpoints, volume, end) = (cluster.endpoints(), cluster.settings.volume(), clock::elapsed() + duration);
-    let clients = Episode::start(&endpoints, volume, number, Instant::now() + duration, Rng::new()).await;
-    tokio::try_join!(operator.work(end), nemesis::follow_schedule(cluster, end))?;
-    let history = clients.finish().await;
-    operator.judge().await?;
-    history.operations.iter().for_each(trace::include);
-    Ok(history)
+    clients: &mut Process<Result<Seen, String>>,
+    end: Duration,
+) -> Result<Seen, String> {
+    while clock::elapsed() < end {
+        STEPS.fetch_add(1, Ordering::Relaxed);
+        network::deliver();
+        let result = clients.step(cluster.settings.step);
+        cluster.step()?;
+        trace::verdict()?;
+        if let Some(result) = result {
+            return result;
+        }
+        clock::set_elapsed(clock::elapsed() + cluster.settings.step);
+    }
+    Err(format!("the clients have not finished after {end:?}"))
 }
 
-fn carry_out(order: Order, sim: &mut Sim<'_>, cluster: &Cluster, leak: &mut Option<Leak>) {
-    match order {
-        Order::Crash(id) => {
-            clock::on(id, || sim.crash(name(id)));
-            cluster.machine(id).forget_node();
+struct Run {
+    cluster: &'static Cluster,
+    actions: Vec<String>,
+    seen: Seen,
+}
+
+impl Run {
+    async fn all_rounds(mut self, rounds: u32, duration: Duration) -> Result<Seen, String> {
+        let (cluster, settings) = (self.cluster, self.cluster.settings);
+        self.add_machines();
+        let mut is_up = self.form().await?;
+        for number in 0..rounds as usize {
+            if !is_up {
+                break;
+            }
+            let client = self.connect().await;
+            is_up = self.round_with_workload(number, duration).await?;
+            let backup = cluster.ledger.borrow().backup.clone();
+            if let Some(backup) = backup.filter(|_| !is_up || settings.has_disasters) {
+                let watched = self.seen.histories.iter().flat_map(|history| &history.watched);
+                let truths: Vec<_> = watched.map(|watched| &watched.truth).collect();
+                restore::restore(cluster, &backup, &truths, &client).await?;
+                is_up = self.form().await?;
+            }
         }
-        Order::Start(id) => sim.bounce(name(id)),
-        Order::Deafen(speaker, listener) => *leak = Some(Leak::Messages { from: listener, to: speaker }),
-        Order::Admit { from, to } => *leak = Some(Leak::Connections { from, to }),
-        Order::Hear => *leak = None,
-        Order::Slow(id, latency) => {
-            for other in cluster.ids().filter(|other| *other != id) {
-                sim.set_link_max_message_latency(name(id), name(other), latency);
+        // The workload has no credentials, and the recordings of releases have users of their own.
+        if is_up && settings.has_authentication && settings.upgrades.is_none() {
+            access::enable(cluster).await.map_err(|error| format!("authentication cannot be enabled: {error}"))?;
+            if self.round(AUTHENTICATED_REQUESTS, duration).await? {
+                recovery::check_stores(cluster).await?;
+            }
+        }
+        Ok(self.seen)
+    }
+
+    fn add_machines(&self) {
+        let settings = self.cluster.settings;
+        trace::count_times("upgrade from a release", settings.upgrades.is_some().into());
+        for id in self.cluster.ids() {
+            let machine = self.cluster.add_successor(id);
+            machine.host.old_level.set(settings.old_level.filter(|_| fastrand::bool()));
+            if let Some(release) = settings.upgrades {
+                release.unpack(id, &machine.directory);
+                machine.move_log_to_disk();
             }
         }
     }
-}
 
-/// What passes a link that is cut.
-#[derive(Clone, Copy)]
-enum Leak {
-    /// The messages in one direction.
-    Messages { from: u32, to: u32 },
-    /// Both directions of the connections that one side opens.
-    Connections { from: u32, to: u32 },
-}
-
-fn deliver(sim: &Sim<'_>, leak: Leak) {
-    let (Leak::Messages { from, to } | Leak::Connections { from, to }) = leak;
-    let (from, to) = (sim.lookup(name(from)), sim.lookup(name(to)));
-    let is_call = |caller: SocketAddr, server: SocketAddr| caller.ip() == from && server == (to, PORT).into();
-    sim.links(|links| {
-        for sent in links.flatten() {
-            let (sender, receiver) = sent.pair();
-            let passes = match leak {
-                Leak::Messages { .. } => (sender.ip(), receiver.ip()) == (from, to),
-                Leak::Connections { .. } => is_call(sender, receiver) || is_call(receiver, sender),
-            };
-            if passes {
-                sent.deliver();
-            }
+    /// Lets new machines become a cluster. Returns false if it is lost.
+    async fn form(&self) -> Result<bool, String> {
+        if self.cluster.settings.has_early_faults {
+            let faults = Generator::draw(self.cluster, FAULTS, &self.actions, time_between(20, 320));
+            faults.run(clock::elapsed() + time_between(500, 4000)).await;
         }
-    });
+        recovery::recover(self.cluster).await
+    }
+
+    /// Returns a client that knows the present cluster. Makes sure that there is a backup in case the round loses it.
+    async fn connect(&self) -> Client {
+        let (cluster, client) = (self.cluster, self.cluster.client());
+        let written = wait::until("a write", wait::PATIENCE, || async { client.put("round", "").await.ok() }).await;
+        let revision = written.header.revision.get();
+        cluster.ledger.borrow_mut().revision = revision;
+        cluster.ledger.borrow_mut().compactable = revision - 1;
+        while cluster.ledger.borrow().backup.is_none() {
+            operator::save_backup(cluster, &cluster.any()).await;
+        }
+        client
+    }
+
+    async fn round_with_workload(&mut self, number: usize, duration: Duration) -> Result<bool, String> {
+        let cluster = self.cluster;
+        let (endpoints, volume) = (cluster.endpoints(), cluster.settings.volume(number));
+        let workload = Episode::start(&endpoints, volume, number, Instant::now() + duration, Rng::new()).await;
+        // A watch "from now" must open before a restart sets its node behind the history that the checker has.
+        wait::pass(Duration::from_millis(300)).await;
+        let backup = async {
+            if cluster.settings.has_disasters && !one_in(3) {
+                wait::pass(duration.mul_f64(fastrand::f64())).await;
+                operator::save_backup(cluster, &cluster.any()).await;
+            }
+        };
+        let is_up = tokio::join!(self.round(REQUESTS, duration), backup).0?;
+        if is_up {
+            leases::wait_for_expiry(cluster).await;
+            let history = workload.finish().await;
+            recovery::check_stores(cluster).await?;
+            history.operations.iter().for_each(trace::include);
+            self.seen.histories.push(history);
+        } else if cluster.model.borrow().promises_safety() {
+            self.seen.unfinished.push(workload.abandon().await);
+        }
+        Ok(is_up)
+    }
+
+    /// Returns false if the cluster is lost.
+    async fn round(&self, requests: &'static [Action], duration: Duration) -> Result<bool, String> {
+        let (cluster, end) = (self.cluster, clock::elapsed() + duration);
+        trace::count("round");
+        let faults = Generator::draw(cluster, FAULTS, &self.actions, time_between(400, 3200));
+        let requests = Generator::draw(cluster, requests, &self.actions, time_between(200, 3200));
+        let repairs = async {
+            let _ = tokio::time::timeout(duration, recovery::keep_repairing(cluster)).await;
+        };
+        tokio::join!(faults.run(end), requests.run(end), repairs);
+        cluster.applications.take();
+        for machine in cluster.machines().iter().filter(|machine| machine.host.old_level.take().is_some()) {
+            machine.kill(clock::elapsed());
+        }
+        recovery::recover(cluster).await
+    }
 }

@@ -1,16 +1,20 @@
 //! What differs from run to run, besides the faults.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use d_engine_server::config::{
-    FlushBatch, FlushPolicy, InitialMember, MemberRole, MemberStatus, PersistenceStrategy, RaftNodeConfig,
+    FlushBatch, FlushPolicy, InitialClusterState, InitialMember, MemberRole, MemberStatus, PersistenceStrategy,
+    RaftNodeConfig,
 };
 use d_engine_tests::load::episode::Volume;
 
 use crate::released::{RELEASES, Release};
 
 pub(crate) const PORT: u16 = 9081;
+/// Longer than the leader lease of any node, also on a slow clock.
+pub(crate) const LEASE_MAX: Duration = Duration::from_millis(600);
 
 /// How much the clients do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,11 +33,16 @@ pub(crate) struct Settings {
     pub(crate) nodes: u32,
     /// The release whose data directories the nodes begin with; `None`: they form a new cluster.
     pub(crate) upgrades: Option<Release>,
-    /// In the middle of the run, all machines are lost, and a backup is restored.
-    pub(crate) has_disaster: bool,
-    /// How many times shorter faults, and the pauses between them, are than on real processes. Short ones meet the end
-    /// of the one before; only long ones outlast the timeouts of clients.
-    pub(crate) haste: u32,
+    /// Faults begin before the cluster has formed.
+    pub(crate) has_early_faults: bool,
+    /// Backups are restored although the cluster could recover.
+    pub(crate) has_disasters: bool,
+    /// The run ends with authentication enabled.
+    pub(crate) has_authentication: bool,
+    /// Actions do not try to stay within the fault model.
+    pub(crate) is_reckless: bool,
+    /// The feature level of the nodes that are not upgraded yet, if the run has any.
+    pub(crate) old_level: Option<u32>,
     /// How far time advances at once. A step takes CPU time even if nothing happens in it.
     pub(crate) step: Duration,
     load: Load,
@@ -50,7 +59,6 @@ pub(crate) struct Settings {
 
 impl Settings {
     pub(crate) fn draw() -> Self {
-        let one_in = |number: u8| fastrand::u8(..number) == 0;
         let nodes = if one_in(4) { 5 } else { 3 };
         // The others take several times as long as a quiet run.
         let load = match fastrand::u8(..20) {
@@ -58,12 +66,16 @@ impl Settings {
             1 => Load::Writing,
             _ => Load::Quiet,
         };
+        let upgrades = fastrand::choice(RELEASES).filter(|_| nodes == 3 && one_in(4));
         Self {
             nodes,
-            upgrades: fastrand::choice(RELEASES).filter(|_| nodes == 3 && one_in(3)),
-            has_disaster: one_in(4),
-            haste: fastrand::u32(1..=3),
-            step: Duration::from_millis(if load == Load::Quiet { fastrand::u64(5..=10) } else { fastrand::u64(2..=5) }),
+            upgrades,
+            has_early_faults: one_in(4),
+            has_disasters: one_in(5),
+            has_authentication: one_in(8),
+            is_reckless: one_in(8),
+            old_level: (upgrades.is_none() && one_in(8)).then(|| fastrand::u32(3..=4)),
+            step: Duration::from_millis(if load == Load::Quiet { fastrand::u64(5..=10) } else { fastrand::u64(3..=6) }),
             load,
             syncs_later: one_in(4),
             lease: Duration::from_millis(fastrand::u64(100..500)),
@@ -79,9 +91,11 @@ impl Settings {
         Self { lease, has_snapshots, ..self }
     }
 
-    pub(crate) fn volume(self) -> Volume {
+    /// Every other round is quiet in all runs.
+    pub(crate) fn volume(self, round: usize) -> Volume {
         let quiet = Volume { workers: 2, tenants: 0, contenders: 0, watches_percent: 10, pace: Duration::from_secs(2) };
         match self.load {
+            _ if round % 2 == 1 => quiet,
             Load::Quiet => quiet,
             Load::Writing => Volume { workers: 4, pace: Duration::from_millis(40), ..quiet },
             Load::Busy => {
@@ -90,19 +104,20 @@ impl Settings {
         }
     }
 
-    /// The configuration of a node. One that `joins` asks to be added if it has no data.
-    pub(crate) fn config(self, id: u32, directory: PathBuf, joins: bool) -> RaftNodeConfig {
+    /// The configuration of a node.
+    pub(crate) fn config(self, id: u32, directory: PathBuf, placement: &Placement) -> RaftNodeConfig {
         let mut config = RaftNodeConfig::dev(directory);
         config.cluster.node_id = id;
         config.cluster.listen_address = Some(format!("0.0.0.0:{PORT}"));
-        config.cluster.advertise_address = Some(address(id));
-        let member = |member: u32| InitialMember {
-            id: member,
-            address: address(member),
+        config.cluster.advertise_address = Some(placement.client_address.clone());
+        let member = |(member, address): (&u32, &String)| InitialMember {
+            id: *member,
+            address: address.clone(),
             role: MemberRole::Voter,
-            status: if joins && member == id { MemberStatus::Joining } else { MemberStatus::Active },
+            status: if placement.joins && *member == id { MemberStatus::Joining } else { MemberStatus::Active },
         };
-        config.cluster.initial_cluster = (1..=self.nodes).map(member).collect();
+        config.cluster.initial_cluster = placement.peers.iter().map(member).collect();
+        config.cluster.initial_cluster_state = placement.state;
         config.member.self_replacement = self.has_self_replacement;
         config.leader_priority = self.priorities[id as usize - 1];
         // So few that they do not depend on how many files this process may open.
@@ -120,12 +135,34 @@ impl Settings {
     }
 }
 
-/// The name of a machine on the network.
-pub(crate) fn name(id: u32) -> String {
-    format!("n{id}")
+/// The addresses in the configuration of a node.
+#[derive(Clone)]
+pub(crate) struct Placement {
+    pub(crate) client_address: String,
+    /// The peer address of each member, including its own.
+    pub(crate) peers: BTreeMap<u32, String>,
+    /// Whether it asks to be added if it has no data.
+    pub(crate) joins: bool,
+    pub(crate) state: InitialClusterState,
 }
 
-/// Where its node is reached.
-pub(crate) fn address(id: u32) -> String {
-    format!("{}:{PORT}", name(id))
+/// Where clients look for a member.
+pub(crate) fn client_address(id: u32) -> String {
+    format!("n{id}:{PORT}")
+}
+
+/// The peer address that a member begins with.
+pub(crate) fn peer_address(id: u32) -> String {
+    format!("peer{id}:{PORT}")
+}
+
+/// True with a chance of one in `number`.
+pub(crate) fn one_in(number: u32) -> bool {
+    fastrand::u32(..number) == 0
+}
+
+/// A time between two numbers of milliseconds. Each order of magnitude is about as likely as any other.
+pub(crate) fn time_between(min_ms: u64, max_ms: u64) -> Duration {
+    let low = min_ms << fastrand::u32(..=((max_ms - 1) / min_ms).ilog2());
+    Duration::from_millis(fastrand::u64(low..max_ms.min(2 * low)))
 }

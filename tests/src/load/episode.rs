@@ -94,6 +94,18 @@ impl Episode {
         Worker::new(number, self.endpoints.clone(), Arc::clone(&self.keys), self.rng.fork(), self.start)
     }
 
+    /// Waits for the workers of a cluster that will not recover, and returns their operations.
+    ///
+    /// # Panics
+    /// When a worker panicked.
+    pub async fn abandon(self) -> Vec<Operation> {
+        let mut operations = Vec::new();
+        for task in self.load {
+            operations.extend(task.await.expect("a worker goes on").operations);
+        }
+        operations
+    }
+
     /// Waits for the end, and reads everything. All nodes must be up by now.
     ///
     /// # Panics
@@ -147,24 +159,32 @@ impl History {
         println!("  semaphores: {:?}", self.semaphore.clone().map_err(|wrong| format!("semaphores: {wrong}"))?);
         println!("  all nodes have the same {} keys", self.same.clone().map_err(|wrong| format!("states: {wrong}"))?);
         let told = once::judge(&self.operations, &self.prefix, &findings.truth);
-
-        let path = directory.join("history.jsonl");
-        history::write(&path, &self.operations).map_err(|error| format!("{}: {error}", path.display()))?;
-        let verdict = Command::new(judge)
-            .arg("--picture")
-            .arg(directory.join("violation.html"))
-            .arg(&path)
-            .status()
-            .map_err(|error| format!("the judge {} does not run: {error}", judge.display()))?;
-        if !verdict.success() {
-            return Err(format!("the judge says no, see {}", path.display()));
-        }
+        check_linearizable(&self.operations, directory, judge)?;
         told?;
         match self.late.first() {
             Some(late) => Err(format!("{} calls ran past their deadline, such as: {late}", self.late.len())),
             None => Ok(()),
         }
     }
+}
+
+/// Runs the linearizability checker `judge`, and leaves its input and output in `directory`.
+///
+/// # Errors
+/// When the operations are not linearizable, or the checker does not run.
+pub fn check_linearizable(operations: &[Operation], directory: &Path, judge: &Path) -> Result<(), String> {
+    let path = directory.join("history.jsonl");
+    history::write(&path, operations).map_err(|error| format!("{}: {error}", path.display()))?;
+    let verdict = Command::new(judge)
+        .arg("--picture")
+        .arg(directory.join("violation.html"))
+        .arg(&path)
+        .status()
+        .map_err(|error| format!("the judge {} does not run: {error}", judge.display()))?;
+    if !verdict.success() {
+        return Err(format!("the judge says no, see {}", path.display()));
+    }
+    Ok(())
 }
 
 /// Checks that all nodes have the same keys and values at one revision; returns the number of keys.

@@ -126,6 +126,7 @@ const HOUSES: [House; 3] = [
             "disk_space",
             "roles",
             "cluster_time",
+            "inspection",
             "peer_service",
             "start",
             "offline",

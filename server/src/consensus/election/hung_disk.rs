@@ -20,6 +20,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use d_engine_common::reached;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
@@ -65,6 +66,7 @@ impl HungDisk {
             let hangs = tokio::time::timeout(LOG_STALL_MAX, self.durable.changed()).await.is_err();
             if hangs && self.holds_others_up() {
                 is_logged = true;
+                reached!("transfer/hung-disk");
                 tracing::warn!(
                     "the disk of the Raft log is hung: it has stored nothing for {LOG_STALL_MAX:?} while a quorum has \
                      made progress; transferring leadership"

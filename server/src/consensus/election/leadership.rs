@@ -42,6 +42,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
+use d_engine_common::{guard, without};
 use d_engine_proto::{Term, v1};
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -309,8 +310,9 @@ impl Leadership {
             let (time, max) = if is_same_reign {
                 let max = self.store_time_max.load(Ordering::Acquire);
                 (now.saturating_add_signed(self.store_clock.load(Ordering::Acquire)).min(max), max)
+            } else if without!("store-clock") {
+                (now.saturating_add_signed(self.store_clock.load(Ordering::Acquire)), 0)
             } else {
-                // Guard: store-clock
                 (duration_nanoseconds(applied.0), 0)
             };
             self.store_clock.store(time.cast_signed().saturating_sub(now.cast_signed()), Ordering::Release);
@@ -354,7 +356,7 @@ impl Promises {
     /// To be called before openraft learns of the answer: no acknowledgement may count for longer than its promise.
     pub(crate) fn note(&self, peer: u32, answer: &v1::AppendResponse) {
         let promise_ms = answer.promise_ms;
-        if promise_ms > 0 {
+        if promise_ms > 0 && !without!("shorter-promise") {
             self.0.send_if_modified(|said| said.insert(peer, promise_ms) != Some(promise_ms));
         }
     }
@@ -471,10 +473,9 @@ impl Monitor {
         self.leadership.role.store(observed.role as u8, Ordering::Relaxed);
         self.leadership.term.store(observed.term, Ordering::Relaxed);
         let acknowledged = if observed.sole_voter { Some(now) } else { observed.quorum_acknowledged };
-        // Guard: lease-end, first-entry
         let (info, lease_end) = if observed.role == Role::Leader {
-            let end = acknowledged.map(|acknowledged| acknowledged + observed.lease);
-            let valid = end.filter(|end| reign_is_applied && *end > now);
+            let end = acknowledged.map(|at| if without!("lease-end") { now } else { at } + observed.lease);
+            let valid = end.filter(|end| guard!("first-entry", reign_is_applied) && *end > now);
             (valid.map(|_| self.raft.node_id()), valid.map_or(0, nanoseconds))
         } else {
             let heard = self.leadership.heard.load(Ordering::Relaxed);
@@ -482,7 +483,8 @@ impl Monitor {
             (observed.leader.as_ref().filter(|_| fresh && reign_is_applied), 0)
         };
         let info = info.map(|leader_id| LeaderInfo { leader_id: *leader_id, term: observed.term });
-        let reigns = observed.role == Role::Leader && reign_is_applied;
+        let reigns = observed.role == Role::Leader && guard!("first-entry", reign_is_applied);
+        let acknowledged = if without!("quorum-clock") { Some(now) } else { acknowledged };
         // Before the lease is published: a read by lease needs a store time.
         let runs_until = acknowledged.map(|acknowledged| acknowledged + self.timings.election_max).unwrap_or_default();
         self.leadership.keep_store_clock(reigns.then_some(observed.term), applied.store_time, runs_until);

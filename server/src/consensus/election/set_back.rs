@@ -17,6 +17,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use d_engine_common::{reached, without};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -49,10 +50,9 @@ impl SetBack {
         let directory = data_directory.to_owned();
         let opened = spawn_blocking(access.guard(move || {
             let mut file = RollbackFile::open(&directory, incarnation)?;
-            file.save(file.lost().filter(|lost| Some(*lost) > log_end)).map(|()| file)
+            file.save(file.lost().filter(|lost| Some(*lost) > log_end && !without!("rollback-record"))).map(|()| file)
         }));
         let file = opened.await.map_err(|error| StartError::Raft(error.to_string()))?.flatten().map_err(Arc::new)?;
-        // Guard: rollback-record
         let lost = file.lost().map(from_position).inspect(warn_of_loss);
         Ok(Arc::new(Self {
             persistence,
@@ -78,6 +78,7 @@ impl SetBack {
             let saved = this.save();
             // Only now: an operator who reads this may restart the node.
             if is_news {
+                reached!("rollback/detected");
                 warn_of_loss(&acknowledged);
             }
             saved
@@ -89,6 +90,7 @@ impl SetBack {
     pub(crate) fn has(self: &Arc<Self>, acknowledged: Option<LogId>) {
         let is_over = self.lost.borrow().is_some_and(|lost| acknowledged >= Some(lost));
         if is_over {
+            reached!("rollback/caught-up");
             self.lost.send_replace(None);
             tracing::info!("this node has caught up and can vote again");
             // If the file stays, the next start finds that the log has caught up.

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use d_engine_common::without;
 use d_engine_proto::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
 
@@ -156,9 +157,8 @@ impl Transfer {
         if origin == Origin::Operator {
             self.priorities.note_manual_transfer(term, successor);
         }
-        // Guard: transfer
         tracing::info!(successor, "transferring leadership");
-        let _no_lease_meanwhile = self.leadership.renounce(term);
+        let _no_lease_meanwhile = (!without!("transfer")).then(|| self.leadership.renounce(term));
         let mut leaders = self.leadership.subscribe();
         self.raft.trigger().transfer_leader(successor).await.map_err(|_| TransferError::Stopped)?;
         let patience = self.patience();

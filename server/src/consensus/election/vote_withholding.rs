@@ -17,6 +17,7 @@
 //! members are given shorter timeouts one at a time: the others keep their promises until the leader knows the new
 //! timeouts.
 
+use d_engine_common::without;
 use openraft::raft::VoteRequest;
 
 use crate::clock::Moment;
@@ -57,7 +58,7 @@ impl VoteWithholding {
         // The only voter has promised nobody anything, unless its last vote was for a leader that has removed itself
         // since.
         let promised_nobody = state.vote.is_none_or(|vote| vote.node_id.get() == *raft.node_id());
-        if never_promised || (sole_voter && promised_nobody) {
+        if never_promised || (sole_voter && promised_nobody) || without!("vote-withholding") {
             return Ok(Self { until: None });
         }
         // As long as a voter that was not restarted keeps a promise that it gives now.

@@ -9,6 +9,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
+use d_engine_common::{guard, reached};
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
@@ -133,7 +134,10 @@ impl RaftStateMachine<Types> for Applier {
         while let Some((entry, responder)) = entries.try_next().await? {
             let entry = self.log.restore_payload(entry).await?;
             let position = to_position(&entry.log_id);
-            self.durable.wait_for(|durable| *durable >= Some(position)).await.map_err(io::Error::other)?;
+            let is_durable = |durable: &Option<_>| guard!("own-disk", *durable >= Some(position));
+            self.durable.wait_for(is_durable).await.map_err(io::Error::other)?;
+            #[cfg(simulation)]
+            crate::work::apply_takes_time().await;
             let (store_time, answers) = self.apply_entry(position, &entry.payload).await?;
             // Readers that wait for this entry are woken before the writer is answered, so that a client with the
             // answer to a write finds it applied.
@@ -161,6 +165,7 @@ impl RaftStateMachine<Types> for Applier {
         self.install_step(move || restored.restore_into(&*state_machine)).await?;
         crash_points::reach("install/restored").map_err(io::Error::other)?;
         self.log.purge_durably(position).await?;
+        reached!("snapshot/installed");
         crash_points::reach("install/purged").map_err(io::Error::other)?;
         self.install_step(move || installed.end_installation()).await?;
         let elapsed = started.elapsed();

@@ -19,6 +19,7 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 use std::time::Instant;
 
+use d_engine_common::{reached, without};
 use d_engine_proto::LogIndex;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use openraft::storage::{IOFlushed, RaftLogStorage};
@@ -332,6 +333,7 @@ impl RaftLogStorage<Types> for Log {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let last = last.as_ref().map(to_position);
+        reached!("log/truncated");
         self.shared.window.write().truncate_after(last);
         self.submit_and_wait(|done| Job::Truncate { last, done }).await
     }
@@ -418,6 +420,7 @@ impl Writer {
         let fault = self.fault.borrow().clone();
         let durability = match &self.flusher {
             Some(_) if !group.needs_disk => Durability::OperatingSystem,
+            None if without!("sync") && !group.needs_disk => Durability::OperatingSystem,
             _ => Durability::Fsync,
         };
         let result = match fault {

@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use d_engine_common::text;
+use d_engine_common::{guard, reached, text, without};
 use d_engine_proto::{PEER_PROTOCOL_VERSION, v1};
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -84,6 +84,7 @@ impl Bootstrap {
         let (effective, committed) = (&metrics.membership_config, &metrics.committed_membership_config);
         let of_sender = |member: &Member| member.incarnation == route.from_incarnation;
         let leader = metrics.current_leader.and_then(|id| Some((id, effective.membership().get_node(&id)?)));
+        let level = FeatureLevel::advertised();
         v1::HelloResponse {
             protocol_version: PEER_PROTOCOL_VERSION,
             node_id: self.local.node_id,
@@ -102,11 +103,11 @@ impl Bootstrap {
                 .is_some_and(|member| member.incarnation == self.local.incarnation),
             leader_id: leader.map_or(0, |(id, _)| id),
             leader_address: leader.map_or_else(String::new, |(_, member)| member.peer_address.clone()),
-            feature_level: FeatureLevel::LATEST.number(),
-            applies_plans: true,
-            knows_users: true,
-            knows_bcrypt: true,
-            knows_counters: true,
+            feature_level: level.number(),
+            applies_plans: level >= FeatureLevel::Etcd,
+            knows_users: level >= FeatureLevel::Users,
+            knows_bcrypt: level >= FeatureLevel::Bcrypt,
+            knows_counters: level >= FeatureLevel::Counters,
             members: committed
                 .nodes()
                 .filter(|_| route.from == 0)
@@ -169,15 +170,23 @@ impl Bootstrap {
                 // A new leader may have discarded the entry that records this node.
                 hellos.clear();
             }
-            let missing = self.ask(&peers, &local_membership, &mut hellos, stage, rounds).await?;
+            let asked = self.ask(&peers, &local_membership, &mut hellos, stage, rounds).await;
+            if asked.is_err()
+                && !guard!("outdated-hellos", local_membership.is_member)
+                && self.local_membership(&raft).await.is_some_and(|now| now.is_member)
+            {
+                // This node was added while it waited for a silent member, so the other responses are outdated.
+                hellos.clear();
+                continue;
+            }
+            let missing = asked?;
             self.self_replacement.update_request(self.local.incarnation, local_membership.may_be_successor, &hellos);
             if local_membership.is_member {
                 self.refuse_double(&peers, &local_membership, &hellos).await?;
             }
             has_met_cluster |=
                 local_membership.is_member || !are_all_empty(&hellos) || self.misdirected.get().is_some();
-            // Guard: ask-joining
-            let awaits_joining = has_met_cluster || rounds < JOINING_ROUNDS;
+            let awaits_joining = (has_met_cluster || rounds < JOINING_ROUNDS) && !without!("ask-joining");
             let awaited = missing.keys().filter(|id| awaits_joining || !self.is_joining(**id));
             match next_step(self.standing(&local_membership), &hellos, awaited.count()) {
                 // Until its entry is committed, it may have to renew or withdraw its request.
@@ -200,7 +209,6 @@ impl Bootstrap {
                     }
                     period = (2 * period).min(HELLO_PERIOD_MAX);
                 }
-                // Guard: existing-cluster
                 Step::FormCluster if self.may_form_cluster().await => {
                     self.listen_for_former_cluster().await?;
                     self.form_cluster(&raft, &log, &hellos).await;
@@ -216,8 +224,10 @@ impl Bootstrap {
 
     /// Whether the nodes may take their cluster for a new one.
     async fn may_form_cluster(&self) -> bool {
-        let Some(file) = self.new_cluster_file.clone() else { return !self.self_replacement.was_ever_requested() };
-        crate::work::spawn_blocking(move || file.exists()).await.unwrap_or(false)
+        let Some(file) = self.new_cluster_file.clone() else {
+            return guard!("empty-majority", !self.self_replacement.was_ever_requested());
+        };
+        crate::work::spawn_blocking(move || guard!("existing-cluster", file.exists())).await.unwrap_or(false)
     }
 
     /// The first member of an etcd cluster often lists only itself for good, so it has no member to ask after it has lost
@@ -303,6 +313,7 @@ impl Bootstrap {
                 self.local.is_double(hello.node_id, hello.incarnation, hello.process).then_some(address)
             });
             if let Some(there) = join_all(calls).await.into_iter().flatten().next() {
+                reached!("clone/stops");
                 let (here, there) = (own.peer.clone(), there.clone());
                 return Err(MembershipRefused::InUse { node_id: self.local.node_id, here, there });
             }
@@ -349,7 +360,7 @@ impl Bootstrap {
     /// Whether this node hears no leader, or leads without a quorum.
     fn is_out_of_touch(&self, leadership: &Leadership) -> bool {
         match leadership.role() {
-            Role::Leader => leadership.has_lost_quorum(),
+            Role::Leader => leadership.has_lost_quorum() && !without!("predecessor-stops"),
             _ => leadership.leader_silent_for() > self.timings.liveness_timeout(),
         }
     }
@@ -443,7 +454,7 @@ impl Bootstrap {
             let awaited = if local_membership.is_member {
                 local_membership.members.contains_key(&initial.id)
             } else {
-                !initial.joining || local_membership.members.is_empty()
+                !initial.joining || (local_membership.members.is_empty() && !without!("ask-joining"))
             };
             let known = addresses.entry(initial.id).or_default();
             if awaited && !known.contains(&initial.address) {
@@ -553,14 +564,17 @@ fn act_on(
         Verdict::Moved => peers.set_address(id, hello.incarnation, address),
         Verdict::OtherIncarnation => return Ok(Some("it has a different data directory")),
         Verdict::Duplicate { original } => {
+            reached!("clone/found-by-member");
             tracing::warn!(member = id, at = original, copy = address, "{COPY_FOUND}");
             return Ok(Some("a copy of the member responds at this address"));
         }
         Verdict::StaleAddress(refused) => {
+            reached!("handshake/stale-address");
             tracing::debug!(%refused, "the peer is not the expected member");
             return Ok(Some(OTHER_NODE));
         }
         Verdict::AddressConflict => {
+            reached!("handshake/address-conflict");
             if round.number % ROUNDS_PER_REPORT == GRACE_ROUNDS {
                 tracing::warn!(
                     member = id,

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use d_engine_common::{guard, reached, without};
 use d_engine_proto::{NodeId, v1};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
@@ -45,9 +46,12 @@ impl MembershipTask {
         }
         // Every result below rests on the latest membership, also "nothing to do" and "no such member", which the
         // caller of a repeated change takes for success.
-        view.check_complete()?;
+        if !without!("change-complete") {
+            view.check_complete()?;
+        }
         // Without its lease, this node may have a successor that has changed the membership.
-        if !self.leadership.lease_is_valid() {
+        if !guard!("change-lease", self.leadership.lease_is_valid()) {
+            reached!("membership/change-without-lease");
             return Err(ChangeError::NotLeader);
         }
         let change = match job {
@@ -117,6 +121,7 @@ impl MembershipTask {
     pub(super) async fn move_voter(&self, view: &View, id: u32, member: Member) -> Result<(), ChangeError> {
         let others = view.voters.iter().copied().filter(|voter| *voter != id).collect();
         view.check_quorum(&others, false)?;
+        reached!("membership/voter-moved");
         tracing::info!(
             node = id,
             peer = member.peer_address,
@@ -168,6 +173,7 @@ impl MembershipTask {
         }
         view.check_quorum(&voters, force)?;
         if id == self.bootstrap.local.node_id {
+            reached!("membership/leader-demoted");
             self.transfer.run(None).await.map_err(ChangeError::HandOver)?;
             return Err(ChangeError::NotLeader);
         }
@@ -197,9 +203,11 @@ impl MembershipTask {
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
                 ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),
             ))) => {
+                reached!("membership/change-in-progress");
                 return Err(ChangeError::InProgress);
             }
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
+                reached!("membership/change-interrupted");
                 return Err(interrupted("leadership was lost".to_owned()));
             }
             Err(error) => return Err(interrupted(error.to_string())),

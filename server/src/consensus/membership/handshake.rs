@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use d_engine_common::{guard, reached, without};
 use d_engine_proto::{PEER_PROTOCOL_VERSION, v1};
 
 use crate::consensus::failure::MembershipRefused;
@@ -112,12 +113,15 @@ pub(super) enum Standing {
 
 /// Decides the next step from the responses that count, and the number of nodes that gave none.
 pub(super) fn next_step(standing: Standing, hellos: &Hellos, missing: usize) -> Step {
-    // Guard: all-respond, empty-majority
     match (standing, missing) {
         (Standing::Recorded, 0) => Step::Confirm,
         (Standing::Unrecorded, 0) => Step::Announce,
         (Standing::Recorded | Standing::Unrecorded, _) => Step::Retry,
-        (Standing::Founder, 0) if are_all_empty(hellos) => Step::FormCluster,
+        (Standing::Founder, _)
+            if guard!("all-respond", missing == 0) && guard!("empty-majority", are_all_empty(hellos)) =>
+        {
+            Step::FormCluster
+        }
         (Standing::Founder | Standing::Outside, _) => Step::Wait,
     }
 }
@@ -146,6 +150,7 @@ impl Round<'_> {
             return Ok(Verdict::Expected);
         }
         if self.local_membership.members.get(&id).is_none_or(|member| member.incarnation != hello.incarnation) {
+            reached!("handshake/other-incarnation");
             return Ok(Verdict::OtherIncarnation);
         }
         match self.process_at_known_address(id) {
@@ -214,10 +219,12 @@ impl Round<'_> {
         }
         // A membership without this node, committed after the one that has it, removes it.
         if self.local_membership.is_member && !hello.is_member && position > self.local_membership.position {
+            reached!("handshake/removed");
             return Err(MembershipRefused::Removed { node_id, cluster_id });
         }
         // A peer that lags may still know this node by a directory that was lost and has been removed since.
-        if knows_other_incarnation && position >= self.newest_membership() {
+        if knows_other_incarnation && position >= self.newest_membership() && !without!("wiped-member") {
+            reached!("handshake/lost-directory");
             let (known, ours) = (hello.known_incarnation, self.incarnation);
             return Err(MembershipRefused::LostDirectory { node_id, cluster_id, known, ours });
         }

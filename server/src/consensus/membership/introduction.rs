@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use d_engine_common::reached;
 use d_engine_proto::v1;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -62,12 +63,14 @@ impl MembershipTask {
                 let is_member =
                     |other: &v1::HelloResponse| (other.node_id, other.incarnation) == (news.id, news.incarnation);
                 if others.is_ok_and(|other| is_member(&other) && other.process != hello.process) {
+                    reached!("clone/introduces-itself");
                     tracing::warn!(member = news.id, at = before, copy = address, "{COPY_FOUND}");
                     return None;
                 }
                 if self.may_decide_move(&voters, news.id, address) {
                     self.peers.set_address(news.id, news.incarnation, address);
                 } else if !leads && self.leadership.leader_silent_for() > self.transfer.timings.liveness_timeout() {
+                    reached!("membership/move-without-leader");
                     tracing::warn!(
                         member = news.id,
                         from = before,

@@ -21,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use d_engine_common::{guard, reached};
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::{mpsc, oneshot};
@@ -137,8 +138,7 @@ impl MembershipTask {
             let over = vote_withholding.is_over();
             // Revoked if the entry that named this node is truncated. That is in time: the leader that truncates it was
             // heard just now, so no campaign is due.
-            // Guard: rollback-campaign
-            self.succession.allow(is_member && over && self.set_back.is_over());
+            self.succession.allow(is_member && over && guard!("rollback-campaign", self.set_back.is_over()));
             tokio::select! {
                 changed = WatchReceiver::changed(&mut metrics) => if changed.is_err() {
                     return;
@@ -245,15 +245,18 @@ impl MembershipTask {
     fn next_action(&self, view: &View, arrivals: &mut VecDeque<Introduction>) -> Option<Action> {
         let me = self.bootstrap.local.node_id;
         if self.leadership.transfer_has_failed(view.vote.leader_id().term) {
+            reached!("transfer/retried");
             return Some(Action::RetryTransfer);
         }
         if !view.committed {
             return None;
         }
         if !view.voters.contains(&me) {
+            reached!("membership/leader-without-vote");
             return Some(Action::StepDown);
         }
         if view.joint {
+            reached!("membership/inherited-joint");
             return Some(Action::LeaveJoint);
         }
         if let (Some(member), Some(addresses)) = (view.members.get(&me), self.bootstrap.addresses())
@@ -278,6 +281,7 @@ impl MembershipTask {
                     return Some(Action::UpdateAddresses(id, member));
                 }
                 (None, Some(promotable)) => {
+                    reached!("membership/node-asks-to-join");
                     let member = Member { incarnation, promotable, ..Member::default() };
                     return Some(Action::Add(with_addresses(&member, addresses), id));
                 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use d_engine_common::reached;
 use d_engine_proto::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
 
@@ -31,6 +32,7 @@ impl View {
         if live >= needed || force {
             return Ok(());
         }
+        reached!("membership/quorum-at-risk");
         Err(ChangeError::QuorumAtRisk { voters: voters.len(), live, needed })
     }
 

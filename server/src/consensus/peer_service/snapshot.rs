@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use d_engine_common::reached;
 use d_engine_proto::v1;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, AppendError};
@@ -49,9 +50,11 @@ impl PeerService {
         let manifest = Manifest::decode(&begin.manifest).map_err(Status::invalid_argument)?;
         self.check_agreement(&vote, std::iter::once(manifest.position()))?;
         if promised > vote {
+            reached!("snapshot/from-deposed-leader");
             return Ok(snapshot_result(vote, promised));
         }
         if self.node.applied.borrow().position >= Some(manifest.position()) {
+            reached!("snapshot/already-applied");
             return Ok(snapshot_result(vote, self.promise(vote).await?));
         }
         let snapshots = self.snapshots.clone();
@@ -68,6 +71,7 @@ impl PeerService {
         // openraft may have had no use for it.
         blocking(move || {
             if snapshots.current().is_none_or(|current| !Arc::ptr_eq(&current, &snapshot)) {
+                reached!("snapshot/unused");
                 snapshots.give_up(snapshot);
             }
             let _access = snapshots.access.enter()?;
@@ -102,6 +106,7 @@ impl PeerService {
                 // Half of them, so that the leader sends more while the other half is written.
                 let count = waiting.recv_many(&mut chunks, SNAPSHOT_CHUNKS_IN_FLIGHT_MAX / 2).await;
                 if count == 0 {
+                    reached!("snapshot/interrupted");
                     return Err(Status::aborted("the snapshot transfer ended early"));
                 }
                 let (snapshots, bytes) = (self.snapshots.clone(), chunks.iter().map(|chunk| chunk.data.len()).sum());

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use d_engine_common::reached;
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
@@ -69,6 +70,7 @@ impl HungApply {
             if let Some(index) = pending.filter(|_| waited >= LOG_STALL_MAX) {
                 let is_new = self.stall.hung.lock().replace(index) != Some(index);
                 if let Some(problem) = self.stall.problem().filter(|_| is_new) {
+                    reached!("log/hung-state-machine");
                     tracing::warn!("{problem}");
                 }
                 self.transfer_past(index).await;

@@ -17,6 +17,7 @@
 //! A member also rejects every request of a data directory that it knows to be [superseded](is_superseded). The
 //! predecessor then hears no leader or loses its quorum, asks the members why, and stops (`membership::bootstrap`).
 
+use d_engine_common::{reached, without};
 use d_engine_proto::v1;
 
 use crate::consensus::types::{RaftVote, StoredMembership, to_position};
@@ -32,8 +33,12 @@ pub(crate) fn names(vote: &RaftVote, id: u32) -> bool {
 /// `vote`, or only its term if it names `id`. A node that adopts the result follows no leader, and votes for no
 /// candidate in that term.
 pub(crate) fn without_name(vote: RaftVote, id: u32) -> RaftVote {
-    // Guard: own-vote
-    if names(&vote, id) { RaftVote::new(vote.leader_id().term, NOBODY) } else { vote }
+    if names(&vote, id) && !without!("own-vote") {
+        reached!("vote/name-removed");
+        RaftVote::new(vote.leader_id().term, NOBODY)
+    } else {
+        vote
+    }
 }
 
 /// What the leader that sent a snapshot with the vote `sent` may learn of the `receivers` vote. The same vote means
@@ -58,6 +63,7 @@ pub(crate) fn is_superseded(
     recorded(committed).is_some_and(|incarnation| incarnation != route.from_incarnation)
         && recorded(effective) != Some(route.from_incarnation)
         && term < committed.log_id().as_ref().map(|id| to_position(id).term.get())
+        && !without!("superseded")
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use d_engine_common::reached;
 use futures_util::future::join_all;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -127,10 +128,12 @@ impl PriorityTransfer {
     async fn transfer_to(&self, successor: u32, preference: &mut Preference) {
         let priorities = &self.peers.priorities;
         let (priority, own_priority) = (priorities.of(successor), priorities.of(self.peers.local.node_id));
+        reached!("transfer/priority");
         tracing::info!(priority, own_priority, "member {successor} has a higher leader priority and is ready to lead");
         match self.transfer.run(Some(successor)).await {
             Ok(leader) if leader.leader_id == successor => self.transfer.metrics.priority_transfer(true),
             Ok(_) | Err(TransferError::NotTaken { .. }) => {
+                reached!("transfer/priority-failed");
                 tracing::warn!("member {successor} did not take over leadership despite its higher leader priority");
                 self.transfer.metrics.priority_transfer(false);
             }

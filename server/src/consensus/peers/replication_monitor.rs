@@ -22,6 +22,7 @@ use std::fmt;
 use std::mem::discriminant;
 use std::time::Duration;
 
+use d_engine_common::reached;
 use d_engine_proto::v1;
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -329,6 +330,7 @@ impl ReplicationMonitor {
             return;
         }
         if lag.cause.as_ref().is_none_or(|(before, _)| *before != cause) {
+            reached!("log/replication-stalled");
             tracing::warn!("member {id} at {address} responds to heartbeats but accepts no log entries: {cause}");
         }
         lag.cause = Some((cause, Moment::now()));

@@ -6,6 +6,7 @@ use std::mem;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
+use d_engine_common::without;
 use parking_lot::Mutex;
 
 use super::answer::Answer;
@@ -100,7 +101,9 @@ impl Shared {
         let mut state = self.state.lock();
         if state.closed {
             drop(state);
-            answers.for_each(drop);
+            if !without!("others-answer") {
+                answers.for_each(drop);
+            }
             return;
         }
         state.answers.extend(answers);

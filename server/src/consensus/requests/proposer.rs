@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use d_engine_common::without;
 use openraft::errors::ClientWriteError;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
@@ -258,9 +259,8 @@ impl Batcher {
         };
         let write = self.raft.write(encoded).responder(Callback { committed, completed: Box::new(answer_all) });
         let write = match stamp {
-            // Guard: stamp-term
-            Some(stamp) => write.with_leader(stamp.term),
-            None => write,
+            Some(stamp) if !without!("stamp-term") => write.with_leader(stamp.term),
+            _ => write,
         };
         // An error means that openraft has stopped. It drops the callback, and so every proposal is answered with
         // `Stopped`.

@@ -28,6 +28,7 @@
 
 use std::sync::Arc;
 
+use d_engine_common::{guard, reached};
 use d_engine_proto::LogIndex;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
@@ -99,8 +100,16 @@ impl ReadIndex {
         timings: Timings,
         poison: &Poison,
     ) -> Self {
-        let local =
-            Arc::new(Local { raft, peers, leadership, timings, poison: poison.clone(), heartbeats: Mutex::default() });
+        let local = Arc::new(Local {
+            raft,
+            peers,
+            leadership,
+            timings,
+            poison: poison.clone(),
+            heartbeats: Mutex::default(),
+            #[cfg(simulation)]
+            previous_vote: Mutex::default(),
+        });
         let (leader, member) = (Arc::clone(&local), Arc::clone(&local));
         let as_leader = Rounds::start(poison, move || Arc::clone(&leader).confirm());
         let anywhere = Rounds::start(poison, move || Arc::clone(&member).confirm_anywhere());
@@ -139,8 +148,7 @@ impl State {
     /// The commit index, if this node leads and has committed an entry of its own term.
     fn read_index(&self) -> Option<LogIndex> {
         let is_own = |id: &LogId| **id.committed_leader_id() == self.vote.leader_id().term;
-        // Guard: own-term-commit
-        self.committed.filter(|id| self.leads && is_own(id)).map(|id| LogIndex(id.index()))
+        self.committed.filter(|id| self.leads && guard!("own-term-commit", is_own(id))).map(|id| LogIndex(id.index()))
     }
 
     /// Whether this node and `others` are a quorum.
@@ -152,9 +160,8 @@ impl State {
 
     /// The member that `asker` claims to be, if it has this node's vote and the two are a quorum.
     fn completes_quorum(&self, asker: &Asker) -> Option<&Member> {
-        // Guard: reader-quorum
         let member = self.membership.get_node(&asker.id).filter(|member| member.incarnation == asker.incarnation);
-        member.filter(|_| asker.vote == self.vote && self.is_quorum_with(&[asker.id]))
+        member.filter(|_| asker.vote == self.vote && guard!("reader-quorum", self.is_quorum_with(&[asker.id])))
     }
 }
 
@@ -168,6 +175,9 @@ struct Local {
     timings: Timings,
     poison: Poison,
     heartbeats: Mutex<Option<(OpenedFor, Heartbeats)>>,
+    /// The vote at the previous read, which a follower must not rely on.
+    #[cfg(simulation)]
+    previous_vote: Mutex<Option<RaftVote>>,
 }
 
 impl Local {
@@ -180,6 +190,7 @@ impl Local {
         };
         // A leader may transfer its leadership because its disk hangs, and then openraft never answers.
         if leader == Some(id) && self.leadership.lease_was_given_up(term) {
+            reached!("read/during-transfer");
             return Err(ReadIndexError::NoLeader);
         }
         let (answer, answered) = oneshot::channel();
@@ -211,9 +222,13 @@ impl Local {
         if state.leads {
             return self.confirm_in(&state).await;
         }
+        #[cfg(simulation)]
+        let state = match self.previous_vote.lock().replace(state.vote) {
+            Some(vote) if d_engine_common::without!("reader-vote") => State { vote, ..state },
+            _ => state,
+        };
         let id = state.vote.leader_id().voted_for;
         let leader = state.membership.get_node(&id).filter(|_| state.vote.is_committed() && id != state.id);
-        // Guard: reader-vote
         let asked = self.peers.read_index(id, leader.ok_or(ReadIndexError::NoLeader)?, &state.vote).await;
         asked.map_err(|status| ReadIndexError::Unconfirmed { reason: format!("leader {id}: {}", status.message()) })
     }
@@ -224,8 +239,7 @@ impl Local {
 
     async fn confirm_in(&self, state: &State) -> Confirmed {
         let index = match state.read_index() {
-            // Guard: quorum
-            Some(index) if self.is_acknowledged(state).await => index,
+            Some(index) if guard!("quorum", self.is_acknowledged(state).await) => index,
             _ => self.ask_openraft().await?,
         };
         self.with_store_time(index).await
@@ -235,8 +249,9 @@ impl Local {
     async fn confirmed_by(&self, asker: &Asker) -> Result<Option<LogIndex>, ReadIndexError> {
         let state = self.state().await?;
         let (Some(index), Some(member)) = (state.read_index(), state.completes_quorum(asker)) else { return Ok(None) };
-        let counts = self.leadership.lease_is_valid()
-            && self.peers.is_at_its_address(asker.id, member, asker.process).await == Ok(true);
+        // The lease would hide that either of these guards is missing.
+        let has_lease = guard!("reader-quorum", guard!("reader-vote", self.leadership.lease_is_valid()));
+        let counts = has_lease && self.peers.is_at_its_address(asker.id, member, asker.process).await == Ok(true);
         Ok(counts.then_some(index))
     }
 
@@ -285,6 +300,7 @@ impl Local {
             Ok(linearizer) => Ok(LogIndex(linearizer.read_log_id().index())),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => Err(ReadIndexError::NoLeader),
             Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
+                reached!("read/no-quorum");
                 Err(ReadIndexError::Unconfirmed { reason: "a quorum of the voters did not respond".to_owned() })
             }
             Err(RaftError::Fatal(_)) => Err(stopped()),

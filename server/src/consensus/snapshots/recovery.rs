@@ -19,7 +19,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use d_engine_common::text;
+use d_engine_common::{reached, text};
 use d_engine_proto::LogIndex;
 
 use super::manifest::{Manifest, corrupt};
@@ -50,6 +50,7 @@ pub(crate) fn recover(
         return Err(corrupt(&snapshots.root, message));
     }
     if snapshots.current().is_none_or(|current| current.position().index < purged.index) {
+        reached!("snapshot/rebuilt-at-start");
         tracing::info!(
             purged = purged.index.get(),
             "building a snapshot, because no existing snapshot covers all purged log entries"
@@ -96,6 +97,7 @@ fn install_arrived(
 ) -> Result<(), StorageError> {
     let applied = state_machine.applied().position;
     if let Some(snapshot) = snapshots.current().filter(|_| snapshots.is_restored(applied)) {
+        reached!("snapshot/purge-at-start");
         return purge_to(&snapshot, engine);
     }
     let Some(snapshot) = snapshots.current().filter(|snapshot| applied < Some(snapshot.position())) else {
@@ -111,6 +113,7 @@ fn install_arrived(
         return snapshots.discard_current();
     }
     let position = snapshot.position();
+    reached!("snapshot/installed-at-start");
     tracing::info!(index = position.index.get(), "installing a snapshot that was received before the restart");
     snapshot.restore_into(state_machine).inspect_err(|error| {
         if !is_needed {

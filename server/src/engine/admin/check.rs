@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use d_engine_common::text;
+use d_engine_common::{guard, text};
 use d_engine_proto::v1::{self, CheckFinding, command::Command};
 use d_engine_proto::{LogIndex, NodeId, Term};
 use parking_lot::Mutex;
@@ -114,7 +114,7 @@ impl Engine {
         // members since, and the holders of the right state may no longer be a quorum.
         let confirmed = tokio::time::timeout(CHECK_PATIENCE, consensus.confirm_read()).await;
         let is_current = matches!(confirmed, Ok(Ok(_))) && consensus.membership() == members;
-        if !is_current || !consensus.is_quorum(&judgement.found(CheckFinding::Same)) {
+        if !is_current || !guard!("check-majority", consensus.is_quorum(&judgement.found(CheckFinding::Same))) {
             let text = format!(
                 "{diverged}, but the quorum was lost or the members changed during the check, so no member was \
                  stopped: run `d-engine check` again"
@@ -151,13 +151,15 @@ impl Judgement {
         let states = || hashes.values().flatten().copied();
         let of_leader = hashes.get(&leader).copied().flatten();
         let holders = |state: StateHash| -> Vec<NodeId> {
-            let counts = |id: &NodeId| !copies.contains(id) || of_leader.is_some_and(|own| own != state);
+            let counts =
+                |id: &NodeId| guard!("check-copy", !copies.contains(id)) || of_leader.is_some_and(|own| own != state);
             hashes.iter().filter(|(_, hash)| **hash == Some(state)).map(|(id, _)| *id).filter(counts).collect()
         };
         let rivals = |state: StateHash| states().filter(move |other| other.contradicts(state));
         let right = states().find(|state| {
             let agreeing = holders(*state);
-            is_quorum(&agreeing) && rivals(*state).all(|rival| holders(rival).len() < agreeing.len())
+            let outnumbers = |rival| holders(rival).len() < agreeing.len();
+            guard!("check-majority", is_quorum(&agreeing) && rivals(*state).all(outnumbers))
         });
         let is_different = |state: StateHash| match right {
             Some(right) => state.contradicts(right),

@@ -91,7 +91,7 @@ impl Engine {
                 store_time_ms: consensus.store_time().map(|StoreTime(now)| milliseconds(now)),
                 alarms,
                 feature_level: self.feature_level().number(),
-                supported_feature_level: FeatureLevel::LATEST.number(),
+                supported_feature_level: FeatureLevel::advertised().number(),
                 leader_priority: Some(consensus.leader_priority()),
                 ..self.inner.metrics.load(&self.figures(), &reads, &writes)
             })),

@@ -15,6 +15,7 @@ use std::future::ready;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use d_engine_common::guard;
 use d_engine_proto::LeaseId;
 use d_engine_proto::v1::command::Command;
 use d_engine_proto::v1::{self, AccessMode, operation::Request};
@@ -214,7 +215,7 @@ impl Engine {
 
     /// Checks the author of a command that another member has forwarded, as it will be checked when it is applied.
     pub(in crate::engine) fn permit_forwarded_command(&self, command: &v1::Command) -> Result<(), EngineError> {
-        if !self.inner.kv.has_users() {
+        if guard!("forwarded-denial", !self.inner.kv.has_users()) {
             return Ok(());
         }
         Ok(self.inner.kv.with_store(|store| store.check_author(Author::from(command), command.command.as_ref()))?)

@@ -5,6 +5,7 @@
 //! it is behind: a session never changes its owner, and no ID is given twice. The check cannot be part of applying a
 //! command, because members of version 0.4.0 and older would apply the command differently.
 
+use d_engine_common::guard;
 use d_engine_proto::SessionId;
 use d_engine_proto::v1::{self, AccessMode, command::Command};
 
@@ -43,7 +44,7 @@ impl Engine {
             Some(owner) => user_number(caller, store.access()) == Some(owner),
         };
         let session = match &mut command.command {
-            Some(Command::SessionClose(close)) if !may_use(close.session) => {
+            Some(Command::SessionClose(close)) if !guard!("session-owner", may_use(close.session)) => {
                 // Closing a session that does not exist succeeds.
                 close.session = NO_SESSION;
                 None
@@ -51,7 +52,7 @@ impl Engine {
             Some(Command::SessionRenew(renew)) => Some(renew.session),
             _ => command.session.map(|call| call.session),
         };
-        match session.filter(|session| !may_use(*session)) {
+        match session.filter(|session| !guard!("session-owner", may_use(*session))) {
             Some(session) => Err(KvError::SessionExpired { session: SessionId(session) }.into()),
             None => Ok(()),
         }

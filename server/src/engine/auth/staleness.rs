@@ -6,6 +6,7 @@
 //!
 //! Requests that a member serves from its own state, without a quorum, do not come here: see `SECURITY.md`.
 
+use d_engine_common::{guard, without};
 use d_engine_proto::v1::Consistency;
 
 use super::audit::is_denial;
@@ -22,7 +23,7 @@ impl Engine {
             EngineError::Unavailable { .. } => self.is_joining(),
             error => is_denial(error) && self.caller.as_ref().is_none_or(|caller| caller.has_credentials()),
         };
-        depends_on_state && !self.is_leader()
+        depends_on_state && !self.is_leader() && !without!("stale-denial")
     }
 
     /// Passes on the result of a request that only the leader serves. Another member names the leader instead of
@@ -76,7 +77,7 @@ impl Engine {
     ) -> Result<(), EngineError> {
         match check() {
             Err(error) if !self.may_be_stale(&error) => return Err(error),
-            Ok(()) if self.is_leader() => return Ok(()),
+            Ok(()) if guard!("current-permissions", self.is_leader()) => return Ok(()),
             _ => {}
         }
         self.catch_up(deadline).await?;

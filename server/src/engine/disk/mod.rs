@@ -128,7 +128,7 @@ impl Disks {
         }
     }
 
-    /// Never ends. A simulation must not depend on the real disk, so it does not run this.
+    /// Never ends.
     pub(super) async fn run(self: Arc<Self>) {
         tokio::join!(self.keep_measuring(), self.keep_reporting(), self.keep_reclaiming(), self.keep_compacting());
     }
@@ -198,6 +198,11 @@ impl Disks {
 
     /// Measures this node's disks. `None`: no file system reports its size.
     async fn measure(&self, was_full: bool) -> Option<Measurement> {
+        #[cfg(simulation)]
+        if let Some(host) = crate::work::HOST.get() {
+            let disk = DiskSpace { size_bytes: 64 << 30, free_bytes: (host.free_disk_bytes)()? };
+            return Measurement::of([(disk, true)].into_iter(), HistoryUsage::default(), was_full);
+        }
         let (kv, mut directories) = (self.kv.clone(), self.directories.clone());
         let (measured, result) = oneshot::channel();
         let measure = move || {

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use d_engine_common::without;
 use futures_util::{Stream, StreamExt};
 use tokio::sync::watch;
 
@@ -43,5 +44,5 @@ impl KeepAliveDenials {
 
 /// Whether an error denies certain leases to a caller that may still renew others.
 pub(super) fn is_for_some_leases(engine: &Engine, error: &EngineError) -> bool {
-    error.detail().permission_denied && engine.check_credentials().is_ok()
+    error.detail().permission_denied && engine.check_credentials().is_ok() && !without!("lease-denial")
 }

@@ -31,6 +31,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use d_engine_common::{guard, without};
 use d_engine_proto::{LeaseId, v1};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -76,9 +77,8 @@ impl LeaseKeeper {
     pub(in crate::engine) fn renew(&self, leases: &[u64]) -> Vec<u64> {
         let mut ttls_ms = vec![0; leases.len()];
         let mut revoked = BTreeSet::new();
-        // Guard: renewal-lease
         if self.consensus.read_by_lease().is_none() {
-            if !self.consensus.is_leader() {
+            if !guard!("renewal-lease", self.consensus.is_leader()) {
                 return ttls_ms;
             }
             // Another member may already show what is not applied here. Before the store is read, so that a revocation
@@ -121,8 +121,8 @@ impl LeaseKeeper {
             self.kv.with_store(|store| {
                 let is_unapplied = |id: &LeaseId, _: &mut Grant| store.lease(*id).is_some_and(|lease| !lease.kept);
                 memory.handed_over.retain(is_unapplied);
-                // Guard: hand-over
-                for (id, grant) in hand_over.leases.into_iter().filter(|(_, (deadline, _))| *deadline > now) {
+                let is_in_time = |(_, (deadline, _)): &(LeaseId, Grant)| guard!("hand-over", *deadline > now);
+                for (id, grant) in hand_over.leases.into_iter().filter(is_in_time) {
                     memory.handed_over.insert(id, grant);
                     memory.remember(store, id, hand_over.began);
                 }
@@ -177,9 +177,9 @@ const REMEMBERED_MIN: usize = 1024;
 impl Memory {
     /// Forgets everything when another reign has begun, or this one has ended.
     fn keep_to(&mut self, reign: Option<Stamp>) {
-        // Guard: renewals
         match reign {
             Some(Stamp { term, .. }) if term == self.term => {}
+            Some(Stamp { term, .. }) if without!("renewals") => *self = Self { term, ..Self::default() },
             Some(Stamp { term, store_time }) => *self = Self { term, began: store_time, ..Self::default() },
             None if self.term == 0 => {}
             None => *self = Self::default(),
@@ -202,8 +202,9 @@ impl Memory {
 
     /// Renews a lease and returns its time to live in milliseconds; `None` if it is over, or not kept by the leader.
     fn renew(&mut self, store: &Store, id: LeaseId, now: StoreTime) -> Option<u64> {
-        // Guard: renewal-in-time
-        let lease = store.lease(id).filter(|lease| self.keeps(lease) && self.deadline(lease) > now)?;
+        let lease = store
+            .lease(id)
+            .filter(|lease| self.keeps(lease) && guard!("renewal-in-time", self.deadline(lease) > now))?;
         self.remember(store, id, now);
         u64::try_from(lease.ttl.as_millis()).ok()
     }

@@ -12,6 +12,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use d_engine_common::guard;
 use d_engine_proto::{LogIndex, v1};
 use prost::Message;
 
@@ -45,7 +46,7 @@ impl Engine {
         let Some((position, membership)) = &store.state().membership else { return false };
         let own = (self.consensus().node_id().get(), self.consensus().incarnation());
         let members = v1::StoredMembership::decode(membership.clone()).unwrap_or_default().members;
-        let is_listed = members.iter().any(|member| (member.id, member.incarnation) == own);
+        let is_listed = members.iter().any(|member| guard!("joined", (member.id, member.incarnation) == own));
         if is_listed {
             self.inner.joined.0.fetch_min(position.index.get(), Ordering::Relaxed);
         }

@@ -14,6 +14,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use d_engine_common::without;
 use d_engine_proto::ErrorCode;
 use d_engine_proto::v1::{
     self, answer, command::Command, command_reply::Reply, forwarded_answer::Answer, forwarded_call::Call, operation,
@@ -80,7 +81,7 @@ impl Engine {
         }
         self.check_roles_apply(author, names_caller, deadline).await?;
         // Otherwise an older member has checked it, and names no author.
-        let has_author = names_caller || matches!(call, Call::Operation(_));
+        let has_author = (names_caller && !without!("forwarded-author")) || matches!(call, Call::Operation(_));
         self.on_behalf_of(has_author.then(|| Caller::forwarded(author, names_caller))).run_here(call, deadline).await
     }
 
@@ -271,7 +272,7 @@ impl Engine {
         lease: &v1::LeaseTimeToLiveResponse,
         deadline: Deadline,
     ) -> Result<(), EngineError> {
-        if !lease.keys.is_empty() && self.caller.is_some() && !self.is_leader() {
+        if !lease.keys.is_empty() && self.caller.is_some() && !self.is_leader() && !without!("forwarded-author") {
             self.catch_up(deadline).await?;
         }
         self.permit_lease_keys(lease)
@@ -378,7 +379,7 @@ impl Engine {
             if !self.should_retry(&error, deadline).await {
                 return Err(unknown.unwrap_or(error));
             }
-            if is_change && error.detail().outcome() != v1::Outcome::NotApplied {
+            if is_change && error.detail().outcome() != v1::Outcome::NotApplied && !without!("change-outcome") {
                 unknown = Some(error);
             }
         }

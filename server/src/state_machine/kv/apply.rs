@@ -4,6 +4,7 @@ use std::mem;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use d_engine_common::without;
 use d_engine_proto::puts::{self, Put};
 use d_engine_proto::v1::{self, AccessMode, command_reply::Reply};
 use d_engine_proto::{Revision, SessionId, Term, limits};
@@ -113,13 +114,11 @@ impl Store {
     /// Applies the leader's review of leases that it keeps.
     fn review(&mut self, term: Term, leases: Vec<Reviewed>, changes: &mut Vec<Change>) {
         // Another leader may have renewed them since, or this one in a later reign.
-        // Guard: review-term
-        if self.state.position.is_none_or(|position| position.term != term) {
+        if self.state.position.is_none_or(|position| position.term != term) && !without!("review-term") {
             return;
         }
         let now = self.now();
         for Reviewed { lease, deadline, renewed } in leases {
-            // Guard: review-deadline
             if !self.leases.is_as_reviewed(lease, deadline) {
                 continue;
             }
@@ -222,8 +221,10 @@ impl Store {
     fn deny(&mut self, denied: Denied, author: Author, call: Option<Call>, buffer: &mut BytesMut) -> Bytes {
         let call = call.filter(|_| !denied.is_of_nobody());
         let denial = self.encode(Err(denied.into()), buffer);
-        let _ = self.answer_once(call, self.session_user(author), buffer, |_, _| denial.clone());
-        denial
+        match self.answer_once(call, self.session_user(author), buffer, |_, _| denial.clone()) {
+            Ok(cached) if without!("denial-first") => cached,
+            _ => denial,
+        }
     }
 
     /// Applies a command with `apply`, which also encodes the answer, unless its session has the answer already or

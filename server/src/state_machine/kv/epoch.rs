@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use d_engine_common::{guard, reached, without};
 use d_engine_proto::{Epoch, LeaseId, Revision, SessionId};
 
 use super::machine::KvStateMachine;
@@ -94,7 +95,7 @@ impl Store {
         let was_bumped = epoch.get() > 0 && current < REVISION_GAP;
         let jumped_to_clock = (revision.get()..=current).contains(&start_of(epoch));
         let jumped_by_gap = current.saturating_sub(revision.get()) >= REVISION_GAP / 2;
-        !was_bumped && !jumped_to_clock && !jumped_by_gap
+        !was_bumped && guard!("restore-watch", !jumped_to_clock) && !jumped_by_gap
     }
 
     fn begin_epoch(&mut self, unix_time: Duration, position: LogPosition, membership: Bytes) -> Submission {
@@ -104,23 +105,27 @@ impl Store {
             self.leases.renew(lease, now, false);
         }
         let sessions: Vec<SessionId> = self.sessions.records().map(|(id, _)| id).collect();
-        // Guard: restore-sessions
         for session in sessions {
-            self.sessions.close(session);
+            if !without!("restore-sessions") {
+                self.sessions.close(session);
+            }
         }
-        let (clock, epoch) = (revision_at(unix_time).get(), self.state.epoch);
-        // Guard: restore-revision
-        let revision = Revision(jump(self.state.revision.get(), epoch, clock));
+        let clock = if without!("restore-clock") { 0 } else { revision_at(unix_time).get() };
+        let seconds = if without!("restore-epoch") { 0 } else { unix_time.as_secs() };
+        let epoch = self.state.epoch;
         self.state.position = Some(position);
         self.state.membership = Some((position, membership));
-        // Guard: restore-epoch
-        self.state.epoch = Epoch(unix_time.as_secs().max(epoch.get() + 1));
-        self.state.revision = revision;
-        // Guard: restore-compaction
-        self.state.compacted = revision;
-        // Guard: restore-ids
-        self.state.last_lease = LeaseId(jump(self.state.last_lease.get(), epoch, clock));
-        self.state.last_session = SessionId(jump(self.state.last_session.get(), epoch, clock));
+        self.state.epoch = Epoch(seconds.max(epoch.get() + 1));
+        if !without!("restore-revision") {
+            self.state.revision = Revision(jump(self.state.revision.get(), epoch, clock));
+        }
+        if !without!("restore-compaction") {
+            self.state.compacted = self.state.revision;
+        }
+        if !without!("restore-ids") {
+            self.state.last_lease = LeaseId(jump(self.state.last_lease.get(), epoch, clock));
+            self.state.last_session = SessionId(jump(self.state.last_session.get(), epoch, clock));
+        }
         let records = self.leases.take_records().chain(self.sessions.take_records()).collect();
         Submission { changes: Default::default(), records, state: self.state.clone() }
     }
@@ -132,9 +137,12 @@ fn jump(last: u64, epoch: Epoch, clock: u64) -> u64 {
     if clock > last.max(REVISION_GAP) {
         return clock;
     }
+    reached!("restore/clock-behind");
+    if without!("restore-gap") {
+        return last;
+    }
     // The clock is wrong, or the counter comes from elsewhere, as etcd's lease ids do. The age of the epoch still puts a
     // later restore of its backups above an earlier one, if that leaves room among etcd's signed ids.
-    // Guard: restore-gap
     let least = last.saturating_add(REVISION_GAP);
     let later = least.saturating_add(clock.saturating_sub(start_of(epoch)));
     if later < CHOSEN_LEASE_MAX - REVISION_GAP { later } else { least }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use d_engine_common::guard;
 use d_engine_proto::{LeaseId, v1};
 use imbl::{OrdMap, OrdSet};
 use prost::Message;
@@ -177,7 +178,7 @@ impl Leases {
 
     /// Whether the leader keeps a lease that still has the deadline that was reviewed.
     pub(super) fn is_as_reviewed(&self, id: LeaseId, reviewed: StoreTime) -> bool {
-        self.by_id.get(&id).is_some_and(|lease| lease.kept && lease.deadline == reviewed)
+        self.by_id.get(&id).is_some_and(|lease| lease.kept && guard!("review-deadline", lease.deadline == reviewed))
     }
 
     /// Moves a deadline, no further than the time to live allows.

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use d_engine_common::without;
 use d_engine_proto::v1::{self, AccessMode, command_reply::Reply};
 use d_engine_proto::{LogIndex, Revision};
 use parking_lot::{Mutex, RwLock};
@@ -385,7 +386,7 @@ impl StateMachine for KvStateMachine {
         self.submit_to_history(Submission { changes, records, state })?;
         // After a crash, only a leader can tell this node that its last entries were committed. Until then it serves
         // eventual reads by the permissions on its disk, so those must not be left to gather in memory.
-        if changes_access {
+        if changes_access && !without!("access-flush") {
             self.versions.load().begin_flush();
         }
         Ok(answers)

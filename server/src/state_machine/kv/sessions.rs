@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use d_engine_common::without;
 use d_engine_proto::{SessionId, limits, v1};
 use imbl::{OrdMap, OrdSet};
 use prost::Message;
@@ -98,6 +99,9 @@ impl Sessions {
     /// Returns the answer to a call that was applied before. `None`: it is to be applied now, and [`keep`](Self::keep)
     /// then takes its answer.
     pub(super) fn admit(&mut self, call: &Call, now: StoreTime, user: u64) -> Result<Option<Bytes>, KvError> {
+        if without!("session-expired") && !self.by_id.contains_key(&call.session) {
+            return Ok(None);
+        }
         let session = self.prolonged(call.session, now, user)?;
         let before = session.answers.memory_bytes();
         session.answers.acknowledge(call.acknowledged_through);
@@ -125,7 +129,6 @@ impl Sessions {
 
     fn prolonged(&mut self, id: SessionId, now: StoreTime, user: u64) -> Result<&mut Session, KvError> {
         let session = self.by_id.get_mut(&id).filter(|session| !session.is_anothers(user));
-        // Guard: session-expired
         let session = Arc::make_mut(session.ok_or(KvError::SessionExpired { session: id })?);
         session.user = session.user.max(user);
         let deadline = now.after_ms(session.ttl_ms);
@@ -205,12 +208,11 @@ impl Session {
     /// The answer that a call was given, `None` if it was never applied.
     fn recall(&self, call: &Call) -> Result<Option<Bytes>, KvError> {
         let (sequence, acknowledged_through) = (call.sequence, self.answers.acknowledged_through());
-        // Guard: late-copy
-        if sequence <= acknowledged_through {
+        if sequence <= acknowledged_through && !without!("late-copy") {
             return Err(KvError::AlreadyAcknowledged { sequence, acknowledged_through });
         }
-        // Guard: repetition
         match self.answers.get(sequence) {
+            Some(_) if without!("repetition") => Ok(None),
             Some(answer) if answer.payload_hash != call.payload_hash => Err(KvError::SequenceReused { sequence }),
             Some(answer) => {
                 let mut reply = BytesMut::new();

@@ -1,5 +1,6 @@
 //! Decides whether a leader replaces a member now. Pure: `leader` gathers the evidence and makes the change.
 
+use d_engine_common::{guard, reached, without};
 use d_engine_proto::v1;
 
 use crate::consensus::membership::view::View;
@@ -75,23 +76,29 @@ pub(super) fn decide(evidence: &Evidence<'_>) -> Result<(), Rejection> {
     if !is_successor || !is_of_this_cluster || successor.replaces != member.incarnation {
         return Err(Rejection::NotRequested);
     }
-    if !evidence.is_at_member_address {
+    if !guard!("replace-address", evidence.is_at_member_address) {
+        reached!("replacement/other-address");
         return Err(Rejection::OtherAddress);
     }
     if !evidence.has_listened {
         return Err(Rejection::NewLeader);
     }
     let responds = evidence.incumbent.is_some_and(|hello| hello.incarnation == member.incarnation);
-    if responds {
+    if responds && !without!("replace-silent") {
+        reached!("replacement/still-responds");
         return Err(Rejection::StillResponds);
     }
-    if view.live.contains_key(&id) {
+    if view.live.contains_key(&id) && !without!("replace-silent") {
         return Err(Rejection::RecentlyHeard);
     }
     check_quorum(evidence)?;
-    check_no_other_change(id, view)?;
+    if !without!("replace-one") {
+        check_no_other_change(id, view)?;
+    }
     let counts = evidence.voters.iter().map(|hello| &hello.replaced_too_often[..]);
-    if counts.chain([evidence.replaced_too_often]).any(|at_limit| at_limit.contains(&id)) {
+    let is_at_limit = counts.chain([evidence.replaced_too_often]).any(|at_limit| at_limit.contains(&id));
+    if is_at_limit && !without!("replace-limit") {
+        reached!("replacement/too-often");
         return Err(Rejection::TooOften);
     }
     Ok(())
@@ -111,7 +118,8 @@ fn check_quorum(evidence: &Evidence<'_>) -> Result<(), Rejection> {
     };
     let responding = view.voters.iter().filter(|voter| **voter != id && (**voter == leader_id || follows(**voter)));
     let (responding, voters) = (responding.count(), view.voters.len());
-    if 2 * responding <= voters {
+    if 2 * responding <= voters && !without!("replace-quorum") {
+        reached!("replacement/no-quorum");
         return Err(Rejection::NoQuorum { responding, voters });
     }
     Ok(())

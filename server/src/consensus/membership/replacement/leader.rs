@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use d_engine_common::{reached, without};
 use d_engine_proto::v1;
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -80,6 +81,7 @@ impl MembershipTask {
         state.rejections.lock().remove(&id);
         let replaced = self.replace(&view, node.addresses.peer, successor).await;
         if let Err(error) = &replaced {
+            reached!("replacement/interrupted");
             tracing::warn!(member = id, %error, "self-replacement was interrupted; the leader will continue it");
         }
         replaced.is_ok()
@@ -127,9 +129,8 @@ impl MembershipTask {
         let mut member = view.members.get(&id).cloned().ok_or(ChangeError::NoMember { id: id.into() })?;
         let set = |member: &Member| ChangeMembers::SetNodes(BTreeMap::from([(id, member.clone())]));
         let after = |last_membership_log_id| Some(Precondition::LastMembershipLogId { last_membership_log_id });
-        // Guard: replace-learner
         let mut position = view.position;
-        if view.voters.contains(&id) {
+        if view.voters.contains(&id) && !without!("replace-learner") {
             member.promotable = true;
             let demotion = ChangeMembers::Batch(vec![set(&member), ChangeMembers::RemoveVoters(BTreeSet::from([id]))]);
             position = Some(self.commit_if(demotion, after(position)).await?);
@@ -150,6 +151,7 @@ impl MembershipTask {
             promotable = learner.promotable,
             "self-replacement: replaced a member with its empty successor, which catches up as a learner"
         );
+        reached!("replacement/done");
         metrics.count(ReplacementStep::Replaced);
         Ok(())
     }

@@ -24,8 +24,8 @@ use crate::engine::EngineError;
 use crate::engine::auth::caller::sha256;
 use crate::state_machine::kv::{Access, AccessError};
 
-/// The default cost of etcd: 50 to 100 ms of a core.
-const COST: u32 = 10;
+/// The default cost of etcd: 50 to 100 ms of a core. A simulation takes the lowest.
+const COST: u32 = if cfg!(simulation) { 4 } else { 10 };
 /// Each step doubles the time. Above this range, one login would hold a core for seconds.
 const COSTS: RangeInclusive<u32> = 4..=14;
 const VERSION_2: u8 = 2;

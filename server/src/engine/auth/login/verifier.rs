@@ -34,7 +34,7 @@ pub(super) type Match = (StoredPassword, Secret);
 
 impl Verifier {
     pub(super) fn new() -> Self {
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let cores = if cfg!(simulation) { 2 } else { std::thread::available_parallelism().map_or(1, usize::from) };
         // Without random numbers, a guessable key is enough: its hashes never leave the memory.
         let key = hmac::Key::generate(HMAC_SHA256, &SystemRandom::new());
         Self {

@@ -4,24 +4,24 @@
 //! An export escapes whatever an editor might change: line ends, invisible characters and spaces at the end of a line.
 //! The parser can therefore ignore all of those, and any bytes still round-trip.
 
-use d_engine_cli_common::encoding::Encoding;
 use d_engine_common::text::{look_alike, trim};
 
 use super::document::{Document, Place};
 use super::json::bracket;
+use crate::encoding::Encoding;
 
 /// Begins an export; the prefix follows.
 const HEADER: &str = "# d-engine export of prefix:";
 /// Ends an export. It is written last, so an export without it is truncated.
-pub(super) const END: &str = "# end of export";
+pub const END: &str = "# end of export";
 
 /// The first line of an export.
-pub(super) fn header(prefix: &[u8]) -> String {
+pub fn header(prefix: &[u8]) -> String {
     format!("{}\n", format!("{HEADER} {}", escape_key(prefix)).trim_end())
 }
 
 /// The lines of one key.
-pub(super) fn entry(key: &[u8], value: &[u8]) -> String {
+pub fn entry(key: &[u8], value: &[u8]) -> String {
     let mut text = format!("{} =", escape_key(key));
     if value.contains(&b'\n') {
         for line in value.split(|byte| *byte == b'\n') {
@@ -36,7 +36,7 @@ pub(super) fn entry(key: &[u8], value: &[u8]) -> String {
 }
 
 /// A key as it is written in a file.
-pub(super) fn escape_key(key: &[u8]) -> String {
+pub fn escape_key(key: &[u8]) -> String {
     escape_first(escape_line(key).replace('=', "\\x3d"), &[' ', '#', '|'])
 }
 

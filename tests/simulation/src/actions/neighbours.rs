@@ -9,23 +9,21 @@ use d_engine_tests::wait;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::clock;
-use crate::cluster::{Cluster, OPERATOR_TIMEOUT};
+use super::{Turn, unique};
+use crate::cluster::OPERATOR_TIMEOUT;
 
 /// Tries that once at the last leader.
-pub(crate) async fn write(cluster: &Cluster) -> Result<(), String> {
-    let leader = cluster.direct(cluster.leader());
-    let key = format!("neighbour/{}", clock::elapsed().as_millis());
+pub(super) async fn write(Turn { cluster, victim, .. }: Turn) {
+    let (leader, key) = (cluster.leader().unwrap_or(victim).direct.clone(), unique("neighbour"));
     let meeting = async {
         let told = write_behind_another(&leader, &key, cluster.settings.step).await?;
         let found = leader.get(&key, v1::Consistency::Linearizable, 0).await.ok()?;
         Some((told, found.kv.map(|kv| kv.mod_revision)))
     };
-    match tokio::time::timeout(OPERATOR_TIMEOUT, meeting).await {
-        Ok(Some((told, found))) if found != Some(told) => {
-            Err(format!("{key} was written at revision {found:?}, and its client was told {told}"))
-        }
-        _ => Ok(()),
+    if let Ok(Some((told, found))) = tokio::time::timeout(OPERATOR_TIMEOUT, meeting).await
+        && found != Some(told)
+    {
+        cluster.report(format!("{key} was written at revision {found:?}, and its client was told {told}"));
     }
 }
 

@@ -6,14 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::ValueEnum;
-use d_engine_cli_common::encoding::from_base64;
-use d_engine_cli_common::units;
 use d_engine_common::text::{trim, visible};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::document::{Document, Place, skipped_leased};
 use super::format::escape_key;
+use crate::encoding::from_base64;
+use crate::units;
 
 const WRITERS: &str = "`etcdctl get -w json`, `consul kv export`, `kv range -o json` or `kv get -o json`";
 /// Fields of an entry that describe the store that it comes from.
@@ -21,7 +21,7 @@ const NOT_IMPORTED: [&str; 6] = ["create_revision", "mod_revision", "version", "
 
 /// How the fields `key` and `value` are encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum JsonFormat {
+pub enum JsonFormat {
     /// Keys and values are base64
     Etcd,
     /// Keys are text, and values are base64

@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
-use d_engine_cli_common::units;
 
-use super::batch::Change;
 use super::format;
+use crate::request_size::{OPERATION_OVERHEAD_BYTES, check_put};
+use crate::units;
 
 /// Where a key is in its file, counted from 1.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Place {
+pub enum Place {
+    /// In an export.
     Line(usize),
     /// JSON is often a single line.
     Entry(usize),
@@ -26,28 +27,33 @@ impl fmt::Display for Place {
     }
 }
 
+/// What a file says about one key.
 #[derive(Debug)]
-pub(super) struct Entry {
-    pub(super) place: Place,
-    pub(super) value: Bytes,
+pub struct Entry {
+    /// Where it says that.
+    pub place: Place,
+    /// The key's value.
+    pub value: Bytes,
 }
 
 /// Keys and values that are all within the limits of a request.
 #[derive(Debug, Default)]
-pub(super) struct Document {
-    pub(super) entries: BTreeMap<Bytes, Entry>,
+pub struct Document {
+    /// By key.
+    pub entries: BTreeMap<Bytes, Entry>,
     /// The prefix of each export in the file.
-    pub(super) prefixes: Vec<Vec<u8>>,
+    pub prefixes: Vec<Vec<u8>>,
     /// Why keys may be missing from the file; `None` if it is known to be complete.
-    pub(super) incomplete: Option<String>,
+    pub incomplete: Option<String>,
     /// What the import leaves out, for the user.
-    pub(super) warnings: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 impl Document {
     pub(super) fn add(&mut self, place: Place, key: Vec<u8>, value: Vec<u8>) -> Result<(), String> {
         let (key, value) = (Bytes::from(key), Bytes::from(value));
-        Change::put(key.clone(), value.clone(), None).check().map_err(|problem| format!("{place}: {problem}"))?;
+        let bytes = (key.len() + value.len()) as u64 + OPERATION_OVERHEAD_BYTES;
+        check_put(&key, &value, bytes).map_err(|problem| format!("{place}: {problem}"))?;
         match self.entries.insert(key.clone(), Entry { place, value: value.clone() }) {
             Some(first) if first.value != value => Err(format!(
                 "{place}: key {} already has a different value in {}. Remove one of them",
@@ -59,7 +65,10 @@ impl Document {
     }
 
     /// Replaces the prefix `from` of every key with `to`. Either may be empty.
-    pub(super) fn replace_prefix(&mut self, from: &[u8], to: &[u8]) -> Result<(), String> {
+    ///
+    /// # Errors
+    /// If a key lacks the prefix, or is invalid afterwards.
+    pub fn replace_prefix(&mut self, from: &[u8], to: &[u8]) -> Result<(), String> {
         for (key, Entry { place, value }) in std::mem::take(&mut self.entries) {
             let Some(rest) = key.strip_prefix(from) else {
                 let (key, from) = (format::escape_key(&key), format::escape_key(from));
@@ -79,6 +88,6 @@ impl Document {
 }
 
 /// The warning about keys that were left out because they have a lease.
-pub(super) fn skipped_leased(count: u64) -> String {
+pub fn skipped_leased(count: u64) -> String {
     format!("skipped {} with a lease or a TTL; --include-leased copies such keys as permanent keys", units::keys(count))
 }

@@ -1,0 +1,28 @@
+//! Tells before the first write whether a put fits into a request.
+
+use d_engine_proto::limits;
+
+/// An upper bound for what the encoding adds to an operation.
+pub const OPERATION_OVERHEAD_BYTES: u64 = 32;
+/// An upper bound for what the encoding adds to a request.
+pub const REQUEST_OVERHEAD_BYTES: u64 = 48;
+
+/// Checks a put in a request whose operations, including that put, take `operations_bytes`.
+///
+/// # Errors
+/// The limit that is exceeded, for the user.
+pub fn check_put(key: &[u8], value: &[u8], operations_bytes: u64) -> Result<(), String> {
+    let excess = (operations_bytes + REQUEST_OVERHEAD_BYTES).saturating_sub(limits::REQUEST_BYTES_MAX);
+    match key.len() as u64 {
+        0 => Err("the key is empty".to_owned()),
+        bytes if bytes > limits::KEY_BYTES_MAX => {
+            Err(format!("the key has {bytes} bytes, but the limit is {} (key_bytes_max)", limits::KEY_BYTES_MAX))
+        }
+        _ if excess > 0 => Err(format!(
+            "the value has {} bytes, which is {excess} too many for a request of {} bytes (request_bytes_max)",
+            value.len(),
+            limits::REQUEST_BYTES_MAX
+        )),
+        _ => Ok(()),
+    }
+}

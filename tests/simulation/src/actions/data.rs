@@ -1,0 +1,124 @@
+//! Faults that lose, copy or roll back a data directory, or give a member's ID to a second process.
+
+use std::rc::Rc;
+
+use d_engine_tests::wait;
+use futures_util::future::join_all;
+
+use super::Turn;
+use crate::cluster::Cluster;
+use crate::machine::Machine;
+use crate::settings::one_in;
+use crate::{clock, trace};
+
+/// Machines beyond one for each member. Each makes the run slower.
+const EXTRA_MACHINES_MAX: usize = 3;
+
+/// The member loses its disk, and starts empty.
+pub(super) async fn wipe(Turn { cluster, victim, .. }: Turn) {
+    let victim = cluster.machine(victim.id);
+    if cluster.model.borrow().allows_loss(cluster, &victim) {
+        cluster.add_successor(victim.id).host.old_level.set(victim.host.old_level.get());
+        cluster.destroy(&victim);
+    }
+}
+
+/// The member is taken for dead, and an empty node gets its address. The predecessor lives on, and is often paused.
+pub(super) async fn successor(Turn { cluster, victim, end }: Turn) {
+    let victim = cluster.machine(victim.id);
+    if has_room(cluster) && victim.cluster_id().is_some() && cluster.model.borrow().allows_loss(cluster, &victim) {
+        cluster.add_successor(victim.id);
+        if !one_in(4) {
+            victim.pause(end);
+        }
+    }
+}
+
+/// One member, a majority or all of them start without their volumes, which come back later.
+pub(super) async fn unmount(turn: Turn) {
+    let (cluster, majority) = (turn.cluster, turn.cluster.settings.nodes as usize / 2 + 1);
+    if !has_room(cluster) {
+        return;
+    }
+    let unmount_one = async |victim: Rc<Machine>| {
+        let keeps_data = |id| id != victim.id && cluster.machine(id).cluster_id().is_some();
+        if cluster.machine(victim.id) != victim || !cluster.ids().any(keeps_data) && !cluster.settings.is_reckless {
+            return;
+        }
+        victim.kill(turn.end);
+        let empty = cluster.add_successor(victim.id);
+        wait::pass(turn.remaining()).await;
+        if cluster.has(&victim) && cluster.machine(victim.id) == empty && empty.cluster_id().is_none() {
+            cluster.assign_addresses(&victim);
+            cluster.destroy(&empty);
+        }
+    };
+    let size = [1, 1, majority, majority, majority, usize::MAX][fastrand::usize(..6)];
+    join_all(turn.group(size).into_iter().map(unmount_one)).await;
+}
+
+/// The machine restarts from an image. Machines that have no image get one, for a later turn.
+pub(super) async fn roll_back(turn: Turn) {
+    let cluster = turn.cluster;
+    let is_fit = |it: &Rc<Machine>| it.image.borrow().is_some() && cluster.model.borrow().allows_rollback(cluster, it);
+    if let Some(victim) = turn.group(usize::MAX).into_iter().find(is_fit)
+        && let Some(image) = victim.image.take()
+    {
+        trace::count("rollback");
+        trace::say(&format!("{victim} is rolled back"));
+        victim.kill(clock::elapsed());
+        cluster.model.borrow_mut().note_rollback(cluster, &victim, || victim.load_image(&image));
+    }
+    for machine in cluster.machines() {
+        if machine.image.borrow().is_none()
+            && machine.node().is_some()
+            && machine.is_in(&machine.configuration().members)
+        {
+            machine.image.replace(machine.take_image());
+        }
+    }
+}
+
+/// A copy of a member, whether it runs or not, starts at another address.
+pub(super) async fn clone(Turn { cluster, victim, end }: Turn) {
+    let is_allowed = has_room(cluster) && cluster.model.borrow().allows_clone(cluster, &victim);
+    let Some(image) = is_allowed.then(|| victim.take_image()).flatten() else { return };
+    cluster.model.borrow_mut().note_clone(&victim);
+    let clone = add_elsewhere(cluster, victim.id);
+    clone.load_image(&image);
+    clone.settings.set(victim.settings.get());
+    trace::say(&format!("{clone} is a clone of {victim}"));
+    if one_in(3) {
+        clone.downtime.extend(end);
+    }
+}
+
+/// An empty node with a member's ID runs at another address. Sometimes the other members are configured with that address.
+pub(super) async fn impostor(turn: Turn) {
+    let (cluster, id) = (turn.cluster, turn.victim.id);
+    if !has_room(cluster) || cluster.leader().is_none() {
+        return;
+    }
+    let impostor = add_elsewhere(cluster, id);
+    trace::say(&format!("{impostor} is an empty node at another address"));
+    if fastrand::bool() {
+        impostor.downtime.extend(turn.end);
+        for other in cluster.machines().iter().filter(|other| other.id != id && other.cluster_id().is_some()) {
+            other.placement.borrow_mut().peers.insert(id, impostor.peer_address());
+            other.kill(clock::elapsed());
+        }
+    }
+}
+
+fn add_elsewhere(cluster: &Cluster, id: u32) -> Rc<Machine> {
+    let machine = cluster.add_machine(id);
+    let address = format!("peer-{}", machine.own_address());
+    machine.placement.borrow_mut().client_address = machine.own_address();
+    machine.placement.borrow_mut().peers.insert(id, address);
+    cluster.assign_peer_address(&machine);
+    machine
+}
+
+fn has_room(cluster: &Cluster) -> bool {
+    cluster.machines().len() < cluster.settings.nodes as usize + EXTRA_MACHINES_MAX
+}

@@ -1,0 +1,132 @@
+//! The table of actions. An action does one small thing, assumes nothing about the state of the cluster, and never
+//! waits for a recovery. To add one, write its function and add a row.
+
+pub(crate) mod access;
+mod data;
+pub(crate) mod leases;
+mod links;
+mod neighbours;
+mod nodes;
+pub(crate) mod operator;
+mod requests;
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::future::LocalBoxFuture;
+
+use crate::clock;
+use crate::cluster::Cluster;
+use crate::machine::Machine;
+
+pub(crate) struct Action {
+    pub(crate) name: &'static str,
+    /// How likely a seed is to enable it, relative to the others in its table.
+    pub(crate) weight: u32,
+    pub(crate) run: fn(Turn) -> LocalBoxFuture<'static, ()>,
+}
+
+macro_rules! actions {
+    ($($name:literal, $weight:literal, $run:path;)+) => {
+        &[$(Action { name: $name, weight: $weight, run: |turn| Box::pin($run(turn)) }),+]
+    };
+}
+
+/// What goes wrong, and the commands of operators that change the members or the leader.
+pub(crate) const FAULTS: &[Action] = actions! {
+    "crash",              6, nodes::crash;
+    "restart",            4, nodes::restart;
+    "crash-all",          2, nodes::crash_all;
+    "reconfigure",        4, nodes::reconfigure;
+    "upgrade",            1, nodes::upgrade;
+    "pause",              8, nodes::pause;
+    "hang-state-machine", 3, nodes::hang_state_machine;
+    "step-clock",         1, nodes::step_clock;
+    "low-memory",         1, nodes::low_memory;
+    "low-disk",           1, nodes::low_disk;
+    "slow-disk",          4, nodes::slow_disk;
+    "hang-disk",          2, nodes::hang_disk;
+    "fail-disk",          2, nodes::fail_disk;
+    "isolate",           10, links::isolate;
+    "partition",          5, links::partition;
+    "cut-link",           6, links::cut_link;
+    "stall-connections",  3, links::stall_connections;
+    "reset-connections",  2, links::reset_connections;
+    "slow-links",         3, links::slow_links;
+    "wipe",               6, data::wipe;
+    "successor",          8, data::successor;
+    "unmount",            4, data::unmount;
+    "roll-back",          6, data::roll_back;
+    "clone",              4, data::clone;
+    "impostor",           3, data::impostor;
+    "transfer",           8, operator::transfer;
+    "add",                2, operator::add;
+    "remove",             3, operator::remove;
+    "promote",            2, operator::promote;
+    "demote",             3, operator::demote;
+};
+
+/// What clients and operators ask of the cluster meanwhile. Most of these check the response.
+pub(crate) const REQUESTS: &[Action] = actions! {
+    "write",              8, requests::write;
+    "read",               6, requests::read;
+    "write-read",         8, requests::write_and_read;
+    "increment",          3, requests::increment;
+    "etcd",               2, requests::etcd;
+    "flood",              1, requests::flood;
+    "neighbours",         2, neighbours::write;
+    "lease",              4, leases::lease;
+    "lock",               3, leases::lock;
+    "semaphore",          1, leases::semaphore;
+    "pause-client",       3, leases::pause_client;
+    "list-members",       2, operator::list_members;
+    "backup",             1, operator::backup;
+    "check",              2, operator::check;
+    "compact",            1, operator::compact;
+    "add-role",           1, operator::add_role;
+};
+
+/// The requests once authentication is enabled.
+pub(crate) const AUTHENTICATED_REQUESTS: &[Action] = actions! {
+    "anonymous",          1, access::anonymous;
+    "revoke",             1, access::revoke;
+};
+
+pub(crate) fn names() -> impl Iterator<Item = &'static str> {
+    [FAULTS, REQUESTS, AUTHENTICATED_REQUESTS].into_iter().flatten().map(|action| action.name)
+}
+
+/// What the generator has drawn for one action.
+#[derive(Clone)]
+pub(crate) struct Turn {
+    pub(crate) cluster: &'static Cluster,
+    pub(crate) victim: Rc<Machine>,
+    /// When a fault ends.
+    pub(crate) end: Duration,
+}
+
+impl Turn {
+    fn remaining(&self) -> Duration {
+        self.end.saturating_sub(clock::elapsed())
+    }
+
+    /// The victim, of a fault that may keep it from responding.
+    fn disturbed_victim(&self) -> &Machine {
+        self.victim.disturbance.extend(self.end);
+        &self.victim
+    }
+
+    /// The victim and random other machines, `size` in all.
+    fn group(&self, size: usize) -> Vec<Rc<Machine>> {
+        let mut machines = self.cluster.machines();
+        fastrand::shuffle(&mut machines);
+        machines.sort_by_key(|machine| *machine != self.victim);
+        machines.truncate(size);
+        machines
+    }
+}
+
+/// A key or a name that no other action uses.
+fn unique(prefix: &str) -> String {
+    format!("{prefix}-{:012x}", fastrand::u64(..1 << 48))
+}

@@ -1,0 +1,78 @@
+//! Faults of a process or its machine that leave the synced data intact.
+
+use super::Turn;
+use crate::clock::{self, ClockError};
+use crate::disk::Condition;
+use crate::fault_model::FaultModel;
+use crate::network::{self, Effect};
+use crate::settings::{LEASE_MAX, time_between};
+use crate::trace;
+
+/// The process is killed, or its machine loses power.
+pub(super) async fn crash(Turn { cluster, victim, end }: Turn) {
+    victim.kill(end);
+    if FaultModel::allows_power_failure(cluster) && fastrand::bool() {
+        trace::say(&format!("{victim} loses power, and {} operations", victim.disk.cut_power()));
+        // No operating system is left to close its connections.
+        let host = victim.host.number;
+        network::disturb(Effect::Hold, end, move |route| route.touches(host));
+    }
+}
+
+/// The node is back so soon that its earlier promises still matter.
+pub(super) async fn restart(turn: Turn) {
+    crash(Turn { end: clock::elapsed(), ..turn }).await;
+}
+
+pub(super) async fn crash_all(turn: Turn) {
+    for victim in turn.cluster.machines() {
+        crash(Turn { victim, end: turn.end.min(clock::elapsed() + time_between(10, 1000)), ..turn }).await;
+    }
+}
+
+/// The node is stopped, and comes back with another lease and snapshot interval.
+pub(super) async fn reconfigure(Turn { victim, .. }: Turn) {
+    victim.disturbance.extend(clock::elapsed() + LEASE_MAX);
+    victim.stop();
+}
+
+/// The node comes back with the latest feature level.
+pub(super) async fn upgrade(turn: Turn) {
+    turn.victim.host.old_level.take();
+    restart(turn).await;
+}
+
+pub(super) async fn pause(turn: Turn) {
+    turn.victim.pause(turn.end);
+}
+
+pub(super) async fn hang_state_machine(turn: Turn) {
+    turn.disturbed_victim().host.hung_state_machine.extend(turn.end);
+}
+
+pub(super) async fn step_clock(turn: Turn) {
+    turn.victim.host.clock.update(|error| ClockError { wall_seconds: fastrand::i64(-86_400..86_400), ..error });
+}
+
+pub(super) async fn low_memory(turn: Turn) {
+    turn.victim.host.low_memory.extend(turn.end);
+}
+
+pub(super) async fn low_disk(turn: Turn) {
+    turn.victim.host.low_disk.extend(turn.end);
+}
+
+pub(super) async fn slow_disk(turn: Turn) {
+    let host = &turn.disturbed_victim().host;
+    host.slow_disk_time.set(time_between(20, 1000));
+    host.slow_disk.extend(turn.end);
+}
+
+pub(super) async fn hang_disk(turn: Turn) {
+    turn.disturbed_victim().host.hung_disk.extend(turn.end);
+}
+
+pub(super) async fn fail_disk(turn: Turn) {
+    let condition = if fastrand::bool() { Condition::Full } else { Condition::Broken };
+    turn.disturbed_victim().disk.turn(condition, turn.end);
+}

@@ -1,0 +1,133 @@
+//! Reads and writes. Unlike the clients of the workload, these also reach deposed leaders, predecessors and clones.
+
+use std::rc::Rc;
+
+use d_engine_client::Outcome;
+use d_engine_proto::etcdserverpb as etcd;
+use d_engine_proto::v1::Consistency;
+use futures_util::future::join_all;
+
+use super::{Turn, unique};
+use crate::cluster::Cluster;
+use crate::machine::Machine;
+use crate::settings::one_in;
+
+const KEY: &str = "probe";
+/// The storage formats of a store that a client of etcd has written to, and of one with counters.
+const FORMAT_FOR_ETCD: u32 = 4;
+const FORMAT_FOR_COUNTERS: u32 = 6;
+
+/// Writes at every node that believes that it leads.
+pub(super) async fn write(Turn { cluster, .. }: Turn) {
+    join_all(leaders(cluster).iter().map(|leader| write_at(cluster, leader))).await;
+}
+
+/// Reads at every node.
+pub(super) async fn read(Turn { cluster, .. }: Turn) {
+    join_all(cluster.machines_and_leftovers().iter().map(|machine| read_at(cluster, machine))).await;
+}
+
+/// Reads as soon as a write is acknowledged, when the fewest nodes know of it.
+pub(super) async fn write_and_read(turn: Turn) {
+    let at = async |leader: Rc<Machine>| {
+        if write_at(turn.cluster, &leader).await {
+            read(turn.clone()).await;
+        }
+    };
+    join_all(leaders(turn.cluster).into_iter().map(at)).await;
+}
+
+/// Increments a new counter, which then shows how often the request was applied. It needs the latest feature level.
+pub(super) async fn increment(Turn { cluster, .. }: Turn) {
+    let (client, key, members) = (cluster.client(), unique("counter"), cluster.members());
+    let allowed = match client.increment(&key, 1).await {
+        Ok(_) => 1..=1,
+        Err(error) if error.outcome() == Outcome::NotApplied => 0..=0,
+        Err(_) => 0..=1,
+    };
+    if !allowed.contains(&0) {
+        require_format(cluster, FORMAT_FOR_COUNTERS);
+        let mut holders = cluster.ids().filter_map(|id| cluster.holder(id));
+        if let Some(old) = holders.find(|holder| holder.host.old_level.get().is_some() && holder.is_in(&members)) {
+            cluster.report(format!("a counter was incremented, although {old} does not support counters"));
+        }
+    }
+    let Ok(found) = client.get(&key).consistency(d_engine_client::Consistency::Linearizable).await else { return };
+    let times = found.kv.map_or(0, |kv| kv.version);
+    if !allowed.contains(&times) {
+        cluster.report(format!("{key} was incremented {times} times, and its client was told {allowed:?}"));
+    }
+}
+
+/// Creates, reads and deletes a key with etcd's API, each time at another node.
+pub(super) async fn etcd(Turn { cluster, victim, .. }: Turn) {
+    let key = unique("etcd");
+    let put = etcd::PutRequest { key: key.clone().into(), ..Default::default() };
+    let put = etcd::RequestOp { request: Some(etcd::request_op::Request::RequestPut(put)) };
+    let txn = etcd::TxnRequest { success: vec![put], ..Default::default() };
+    // In an empty store, it would use up a revision without a change, which the watch checker takes for a loss.
+    if cluster.ledger.borrow().revision == 0 || victim.direct.etcd().txn(victim.direct.timed(txn)).await.is_err() {
+        return;
+    }
+    let (reader, range) = (cluster.any(), etcd::RangeRequest { key: key.clone().into(), ..Default::default() });
+    if let Ok(found) = reader.direct.etcd().range(reader.direct.timed(range)).await
+        && found.get_ref().kvs.first().map(|kv| kv.version) != Some(1)
+    {
+        cluster.report(format!("{key} was written once, and {reader} returned {:?}", found.get_ref().kvs));
+    }
+    let (deleter, delete) = (cluster.any(), etcd::DeleteRangeRequest { key: key.clone().into(), ..Default::default() });
+    if let Ok(response) = deleter.direct.etcd().delete_range(deleter.direct.timed(delete)).await {
+        require_format(cluster, FORMAT_FOR_ETCD);
+        if response.get_ref().deleted != 1 {
+            cluster.report(format!("{key} was written, and {deleter} found nothing to delete"));
+        }
+    }
+}
+
+/// Two clients send so much at once that the fair queue has to share the log. Each write must get its own revision.
+pub(super) async fn flood(Turn { cluster, .. }: Turn) {
+    // It costs as much as a hundred other requests.
+    if !one_in(8) {
+        return;
+    }
+    let (clients, value) = ([cluster.client(), cluster.client()], "x".repeat(512));
+    let puts = clients.iter().cycle().take(96).map(|client| client.put("flood", &value).into_future());
+    let mut revisions: Vec<_> = join_all(puts).await.into_iter().flatten().map(|put| put.header.revision).collect();
+    revisions.sort_unstable();
+    if let Some(pair) = revisions.windows(2).find(|pair| pair[0] == pair[1]) {
+        cluster.report(format!("two writes were acknowledged with revision {}", pair[0]));
+    }
+}
+
+fn leaders(cluster: &Cluster) -> Vec<Rc<Machine>> {
+    cluster.machines_and_leftovers().into_iter().filter(|machine| machine.leads()).collect()
+}
+
+/// Returns whether the write was acknowledged.
+async fn write_at(cluster: &Cluster, machine: &Machine) -> bool {
+    let least = cluster.ledger.borrow().revision + 1;
+    let Ok(response) = machine.direct.put(KEY, "").await else { return false };
+    observe(cluster, &format!("a write on {machine}"), response.header.unwrap_or_default().revision, least);
+    true
+}
+
+async fn read_at(cluster: &Cluster, machine: &Machine) {
+    let consistency = if one_in(3) { Consistency::Lease } else { Consistency::Linearizable };
+    let least = cluster.ledger.borrow().revision;
+    let Ok(response) = machine.direct.get(KEY, consistency, 0).await else { return };
+    let revision = response.header.unwrap_or_default().revision;
+    observe(cluster, &format!("a {consistency:?} read on {machine}"), revision, least);
+}
+
+fn observe(cluster: &Cluster, request: &str, revision: u64, least: u64) {
+    if revision < least {
+        cluster.report(format!("{request} returned revision {revision}, and earlier responses require {least}"));
+    }
+    let mut ledger = cluster.ledger.borrow_mut();
+    ledger.revision = ledger.revision.max(revision);
+}
+
+fn require_format(cluster: &Cluster, format: u32) {
+    let mut ledger = cluster.ledger.borrow_mut();
+    ledger.format = ledger.format.max(format);
+}

@@ -1,0 +1,69 @@
+//! The command line.
+
+use std::path::PathBuf;
+
+use clap::builder::PossibleValuesParser;
+use clap::{Parser, Subcommand};
+use d_engine_common::simulation;
+
+use crate::actions;
+
+/// Simulates a cluster and its clients. A seed decides everything that happens.
+#[derive(Clone, Debug, Parser)]
+pub(crate) struct Arguments {
+    #[command(subcommand)]
+    pub(crate) task: Option<Task>,
+    /// Runs only this seed, and prints what happened.
+    #[arg(long)]
+    pub(crate) seed: Option<u64>,
+    /// How long clients work in each run, in simulated seconds.
+    #[arg(long, global = true, default_value_t = 60)]
+    pub(crate) seconds: u64,
+    /// How long to try new seeds.
+    #[arg(long, global = true, default_value_t = 10.0)]
+    pub(crate) minutes: f64,
+    /// The first of these seeds. By default it is random, or 1 for guards.
+    #[arg(long, global = true)]
+    pub(crate) from: Option<u64>,
+    /// Enables only these actions.
+    #[arg(long, global = true, value_delimiter = ',', value_parser = PossibleValuesParser::new(actions::names()))]
+    pub(crate) actions: Vec<String>,
+    /// Disables these guards.
+    #[arg(long, global = true, value_parser = guards)]
+    pub(crate) without: Vec<String>,
+    /// Writes every action and every line that a node logs to this file.
+    #[arg(long, requires = "seed")]
+    pub(crate) trace: Option<PathBuf>,
+}
+
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum Task {
+    /// Searches for each guard a seed that fails without it and passes with it.
+    Guards {
+        /// All guards by default. Names that are joined by commas are disabled together.
+        #[arg(value_parser = guards)]
+        names: Vec<String>,
+    },
+}
+
+impl Arguments {
+    /// The arguments that run one seed in the same way.
+    pub(crate) fn for_seed(&self, seed: u64) -> Vec<String> {
+        let mut arguments = vec![format!("--seed={seed}"), format!("--seconds={}", self.seconds)];
+        for (option, names) in [("actions", &self.actions), ("without", &self.without)] {
+            if !names.is_empty() {
+                arguments.push(format!("--{option}={}", names.join(",")));
+            }
+        }
+        arguments
+    }
+}
+
+/// Accepts the names of guards, joined by commas.
+fn guards(names: &str) -> Result<String, String> {
+    let known = simulation::guards();
+    match names.split(',').find(|name| !known.contains(name)) {
+        Some(name) => Err(format!("there is no guard {name:?}; the guards are {}", known.join(", "))),
+        None => Ok(names.to_owned()),
+    }
+}

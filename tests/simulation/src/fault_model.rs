@@ -1,0 +1,208 @@
+//! Decides what a run may demand, by `docs/concepts/fault-model.md`. No other file excuses a failure.
+//!
+//! | the faults so far | the run demands |
+//! | --- | --- |
+//! | are tolerated | safety at all times, and recovery once the faults have ended |
+//! | have destroyed the data of a quorum | safety at all times, and a restore that works |
+//! | are not tolerated | that no member drops an entry that it knows to be committed, and a restore that works |
+//!
+//! Actions ask before they destroy or copy data, so that most runs stay in the first row. Overlapping actions can still
+//! leave it, so the row follows from what has happened, not from what was intended.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use d_engine_client::NodeId;
+use d_engine_server::config::InitialClusterState;
+use d_engine_server::consensus::{MembershipRefused, StartError};
+use d_engine_server::node::NodeError;
+use d_engine_server::storage::{LogPosition, Vote};
+
+use crate::cluster::Cluster;
+use crate::machine::Machine;
+use crate::replacement::REPLACEMENTS_MAX;
+use crate::{clock, trace};
+
+/// The faults of one cluster, from its bootstrap or restore on.
+#[derive(Default)]
+pub(crate) struct FaultModel {
+    is_exceeded: bool,
+    cluster_id: Option<u64>,
+    /// When each node ID last had an empty machine.
+    last_empty: BTreeMap<u32, Duration>,
+    /// The incarnations that were cloned.
+    cloned: BTreeSet<u64>,
+    /// The members that have not caught up since a rollback.
+    rollbacks: Vec<Rollback>,
+}
+
+struct Rollback {
+    machine: Rc<Machine>,
+    /// The last entry and the vote before the rollback.
+    lost: (Option<LogPosition>, Option<Vote>),
+    /// The vote in the image.
+    old_vote: Option<Vote>,
+    /// Whether the leader has told the member of its loss.
+    is_known: bool,
+}
+
+impl FaultModel {
+    pub(crate) fn promises_safety(&self) -> bool {
+        !self.is_exceeded
+    }
+
+    /// Whether the cluster must recover without a restore.
+    pub(crate) fn promises_recovery(&self, cluster: &Cluster) -> bool {
+        self.promises_safety() && self.has_quorum(&cluster.machines())
+    }
+
+    /// Whether the cluster must replace this member, which has lost its data, without an operator.
+    pub(crate) fn promises_self_replacement(cluster: &Cluster, id: u32) -> bool {
+        let replaced = cluster.invariants.borrow().replacements.count(id);
+        cluster.settings.has_self_replacement && replaced < REPLACEMENTS_MAX
+    }
+
+    /// Whether an action may take the data or the address of this machine.
+    pub(crate) fn allows_loss(&self, cluster: &Cluster, machine: &Rc<Machine>) -> bool {
+        let mut others = cluster.machines();
+        others.retain(|other| other != machine && other.has_its_address());
+        cluster.settings.is_reckless || self.cluster_id.is_none() || self.has_quorum(&others)
+    }
+
+    /// With `MemFirst`, a power failure may take acknowledged writes.
+    pub(crate) fn allows_power_failure(cluster: &Cluster) -> bool {
+        !cluster.settings.syncs_later
+    }
+
+    pub(crate) fn allows_rollback(&self, cluster: &Cluster, machine: &Rc<Machine>) -> bool {
+        cluster.settings.is_reckless || self.tolerates_rollback(cluster, machine)
+    }
+
+    /// Clones of a quorum could run as a second cluster, so only one member of at least three has one.
+    pub(crate) fn allows_clone(&self, cluster: &Cluster, machine: &Machine) -> bool {
+        machine.configuration().voters() >= 3 && self.twins(&cluster.machines()).is_empty()
+    }
+
+    pub(crate) fn note_clone(&mut self, original: &Machine) {
+        self.cloned.extend(original.incarnation());
+    }
+
+    /// Calls `roll_back`, which replaces the machine's data with an image.
+    pub(crate) fn note_rollback(&mut self, cluster: &Cluster, machine: &Rc<Machine>, roll_back: impl FnOnce()) {
+        if !self.tolerates_rollback(cluster, machine) {
+            self.exceed("no leader knows what a rolled-back member has lost");
+        }
+        let lost = (machine.last_entry(), machine.stored().vote);
+        roll_back();
+        let old_vote = machine.stored().vote;
+        self.rollbacks.push(Rollback { machine: Rc::clone(machine), lost, old_vote, is_known: false });
+    }
+
+    /// Whether the faults are a documented reason for this node to stop.
+    pub(crate) fn explains_failure(&self, cluster: &Cluster, machine: &Rc<Machine>, error: &NodeError) -> bool {
+        let NodeError::Consensus(StartError::Refused(refusal)) = error else {
+            return self.is_exceeded || machine.disk.was_faulty_since(machine.started_at.get());
+        };
+        let is_explained = match refusal {
+            MembershipRefused::Removed { .. } => cluster.invariants.borrow().was_removed(machine),
+            // The entry that gives a learner's ID to a successor need not be committed yet.
+            MembershipRefused::LostDirectory { .. } => {
+                let members = cluster.members();
+                !machine.is_in(&members) || members.voters().all(|voter| voter.get() != machine.id)
+            }
+            MembershipRefused::InUse { .. } => machine.incarnation().is_some_and(|it| self.cloned.contains(&it)),
+            MembershipRefused::DifferingLists { .. } => machine.cluster_id().is_none(),
+            _ => false,
+        };
+        is_explained || self.is_exceeded || !cluster.has(machine)
+    }
+
+    /// To be called after every step, before the invariants are checked. Fails if a second cluster has formed although
+    /// the faults do not explain that.
+    pub(crate) fn observe(&mut self, cluster: &Cluster, machines: &[Rc<Machine>]) -> Result<(), String> {
+        self.observe_rollbacks(machines);
+        if self.twins(machines).iter().any(|twin| twin.configuration().voters() == 1) {
+            self.exceed("the only voter may have a clone");
+        }
+        for machine in machines {
+            match machine.cluster_id() {
+                None => drop(self.last_empty.insert(machine.id, clock::elapsed())),
+                Some(id) if *self.cluster_id.get_or_insert(id) == id || self.is_exceeded => {}
+                Some(_) => self.observe_second_cluster(cluster, machine)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn observe_second_cluster(&mut self, cluster: &Cluster, founder: &Machine) -> Result<(), String> {
+        if founder.placement.borrow().state == InitialClusterState::Existing {
+            return Err(format!("{founder} has formed a second cluster, although it was told that one exists"));
+        }
+        let was_empty = |id| self.last_empty.get(&id) >= Some(&founder.started_at.get());
+        if let Some(id) = cluster.ids().find(|id| *id != founder.id && !was_empty(*id)) {
+            return Err(format!("{founder} has formed a second cluster, although member {id} has its data"));
+        }
+        self.exceed("all members were empty, and have formed a second cluster");
+        Ok(())
+    }
+
+    /// The leader must reach a rolled-back follower before any candidate or former leader does.
+    fn observe_rollbacks(&mut self, machines: &[Rc<Machine>]) {
+        let mut is_misled = false;
+        self.rollbacks.retain_mut(|Rollback { machine, lost: (entry, leaders_vote), old_vote, is_known }| {
+            let vote = machine.stored().vote;
+            *is_known = *is_known || machine.directory.join("ROLLED_BACK").exists();
+            let is_rival = |other: &Rc<Machine>| other.leads() && other.stored().vote != *leaders_vote;
+            is_misled |= !*is_known && (![*leaders_vote, *old_vote].contains(&vote) || machines.iter().any(is_rival));
+            machines.contains(machine) && (machine.last_entry() < *entry || !*is_known && vote != *leaders_vote)
+        });
+        if is_misled {
+            self.exceed("an election came before a rolled-back member had heard from its leader");
+        }
+    }
+
+    /// The machine must be a follower whose leader has received its last acknowledgement.
+    fn tolerates_rollback(&self, cluster: &Cluster, machine: &Rc<Machine>) -> bool {
+        let Some(leader) = cluster.leader().filter(|leader| leader != machine && leader.leads()) else { return false };
+        !cluster.settings.syncs_later
+            && self.rollbacks.is_empty()
+            && machine.stored().vote == leader.stored().vote
+            && leader.node().is_some_and(|node| node.matched(NodeId(machine.id)) >= machine.last_entry())
+    }
+
+    /// Whether these machines are a quorum for the one with the longest log, and have what any of them has lost.
+    fn has_quorum(&self, machines: &[Rc<Machine>]) -> bool {
+        let longest = machines.iter().map(|machine| machine.last_entry()).max().flatten();
+        let waits =
+            |machine: &Rc<Machine>| self.rollbacks.iter().any(|it| it.machine == *machine && it.lost.0 > longest);
+        let is_electable = |candidate: &Rc<Machine>| {
+            let known = candidate.configuration();
+            // Without a leader, a member does not accept a clone at an address that its own log lacks.
+            let is_recorded = |copy: &Machine| {
+                let others = machines.iter().filter(|other| other.id != copy.id && other.is_in(&known.members));
+                others.map(|other| other.configuration()).all(|theirs| {
+                    theirs.member(copy.id).is_none_or(|member| member.peer_address == copy.peer_address())
+                })
+            };
+            known.has_quorum(|voter| {
+                let mut copies = machines.iter().filter(|it| it.incarnation() == Some(voter) && !waits(it));
+                copies.any(|copy| !self.cloned.contains(&voter) || is_recorded(copy))
+            })
+        };
+        self.cluster_id.is_none() || machines.iter().filter(|machine| machine.last_entry() == longest).any(is_electable)
+    }
+
+    /// The machines that share their incarnation with another.
+    fn twins<'a>(&self, machines: &'a [Rc<Machine>]) -> Vec<&'a Rc<Machine>> {
+        let copies = |cloned: &u64| machines.iter().filter(|it| it.incarnation() == Some(*cloned)).collect::<Vec<_>>();
+        self.cloned.iter().map(copies).filter(|copies| copies.len() > 1).flatten().collect()
+    }
+
+    fn exceed(&mut self, reason: &str) {
+        if !std::mem::replace(&mut self.is_exceeded, true) {
+            trace::count("fault model exceeded");
+            trace::say(&format!("the faults exceed the fault model: {reason}"));
+        }
+    }
+}

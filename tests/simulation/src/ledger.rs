@@ -1,0 +1,29 @@
+//! What the cluster has acknowledged to actions. Later responses are checked against it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::rc::Weak;
+
+use d_engine_client::{FencingToken, LockGuard};
+
+#[derive(Default)]
+pub(crate) struct Ledger {
+    /// The highest revision in any response to a write or a consistent read.
+    pub(crate) revision: u64,
+    /// No checker needs the history before this revision.
+    pub(crate) compactable: u64,
+    /// Every holder of the lock and of the semaphore, by their number of permits.
+    pub(crate) holders: BTreeMap<u32, Vec<Weak<LockGuard>>>,
+    /// The token of the last holder of the lock.
+    pub(crate) token: Option<FencingToken>,
+    /// The epoch of the last restore.
+    pub(crate) epoch: u64,
+    /// The IDs of all leases that were granted, also before a restore.
+    pub(crate) leases: BTreeSet<u64>,
+    pub(crate) roles: Vec<String>,
+    /// The storage format that the acknowledged commands need.
+    pub(crate) format: u32,
+    pub(crate) has_authentication: bool,
+    /// The file with the last backup.
+    pub(crate) backup: Option<PathBuf>,
+}
