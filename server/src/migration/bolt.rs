@@ -157,7 +157,9 @@ impl Bolt {
 impl Meta {
     fn decode(page: &[u8; META_BYTES]) -> Option<Self> {
         let (mut fields, mut checksum) = page[PAGE_HEADER_BYTES..].split_at(META_BYTES - PAGE_HEADER_BYTES - 8);
-        if !is_etcd_snapshot(page) || fnv1a(fields) != checksum.get_u64_le() {
+        // A fuzzer would never get past the checksum.
+        let is_intact = fnv1a(fields) == checksum.get_u64_le() || cfg!(fuzzing);
+        if !is_etcd_snapshot(page) || !is_intact {
             return None;
         }
         let [_magic, version, page_bytes, _flags] = [(); 4].map(|()| fields.get_u32_le());

@@ -12,12 +12,11 @@ use d_engine_proto::NodeId;
 use prost::Message;
 use serde_json::Value;
 
-use super::wal::{self, ENTRY_RECORD, Entry, SNAPSHOT_RECORD, Snapshot};
+use super::wal::{self, ENTRY_RECORD, Entry, METADATA_RECORD, SNAPSHOT_RECORD, Snapshot};
 use super::{EtcdData, Migrated, MigrationError, RestoreOptions};
 use crate::backup::io_error;
 use crate::config::{LogEngine, MemberUrl};
 
-const METADATA_RECORD: i64 = 1;
 const MEMBER_ENTRY: i32 = 1;
 
 /// `etcdserverpb.Metadata`

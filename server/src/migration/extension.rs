@@ -22,6 +22,8 @@ pub(super) const BUCKET: &str = "d-engine";
 pub(super) const KEY: &str = "backup";
 /// Raise it for any change that an older version must not ignore.
 pub(super) const FORMAT: u32 = 1;
+/// Far above any real epoch or ID, and far enough from an overflow for the restored cluster to keep counting.
+const COUNTER_MAX: u64 = 3 << 62;
 
 /// The record. Sessions are left out, because every restore ends them.
 #[derive(Message)]
@@ -65,6 +67,9 @@ impl Extension {
                 what: format!("d-engine {} wrote it in a newer format", extension.manifest.version.escape_debug()),
                 remedy: "use that version, or a newer one",
             });
+        }
+        if extension.manifest.epoch.max(extension.last_lease).max(extension.last_session) > COUNTER_MAX {
+            return Err(bolt.corrupt("d-engine's record has an invalid epoch or ID"));
         }
         Ok(Some(extension))
     }

@@ -18,6 +18,8 @@ mod bolt;
 mod etcdutl;
 mod export;
 mod extension;
+#[cfg(fuzzing)]
+pub mod fuzzing;
 mod large;
 mod restore;
 mod source;

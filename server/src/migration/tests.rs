@@ -7,6 +7,8 @@ use d_engine_proto::v1::{self, access_change::Change, command::Command};
 use d_engine_proto::{LeaseId, LogIndex, NodeId, Revision, Term};
 use prost::Message;
 
+use super::bolt::writer::{Layout, Writer};
+use super::extension::Extension;
 use super::*;
 use crate::backup::{Archive, Backup, Origin};
 use crate::engine::Engine;
@@ -80,4 +82,27 @@ fn extension_is_ignored_once_etcds_part_has_changed() {
     bytes[key + 12 + 7] += 1;
     fs::write(&file, bytes).unwrap();
     assert_eq!(open(&file, false).manifest(), None);
+}
+
+#[test]
+fn backup_whose_counters_would_overflow_is_rejected() {
+    let manifest = v1::ArchiveManifest { epoch: u64::MAX, ..Default::default() };
+    for record in [
+        Extension { manifest, ..Extension::default() },
+        Extension { last_lease: u64::MAX, ..Extension::default() },
+        Extension { last_session: u64::MAX, ..Extension::default() },
+    ] {
+        let write = |layout| {
+            let file = tempfile::tempfile().unwrap();
+            let mut writer = Writer::begin(&file, layout).unwrap();
+            writer.put(extension::KEY.into(), record.encode_to_vec()).unwrap();
+            for bucket in [extension::BUCKET, "key", "meta"] {
+                writer.end_bucket(bucket).unwrap();
+            }
+            (writer.finish().unwrap(), file)
+        };
+        let (_, file) = write(write(Layout::default()).0);
+        let error = EtcdData::open(file, "file".as_ref(), true, &mut |_, _, _| {}).unwrap_err();
+        assert!(error.to_string().contains("invalid epoch or ID"), "{error}");
+    }
 }

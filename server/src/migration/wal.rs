@@ -34,7 +34,9 @@ use prost::encoding::decode_varint;
 use super::MigrationError;
 use crate::backup::io_error;
 
+pub(super) const METADATA_RECORD: i64 = 1;
 pub(super) const ENTRY_RECORD: i64 = 2;
+const STATE_RECORD: i64 = 3;
 const CHECKSUM_RECORD: i64 = 4;
 pub(super) const SNAPSHOT_RECORD: i64 = 5;
 const NORMAL_ENTRY: i32 = 0;
@@ -261,6 +263,9 @@ pub(super) fn read(
             }
             return Err(corrupt(offset));
         };
+        if !has_valid_kind(&record) {
+            return Err(corrupt(offset));
+        }
         if offset == 0 && previous.is_some_and(|previous| previous != record.checksum) {
             return Err(incomplete(path, "the file before it is missing or truncated".to_owned()));
         }
@@ -279,6 +284,18 @@ fn intact(data: Bytes, checksum: u32) -> Option<Record> {
     let record = Record::decode(data).ok()?;
     let is_intact = record.kind == CHECKSUM_RECORD || record.checksum == crc32c::crc32c_append(checksum, &record.data);
     is_intact.then_some(record)
+}
+
+/// No checksum covers the kind, and an entry that is taken for another record would be a write that is not counted.
+fn has_valid_kind(record: &Record) -> bool {
+    match record.kind {
+        CHECKSUM_RECORD => record.data.is_empty(),
+        // None of these has a field with the tag of an entry's data.
+        METADATA_RECORD | STATE_RECORD | SNAPSHOT_RECORD => {
+            !Entry::decode(record.data.clone()).is_ok_and(|entry| !entry.data.is_empty())
+        }
+        kind => kind == ENTRY_RECORD,
+    }
 }
 
 /// The start of `data` that its own fields declare to be a record. No checksum covers the length of a frame, and one that
@@ -382,6 +399,17 @@ mod tests {
             let mut damaged = whole.clone();
             damaged[range].fill(byte);
             assert_rejected(count(&[(0, &damaged)], 3), &format!("is corrupt at byte {fourth}"));
+        }
+    }
+
+    #[test]
+    fn entry_with_a_corrupt_kind_is_not_skipped() {
+        let (whole, ends) = file(1..=5, &mut 0);
+        for kind in [0, 1, 3, 4, 5, 6, 66] {
+            let mut corrupt = preallocated(&whole);
+            // After the frame's length and the field's tag.
+            corrupt[ends[4] + 9] = kind;
+            assert_rejected(count(&[(0, &corrupt)], 4), &format!("is corrupt at byte {}", ends[4]));
         }
     }
 

@@ -17,7 +17,7 @@ use super::{BRANCH_PAGE, BUCKET_ELEMENT, ELEMENT_BYTES, LEAF_PAGE, MAGIC, PAGE_H
 const PAGE_BYTES: usize = 4096;
 /// A node is written once it is this large. With several pages to a node, little is lost to padding, which counts
 /// against etcd's quota. Tests get deep trees.
-const NODE_BYTES: usize = if cfg!(test) { 256 } else { 8 * PAGE_BYTES };
+const NODE_BYTES: usize = if cfg!(any(test, fuzzing)) { 256 } else { 8 * PAGE_BYTES };
 /// bbolt panics when it rebalances a node that has no sibling.
 const CHILDREN_MIN: usize = 2;
 const META_PAGE: u16 = 4;

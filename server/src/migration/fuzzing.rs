@@ -1,0 +1,46 @@
+//! The private readers and writers of this module, for the fuzz targets in `tests/fuzz`.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+
+use d_engine_proto::Revision;
+
+use super::bolt::writer::{Layout, Writer};
+use super::extension::Fingerprint;
+use super::{EtcdutlRestore, MigrationError, wal};
+
+/// The name of a bucket, and its keys and values in ascending order.
+pub type Bucket = (&'static str, Vec<(Vec<u8>, Vec<u8>)>);
+
+/// A bbolt file with these buckets.
+pub fn database(buckets: &[Bucket]) -> io::Result<Vec<u8>> {
+    let write = |layout, out: &mut dyn io::Write| {
+        let mut writer = Writer::begin(out, layout)?;
+        for (name, entries) in buckets {
+            entries.iter().cloned().try_for_each(|(key, value)| writer.put(key, value))?;
+            writer.end_bucket(name)?;
+        }
+        writer.finish()
+    };
+    let mut file = Vec::new();
+    write(write(Layout::default(), &mut io::sink())?, &mut file)?;
+    Ok(file)
+}
+
+/// The fingerprint of a backup with these buckets of leases, users and roles, and `changes` up to the revision `last`.
+pub fn fingerprint(buckets: &[Bucket], changes: u64, last: Revision) -> Vec<u8> {
+    let mut fingerprint = Fingerprint::new(changes, last);
+    buckets.iter().flat_map(|(_, entries)| entries).for_each(|(key, value)| fingerprint.add(key, value));
+    fingerprint.finish()
+}
+
+/// Counts the writes after the entry `applied` in the WAL in `directory`.
+pub fn unapplied_writes(directory: &Path, applied: u64) -> Result<u64, MigrationError> {
+    wal::unapplied_writes(directory, applied, &BTreeSet::new())
+}
+
+/// Whether the WAL in `directory` is as `etcdutl snapshot restore` leaves it.
+pub fn is_from_etcdutl(directory: &Path) -> Result<bool, MigrationError> {
+    Ok(EtcdutlRestore::find(directory, Some(directory))?.is_some())
+}
