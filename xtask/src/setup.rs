@@ -18,7 +18,6 @@ const GO_NEEDED: &str = "1.26";
 const NODE_NEEDED: &str = "20";
 const NODE_VERSION: &str = "22";
 const MDBOOK_VERSION: &str = "0.5.2";
-const CARGO_FUZZ_VERSION: &str = "0.13.2";
 const HELM: &str = "helm.sh/helm/v4/cmd/helm@v4.3.2";
 
 /// What the tools are needed for.
@@ -291,17 +290,6 @@ pub fn install_helm(x: &Checkout) -> Result<()> {
     if !x.has("helm") {
         println!("setup: installing {HELM} into {}", x.tools().display());
         cmd!(x, "go install {HELM}").env("GOBIN", x.tools().join("bin")).run()?;
-    }
-    Ok(())
-}
-
-/// Builds cargo-fuzz unless it is on the PATH. It only starts other programs, so it needs no optimisation.
-pub fn install_cargo_fuzz(x: &Checkout) -> Result<()> {
-    if !x.has("cargo-fuzz") {
-        let tools = x.tools();
-        cmd!(x, "cargo install --debug --locked --root {tools} --version {CARGO_FUZZ_VERSION} cargo-fuzz")
-            .env_remove("CARGO_TARGET_DIR")
-            .run()?;
     }
     Ok(())
 }
