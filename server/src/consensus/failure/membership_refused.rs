@@ -8,8 +8,8 @@ pub enum MembershipRefused {
     /// The directory is not the one the cluster knows.
     #[error(
         "cluster {cluster_id:016x} knows node {node_id} with another data directory (incarnation {known:016x}, this \
-         directory has {ours:016x}): a member that lost its data must not vote under its old id; restore the \
-         directory, or replace the member: d-engine member replace {node_id}"
+         directory has {ours:016x}): a member that lost its data must not vote under its old id; mount its \
+         current directory (never an older copy), or replace the member: d-engine member replace {node_id}"
     )]
     LostDirectory {
         /// This node.
