@@ -14,9 +14,6 @@ use crate::scenario::{Act, Open, Scenario, Span, Step, Storm};
 use crate::stage::Stage;
 use crate::text;
 
-/// How often a scenario is tried if an unexpected election disturbed it.
-const TRIES: usize = 5;
-
 /// Exclusive or shared access to the stage.
 enum Hold<'a> {
     Alone(RwLockWriteGuard<'a, Stage>),
@@ -60,28 +57,18 @@ struct Run<'a> {
 /// # Errors
 /// The first failed expectation.
 pub async fn run(scenario: &Scenario, drivers: &Drivers, stage: &RwLock<Stage>, number: usize) -> Result<(), String> {
+    let prefix = format!("{number}/");
     if !disturbs(scenario) {
-        return once(scenario, drivers, Hold::Shared(stage.read().await), &format!("{number}/")).await;
+        return perform(scenario, drivers, Hold::Shared(stage.read().await), &prefix).await;
     }
-    let deposes = |step: &Step| matches!(step.act, Act::Depose(_) | Act::KillLeader(_));
-    let mut tries = 0;
-    loop {
-        tries += 1;
-        let mut alone = stage.write().await;
-        alone.begin().await;
-        let before = alone.reign().await;
-        let ended = once(scenario, drivers, Hold::Alone(alone), &format!("{number}.{tries}/")).await;
-        if ended.is_ok() {
-            // The stage is restored, too.
-            return ended;
-        }
-        let mut alone = stage.write().await;
-        alone.mend().await;
-        let unasked = alone.reign().await != before && !scenario.steps.iter().any(deposes);
-        if !unasked || tries == TRIES {
-            return ended;
-        }
+    let mut alone = stage.write().await;
+    alone.begin().await;
+    let ended = perform(scenario, drivers, Hold::Alone(alone), &prefix).await;
+    // A scenario that passes restores the stage itself.
+    if ended.is_err() {
+        stage.write().await.mend().await;
     }
+    ended
 }
 
 /// Runs a random program, and returns all answers and the final state.
@@ -116,7 +103,7 @@ pub fn disturbs(scenario: &Scenario) -> bool {
     scenario.steps.iter().any(|step| step.act.disturbs())
 }
 
-async fn once(scenario: &Scenario, drivers: &Drivers, hold: Hold<'_>, prefix: &str) -> Result<(), String> {
+async fn perform(scenario: &Scenario, drivers: &Drivers, hold: Hold<'_>, prefix: &str) -> Result<(), String> {
     let prefix = if scenario.bare { String::new() } else { prefix.to_owned() };
     let mut run = Run::start(drivers, hold, prefix)?;
     if !matches!(scenario.steps.first(), Some(Step { act: Act::Open(_), .. })) {

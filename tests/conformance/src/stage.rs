@@ -127,8 +127,9 @@ impl Stage {
         Ok(with)
     }
 
-    /// Remembers the present counts, so that calls of the scenario can be told apart.
+    /// Waits for a leader, and remembers the present counts, so that calls of the scenario can be told apart.
     pub async fn begin(&mut self) {
+        self.reign().await;
         self.arrived = self.counts().await;
     }
 
