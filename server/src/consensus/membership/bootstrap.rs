@@ -197,7 +197,7 @@ impl Bootstrap {
                     }
                     stage = Stage::Confirmed;
                     hellos.clear();
-                    if !self.wait_until_out_of_touch(&raft, &leadership).await {
+                    if !self.wait_until_in_doubt(&raft, &leadership).await {
                         return Ok(());
                     }
                     period = HELLO_PERIOD;
@@ -341,15 +341,18 @@ impl Bootstrap {
     fn standing(&self, local_membership: &LocalMembership) -> Standing {
         let own = local_membership.members.get(&self.local.node_id);
         match local_membership.is_member {
-            true if own.zip(self.addresses()).is_none_or(|(own, addresses)| is_at(own, &addresses)) => {
-                Standing::Recorded
-            }
-            true => Standing::Unrecorded,
+            true if self.is_elsewhere(own) => Standing::Unrecorded,
+            true => Standing::Recorded,
             false if local_membership.members.is_empty() && self.founder() == Some(self.local.node_id) => {
                 Standing::Founder
             }
             false => Standing::Outside,
         }
+    }
+
+    /// Whether this node has other addresses than those of its record in the membership.
+    fn is_elsewhere(&self, recorded: Option<&Member>) -> bool {
+        recorded.zip(self.addresses()).is_some_and(|(recorded, addresses)| !is_at(recorded, &addresses))
     }
 
     /// Whether its peers reach this node at `address`, by its configuration.
@@ -365,14 +368,18 @@ impl Bootstrap {
         }
     }
 
-    /// Waits until this node is out of touch. Returns false once the node has stopped.
-    async fn wait_until_out_of_touch(&self, raft: &Raft, leadership: &Leadership) -> bool {
+    /// Waits until this node is out of touch, or the membership records other addresses for it, such as those of a copy
+    /// that ran while it was paused. Returns false once the node has stopped.
+    async fn wait_until_in_doubt(&self, raft: &Raft, leadership: &Leadership) -> bool {
         loop {
             tokio::time::sleep(self.timings.liveness_timeout()).await;
             if raft.metrics().borrow_watched().running_state.is_err() {
                 return false;
             }
-            if self.is_out_of_touch(leadership) {
+            let recorded = raft.metrics().borrow_watched().membership_config.clone();
+            if self.is_out_of_touch(leadership)
+                || self.is_elsewhere(recorded.membership().get_node(&self.local.node_id))
+            {
                 return true;
             }
         }

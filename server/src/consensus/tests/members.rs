@@ -4,7 +4,7 @@
 use d_engine_proto::v1::peer_client::PeerClient;
 
 use super::*;
-use crate::consensus::types::{Entry, LogId, Payload, RaftMembership, entry};
+use crate::consensus::types::{Entry, LogId, Payload, RaftMembership, change_membership, entry};
 use crate::storage::Identity;
 
 /// A node that is to join the cluster of `founder`, or that was in it before.
@@ -205,6 +205,25 @@ async fn a_member_that_moved_is_found_and_the_membership_says_where_it_is() {
         until("the membership says where it is", recorded).await;
     }
     cluster.write(&Bytes::from_static(b"x")).await;
+}
+
+/// As when a copy of it ran elsewhere for a moment. It hears its leader all the time.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_running_member_corrects_the_addresses_in_the_membership() {
+    let cluster = Cluster::start_with_learners(1, 1).await.formed().await;
+    let leader = &cluster.leader().await.consensus;
+    let recorded = || leader.membership().get(NodeId(2)).cloned().unwrap();
+    let own = recorded();
+    // The first time, it may still be saying hello because it has just started.
+    for _ in 0..3 {
+        let wrong = Member { client_address: "elsewhere:1".to_owned(), ..own.clone() };
+        let change = openraft::ChangeMembers::SetNodes([(2, wrong)].into());
+        let position = change_membership(&leader.inner.raft, change, None, PATIENCE).await.unwrap().log_id;
+        for node in &cluster.nodes {
+            until("another change", || node.consensus.progress().applied > LogIndex(position.index())).await;
+        }
+        until("its own addresses are recorded", || recorded() == own).await;
+    }
 }
 
 /// The leader begins to send it to the member's old address.
