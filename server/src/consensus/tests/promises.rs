@@ -292,6 +292,25 @@ async fn only_a_transfer_from_the_current_leader_overrides_its_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_commit_position_of_a_deposed_leader_is_ignored() {
+    let (cluster, mut voter, request) = voter_and_candidate().await;
+    let deposed = cluster.leader().await.consensus.leader().unwrap();
+    let consensus = &cluster.nodes[request.route.unwrap().to as usize - 1].consensus;
+    assert!(within(voter.vote(request)).await.unwrap().into_inner().granted);
+    until("it has voted", || consensus.progress().term > Term(deposed.term)).await;
+
+    let heartbeat = v1::AppendRequest {
+        route: request.route.map(|route| v1::Route { from: deposed.leader_id, ..route }),
+        vote: Some(v1::Vote { term: deposed.term, node_id: deposed.leader_id, committed: true }),
+        committed: Some(v1::LogId { term: deposed.term, index: 500 }),
+        ..Default::default()
+    };
+    assert!(!reports_conflict(&mut voter, &heartbeat).await);
+    let committed = consensus.inner.raft.with_raft_state(|state| state.cluster_committed().map(LogId::index));
+    assert!(within(committed).await.unwrap() < Some(500));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_rolled_back_voter_elects_only_a_candidate_with_what_it_lost_even_after_a_restart() {
     let (mut cluster, mut voter, request) = voter_and_candidate().await;
     let leader = cluster.leader().await.consensus.leader().unwrap();
