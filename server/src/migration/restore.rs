@@ -152,8 +152,10 @@ impl EtcdData {
         };
         importer.end_history(revision, compacted, epoch)?;
         if let Some(backup) = backup {
-            // Clients may still use IDs that were assigned after the backup. A new epoch skips those itself.
-            let skip = |last: u64| if begins_epoch { last } else { after_gap(last) };
+            // Clients may still use IDs that were assigned after the backup. A new epoch skips those itself. The bump
+            // also skips those that an earlier restore of this backup has assigned.
+            let gap = REVISION_GAP + revision.get().saturating_sub(backup.manifest.revision);
+            let skip = |last: u64| if begins_epoch { last } else { after_gap(last, gap) };
             let leases = self.leases.values().map(|lease| (lease_id(lease.id), lease.ttl_ms, lease.of_one_key));
             importer.add_leases(leases, LeaseId(skip(backup.last_lease)));
             importer.continue_backup(&backup.access, SessionId(skip(backup.last_session)), backup.feature_level)?;
@@ -212,7 +214,7 @@ impl EtcdData {
         let kept = self.leases.range(1..).map(|(id, _)| id.unsigned_abs());
         let greatest = kept.chain(renamed.values().map(|id| id.get())).max().unwrap_or(0);
         // A client may still renew a later lease of etcd, and must not keep alive a new lease with the same ID.
-        (renamed, LeaseId(if greatest > 0 { after_gap(greatest) } else { 0 }))
+        (renamed, LeaseId(if greatest > 0 { after_gap(greatest, REVISION_GAP) } else { 0 }))
     }
 
     /// The key from which everything is derived that would otherwise be random.
@@ -269,7 +271,7 @@ impl EtcdData {
     }
 }
 
-/// An ID far beyond `last`, if that leaves room among etcd's signed IDs.
-fn after_gap(last: u64) -> u64 {
-    if last < i64::MAX.unsigned_abs() - 2 * REVISION_GAP { last + REVISION_GAP } else { last }
+/// The ID that is `gap` beyond `last`, if that leaves room among etcd's signed IDs.
+fn after_gap(last: u64, gap: u64) -> u64 {
+    if last < i64::MAX.unsigned_abs() - REVISION_GAP - gap { last + gap } else { last }
 }

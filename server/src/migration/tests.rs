@@ -74,6 +74,21 @@ fn backup_in_etcds_format_loses_nothing() {
 }
 
 #[test]
+fn greater_bump_skips_the_ids_of_an_earlier_restore() {
+    let directory = tempfile::tempdir().unwrap();
+    let data = open(&save(&store(&directory.path().join("source")), directory.path()), true);
+    let [first, second] = [1000, 5000].map(|revision_bump: u64| {
+        let root = directory.path().join(revision_bump.to_string());
+        let members = (1..=3).map(|id| (NodeId(id), format!("127.0.0.1:{id}"))).collect();
+        let options = RestoreOptions { revision_bump, ..RestoreOptions::new(root.clone(), NodeId(1), members) };
+        data.restore(&options, &mut |_, _, _| {}).unwrap();
+        let state = KvStateMachine::open(&root.join("state")).unwrap().current().state().clone();
+        [state.last_lease.get(), state.last_session.get()]
+    });
+    assert_eq!(second, first.map(|id| id + 4000));
+}
+
+#[test]
 fn extension_is_ignored_once_etcds_part_has_changed() {
     let directory = tempfile::tempdir().unwrap();
     let file = save(&store(&directory.path().join("source")), directory.path());
