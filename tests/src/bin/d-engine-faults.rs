@@ -105,7 +105,7 @@ async fn run(arguments: &Arguments, seed: u64, private: bool) -> ExitCode {
     let mut rng = Rng::with_seed(seed);
     let (start, mut timeline) = (Instant::now(), Timeline::default());
     let samples = Samples::start(&cluster, start);
-    let end = start + Duration::from_secs(arguments.seconds);
+    let (mut end, mut progress) = (start + Duration::from_secs(arguments.seconds), Progress::default());
     let mut episode = 0;
     let mut verdict = Ok(());
     while verdict.is_ok() && Instant::now() < end {
@@ -115,9 +115,16 @@ async fn run(arguments: &Arguments, seed: u64, private: bool) -> ExitCode {
         let (history, faults, jobs) = one_episode(&mut cluster, &mut schedule, rng.fork(), episode, episode_end).await;
         timeline.add_operations(begun, &history.operations);
         timeline.add_events(faults.iter().map(|event| Event { at: begun + event.at, ..event.clone() }));
-        verdict =
-            judge(&cluster, &history, &faults).and(jobs).map_err(|violation| format!("episode {episode}: {violation}"));
+        let answered = history.operations.iter().filter(|operation| operation.outcome == Outcome::Ok).count();
+        verdict = judge(&cluster, &history, &faults)
+            .and(jobs)
+            .and(progress.record(answered, history.time))
+            .map_err(|violation| format!("episode {episode}: {violation}"));
         forget_past(&cluster, &history).await;
+        if verdict.is_ok() && progress.missing > 0 {
+            println!("  the run goes on until {} more operations are answered", progress.missing);
+            end = end.max(Instant::now() + history.time);
+        }
     }
     for holding in samples.finish().await {
         timeline.add_holding(holding);
@@ -146,6 +153,33 @@ async fn run(arguments: &Arguments, seed: u64, private: bool) -> ExitCode {
             cluster.keep();
             ExitCode::FAILURE
         }
+    }
+}
+
+/// An episode with hardly any responses shows nothing. If it was short, the run goes on until there are enough.
+#[derive(Default)]
+struct Progress {
+    missing: usize,
+    waited: Duration,
+}
+
+impl Progress {
+    /// An idle machine answers fifty times as many operations.
+    const PER_SECOND: usize = 2;
+
+    fn record(&mut self, answered: usize, time: Duration) -> Result<(), String> {
+        if self.missing == 0 {
+            *self = Self { missing: time.as_secs() as usize * Self::PER_SECOND, waited: Duration::ZERO };
+        }
+        self.missing = self.missing.saturating_sub(answered);
+        self.waited += time;
+        if self.missing > 0 && self.waited >= wait::PATIENCE {
+            return Err(format!(
+                "after {:.0?}, {} more operations should have been answered",
+                self.waited, self.missing
+            ));
+        }
+        Ok(())
     }
 }
 
@@ -251,13 +285,6 @@ fn judge(cluster: &Cluster, history: &History, events: &[Event]) -> Result<(), S
     println!("  faults {faults:?}");
     let program = std::env::current_exe().map_err(|error| error.to_string())?;
     history.judge(cluster.directory(), &program.with_file_name("d-engine-judge"))?;
-    // A run with hardly any answers, or without faults, shows nothing. An idle machine answers fifty times as many
-    // calls as this; a busy one need not.
-    let answered = history.operations.iter().filter(|operation| operation.outcome == Outcome::Ok).count();
-    let enough = (history.time.as_secs() * 2) as usize;
-    if answered < enough {
-        return Err(format!("only {answered} operations were answered, fewer than {enough}"));
-    }
     if history.time > Duration::from_secs(20) && faults.is_empty() {
         return Err("no fault was done".to_owned());
     }
