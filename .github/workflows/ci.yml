@@ -17,7 +17,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 240
     container:
-      # Debian 12 with git, make and Node.js. `make setup` installs everything else.
+      # Debian 12 with git, make and Node.js. `make setup` installs everything else but Go.
       image: node:22-bookworm
       # The tests create namespaces and mount file systems, and leave orphaned processes to be reaped.
       options: --privileged --init
@@ -29,6 +29,11 @@ jobs:
           fetch-depth: 0
       # The checkout belongs to another user than the container's root.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/setup-go@v5
+        with:
+          go-version: stable
+          cache: false
       - run: .ci/run
         env:
           BASE: ${{ github.event.pull_request.base.sha || github.event.before }}
+          LIMIT_MINUTES: 240

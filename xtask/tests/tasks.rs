@@ -266,8 +266,14 @@ fn long_stages_run_by_their_inputs_and_the_remaining_time_and_the_report_names_t
         text.find(&format!("\n{first}  ")).unwrap() < text.find(&format!("\n{second}  ")).unwrap()
     };
 
-    let late = after(64, "0");
-    assert!(late.contains("uniffi: not run: it does not fit") && late.contains(", 4 left out"), "{late}");
+    let late = after(78, "0");
+    for stage in ["uniffi", "upgrade", "etcd", "guard", "fuzz"] {
+        assert!(late.contains(&format!("{stage}: not run: it does not fit")), "{late}");
+    }
+    assert!(late.contains(", 8 left out"), "{late}");
+    let tight = after(60, "6");
+    assert!(tight.contains("\nguard  ") && tight.contains("fuzz: not run: it does not fit"), "{tight}");
+    fs::remove_dir_all(machine.at("cache/passed")).unwrap();
     let early = after(0, "0");
     assert!(starts_first(&early, "uniffi", "targets") && starts_first(&early, "targets", "swift"), "{early}");
     let again = after(0, "2");
@@ -276,4 +282,10 @@ fn long_stages_run_by_their_inputs_and_the_remaining_time_and_the_report_names_t
     machine.write("checkout/kotlin/src/Client.kt", "changed");
     let changed = after(0, "2");
     assert!(starts_first(&changed, "uniffi", "swift"), "{changed}");
+
+    assert!(changed.contains("etcd: not run: its tests need") && changed.contains("upgrade: not run"), "{changed}");
+    assert!(!machine.run("test etcd").status.success() && !machine.run("test upgrade").status.success());
+    machine.program("cargo", "exit 1");
+    assert!(!machine.run("test uniffi").status.success());
+    assert!(after(0, "0").contains("\nuniffi  "), "a failure takes back the earlier pass");
 }

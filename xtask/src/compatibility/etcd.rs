@@ -57,7 +57,7 @@ pub fn run(x: &Checkout, suites: &[Suite]) -> Result<()> {
     let (directory, jobs) = (x.create_dir(cached(x, "ETCD_TESTS", "etcd-tests"))?, go_jobs(x));
     // With one member, and with three and TLS.
     let x = &x.at("tests/etcd").with("E2E_TEST_MINIMAL", "true");
-    ensure!(isolated(x).arg("true").status()?.success(), "etcd's tests need network and process namespaces");
+    ensure!(has_namespaces(x), "etcd's tests need network and process namespaces");
     x.link(server, directory.join("etcd"))?;
     for tool in ["etcdctl", "etcdutl"] {
         cmd!(x, "go build -p {jobs} -o {directory}/{tool} go.etcd.io/etcd/{tool}/v3").run()?;
@@ -107,9 +107,19 @@ fn run_suite(x: &Checkout, suite: Suite, directory: &Path) -> Result<Vec<String>
     let failed: Vec<&str> =
         outcomes.iter().filter(|(_, outcome)| *outcome == Outcome::Failed).map(|(test, _)| test.as_str()).collect();
     let new = failed.iter().filter(|test| !failing.contains(test));
+    // CI keeps no logs.
+    for test in new.clone() {
+        let log = x.read_binary_file(logs.join(test))?;
+        println!("{name}/{test}:\n{}", crate::process::tail(&String::from_utf8_lossy(&log), 40));
+    }
     let new = new.map(|test| format!("{name}/{test} fails: see {}", logs.join(test).display()));
     let fixed = failing.iter().filter(|test| !failed.contains(test));
     Ok(new.chain(fixed.map(|test| format!("{name}/{test} does not fail: take it off the list"))).collect())
+}
+
+/// Whether this machine can isolate the tests.
+pub fn has_namespaces(x: &Checkout) -> bool {
+    isolated(x).arg("true").status().is_ok_and(|status| status.success())
 }
 
 /// A command that runs its arguments with no network but a loopback interface. All that they start ends with them.

@@ -78,6 +78,7 @@ pub fn run(x: &Checkout, options: &Options) -> Result<()> {
     let seed_line = format!("seed {seed}: `SEED={seed} {}` repeats this run", options.command());
     println!("{seed_line}\nthe output of each stage goes to {LOGS}");
 
+    let mut budget = rotation::Budget::new(x)?;
     let logs = x.create_dir(LOGS)?;
     let saved = logs.join("outcomes.json");
     let mut outcomes = if options.remaining { report::load(&saved) } else { Vec::new() };
@@ -92,15 +93,13 @@ pub fn run(x: &Checkout, options: &Options) -> Result<()> {
     }
     for candidate in if has_no_build(&outcomes) { Vec::new() } else { candidates } {
         if options.stages.is_empty()
-            && let Some(reason) = candidate.reason_to_leave_out(earlier + started.elapsed())
+            && let Some(reason) = candidate.reason_to_leave_out(earlier + started.elapsed(), &mut budget)
         {
             outcomes.push(Outcome::left_out(candidate.stage.name, reason));
             continue;
         }
         outcomes.extend(schedule(x, vec![candidate.stage], &logs, options.verbose)?);
-        if outcomes.last().is_some_and(Outcome::passed_in_full) {
-            candidate.record_pass(x)?;
-        }
+        candidate.record(x, outcomes.last().is_some_and(Outcome::passed_in_full))?;
     }
     report::save(&saved, &outcomes)?;
     let seconds = started.elapsed().as_secs();

@@ -6,37 +6,63 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use xshell::cmd;
 
 use super::stages::{Set, Stage};
 use crate::checkout::Checkout;
 use crate::process::CmdExt as _;
 
-/// Three quarters of the 90 minutes that continuous integration allows, less the setup of a new machine.
-const BUDGET: Duration = Duration::from_mins(65);
+/// The time limit of continuous integration, unless `LIMIT_MINUTES` sets another.
+const LIMIT_MINUTES_DEFAULT: u16 = 90;
+/// The setup of a new machine, which comes before the first stage.
+const SETUP: Duration = Duration::from_secs(150);
+
+/// How far into a run the rotating stages must end.
+pub struct Budget {
+    limit: Duration,
+    is_first_turn: bool,
+}
+
+impl Budget {
+    pub fn new(x: &Checkout) -> Result<Self> {
+        let minutes = x.setting("LIMIT_MINUTES").map_or(Ok(LIMIT_MINUTES_DEFAULT), |minutes| minutes.trim().parse());
+        let minutes = minutes.context("LIMIT_MINUTES must be a number of minutes")?;
+        Ok(Self { limit: Duration::from_mins(minutes.into()), is_first_turn: true })
+    }
+
+    /// Admits a stage that would end at this time, if a quarter of the limit is left then. The first stage needs to leave
+    /// only a tenth, or the longest ones would never run on a new machine.
+    fn admit(&mut self, end: Duration) -> bool {
+        let spare = self.limit / if self.is_first_turn { 10 } else { 4 };
+        let fits = SETUP + end + spare <= self.limit;
+        self.is_first_turn &= !fits;
+        fits
+    }
+}
 
 /// A rotating stage, with its inputs as they were at the start of the run.
 pub struct Candidate {
     pub stage: &'static Stage,
     duration: Duration,
     is_touched: bool,
-    /// A file that exists if the stage has passed with these inputs.
-    pass: PathBuf,
+    /// A file that exists if the last run with these inputs has passed. `None` outside a git repository.
+    pass: Option<PathBuf>,
 }
 
 impl Candidate {
     /// Why the stage is left out of a run that has taken this long so far.
-    pub fn reason_to_leave_out(&self, elapsed: Duration) -> Option<&'static str> {
-        if self.pass.exists() {
+    pub fn reason_to_leave_out(&self, elapsed: Duration, budget: &mut Budget) -> Option<&'static str> {
+        if self.pass.as_ref().is_some_and(|pass| pass.exists()) {
             Some("its inputs have not changed since it passed")
         } else {
-            (elapsed + self.duration > BUDGET).then_some("it does not fit into the remaining time")
+            (!budget.admit(elapsed + self.duration)).then_some("it does not fit into the remaining time")
         }
     }
 
-    pub fn record_pass(&self, x: &Checkout) -> Result<()> {
-        Ok(x.write_file(&self.pass, "")?)
+    pub fn record(&self, x: &Checkout, has_passed: bool) -> Result<()> {
+        let Some(pass) = &self.pass else { return Ok(()) };
+        Ok(if has_passed { x.write_file(pass, "") } else { x.remove_path(pass) }?)
     }
 }
 
@@ -48,7 +74,7 @@ pub fn candidates(x: &Checkout, stages: &[&'static Stage], seed: usize) -> Resul
         let Set::Rotating { minutes, inputs } = stage.set else { continue };
         let inputs = &inputs.concat();
         let is_touched = !cmd!(x, "git diff --quiet {base} -- {inputs...}").succeeds();
-        let pass = x.cache.join("passed").join(format!("{}-{}", stage.name, checksum(x, inputs)?));
+        let pass = checksum(x, inputs).ok().map(|sum| x.cache.join("passed").join(format!("{}-{sum}", stage.name)));
         candidates.push(Candidate { stage, duration: Duration::from_mins(minutes), is_touched, pass });
     }
     let first = seed.checked_rem(candidates.len()).unwrap_or_default();
@@ -59,7 +85,7 @@ pub fn candidates(x: &Checkout, stages: &[&'static Stage], seed: usize) -> Resul
 
 /// A hash of the names and contents of the files in these paths.
 fn checksum(x: &Checkout, paths: &[&str]) -> Result<String> {
-    let files = cmd!(x, "git ls-files -z --cached --others --exclude-standard -- {paths...}").read()?;
+    let files = cmd!(x, "git ls-files -z --cached --others --exclude-standard -- {paths...}").ignore_stderr().read()?;
     let mut files: Vec<&str> = files.split('\0').filter(|file| x.path(file).is_file()).collect();
     files.sort_unstable();
     let names = files.join("\n");

@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use xshell::cmd;
 
+use super::BY_NAME;
 use crate::checkout::Checkout;
 use crate::languages::{self, c, go, kotlin, node, python, rust, swift};
+use crate::process::CmdExt as _;
 use crate::{adapters, compatibility, conformance, faults, fuzz, models, package, simulation, sources};
 
 /// Which command runs a stage.
@@ -61,6 +64,8 @@ pub const BUILD: &str = "build";
 const TESTS_AND_CLIENTS: Start = After(&["tests", "go_client", "c_client", "python", "node", "kotlin"]);
 
 const COMMON: &[&str] = &[".cargo", "Cargo.lock", "Cargo.toml", "common", "proto", "xtask/src"];
+const SERVER: &[&str] = &["server", "cli", "client-rust", "src"];
+const HARNESS: &[&str] = &["tests/Cargo.toml", "tests/src", "tests/support"];
 const CLIENT: &[&str] = &["client-rust", "bindings"];
 const SWIFT: &[&str] = &["Package.swift", "*swift*", "tests/conformance", "docs/guides/clients.md"];
 
@@ -94,13 +99,13 @@ pub const STAGES: &[Stage] = &[
     Stage { name: "simulation_lint", set: TestAll, start: Alone, run: simulation::lint },
     Stage { name: "model_guards", set: TestAll, start: Alone, run: models::check_guards },
     rotating("uniffi", 3, &[COMMON, &["bindings/uniffi", "kotlin/src", "swift"]], kotlin::check_generated),
-    rotating("targets", 8, &[COMMON, CLIENT, &["server", "cli", "lead", "src"]], |x| rust::check_targets(x, &[])),
+    rotating("targets", 8, &[COMMON, CLIENT, SERVER, &["lead"]], |x| rust::check_targets(x, &[])),
     rotating("swift", 6, &[COMMON, CLIENT, SWIFT], swift::test),
     rotating("models", 2, &[models::INPUTS], |x| models::run(x, &models::Options::default())),
-    Stage { name: "upgrade", set: ByName, start: Alone, run: upgrade },
-    Stage { name: "etcd", set: ByName, start: Alone, run: |x| compatibility::etcd::run(x, &[]) },
-    Stage { name: "guard", set: ByName, start: Alone, run: |x| rust::guard(x, &[]) },
-    Stage { name: "fuzz", set: ByName, start: Alone, run: |x| fuzz::run(x, 10, &[]) },
+    rotating("upgrade", 11, &[COMMON, SERVER, HARNESS, &["tests/released", "tests/tests/released"]], upgrade),
+    rotating("etcd", 15, &[COMMON, SERVER, &["tests/etcd"]], etcd),
+    rotating("guard", 18, &[COMMON, SERVER, HARNESS, &["bench"]], |x| rust::guard(x, &[])),
+    rotating("fuzz", 10, &[COMMON, SERVER, &["tests/fuzz"]], |x| fuzz::run(x, 10, &[])),
     Stage { name: "packages", set: ByName, start: Alone, run: |x| package::release(x, None) },
     Stage { name: "release", set: ByName, start: Alone, run: rust::test_release },
 ];
@@ -115,7 +120,20 @@ const fn rotating(
 }
 
 fn upgrade(x: &Checkout) -> Result<()> {
-    compatibility::upgrade(x, compatibility::LAST_RELEASE)
+    let release = compatibility::LAST_RELEASE;
+    if x.setting(BY_NAME).is_none() && !cmd!(x, "git cat-file -e {release}").succeeds() {
+        println!("upgrade: not run: the history of this checkout lacks the release {release}");
+        return Ok(());
+    }
+    compatibility::upgrade(x, release)
+}
+
+fn etcd(x: &Checkout) -> Result<()> {
+    if x.setting(BY_NAME).is_none() && !compatibility::etcd::has_namespaces(x) {
+        println!("etcd: not run: its tests need network and process namespaces");
+        return Ok(());
+    }
+    compatibility::etcd::run(x, &[])
 }
 
 fn lint(x: &Checkout) -> Result<()> {
