@@ -29,6 +29,8 @@ pub(crate) struct ClockError {
 
 impl ClockError {
     const NONE: Self = Self { slow_ppm: 0, wall_seconds: 0 };
+    /// A wall clock that has never been set shows a day in 1970.
+    pub(crate) const UNSET: Self = Self { slow_ppm: 0, wall_seconds: -WALL_SECONDS };
 
     fn apply(self, elapsed: Duration) -> Duration {
         START + elapsed - elapsed * self.slow_ppm / 1_000_000

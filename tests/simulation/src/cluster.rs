@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use d_engine_client::{Client, NodeId};
+use d_engine_client::{Client, ClientBuilder, NodeId};
+use d_engine_common::simulation;
 use d_engine_server::config::InitialClusterState;
 use d_engine_server::consensus::{Membership, StartError};
 use d_engine_server::node::NodeError;
@@ -22,11 +23,13 @@ use crate::invariants::Invariants;
 use crate::ledger::Ledger;
 use crate::machine::Machine;
 use crate::process::Process;
-use crate::settings::{Placement, Settings, client_address, peer_address, time_between};
+use crate::settings::{Joining, Placement, Settings, client_address, peer_address, time_between};
 use crate::{network, trace};
 
 /// Timeout of an operator's requests.
 pub(crate) const OPERATOR_TIMEOUT: Duration = Duration::from_secs(5);
+/// A mark that was reached more often is no longer rare.
+const EVENTS_OF_A_MARK: u64 = 3;
 
 pub(crate) struct Cluster {
     pub(crate) settings: Settings,
@@ -37,11 +40,13 @@ pub(crate) struct Cluster {
     pub(crate) ledger: RefCell<Ledger>,
     /// Clients in processes of their own, which can be paused.
     pub(crate) applications: RefCell<Vec<Process<()>>>,
-    /// Notified when a protocol takes a step, such as an election. That is a good moment for a fault.
+    /// Notified when a protocol takes a rare step, such as an election. That is a good moment for a fault.
     pub(crate) event: Notify,
     machines: RefCell<Vec<Rc<Machine>>>,
     /// Machines that are left from before a restore.
     leftovers: RefCell<Vec<Rc<Machine>>>,
+    /// How many events the marks have caused.
+    marks: Cell<u64>,
     last_host: Cell<u16>,
     /// For each node ID.
     starts: Vec<Arc<AtomicU64>>,
@@ -60,6 +65,7 @@ impl Cluster {
             event: Notify::new(),
             machines: RefCell::default(),
             leftovers: RefCell::default(),
+            marks: Cell::new(0),
             last_host: Cell::new(0),
             starts: (0..settings.nodes).map(|_| Arc::default()).collect(),
         }
@@ -75,6 +81,10 @@ impl Cluster {
             }
         }
         self.applications.borrow_mut().retain_mut(|application| application.step(self.settings.step).is_none());
+        let marks = simulation::marks().iter().map(|(_, times)| EVENTS_OF_A_MARK.min(*times)).sum();
+        if self.marks.replace(marks) < marks {
+            self.event.notify_waiters();
+        }
         let machines = self.machines();
         // An old level is only advertised. As the leader, such a node would propose newer commands.
         if let Some(leader) = self.leader() {
@@ -134,6 +144,15 @@ impl Cluster {
         self.invariants.borrow().last_leader().filter(|leader| self.has(leader))
     }
 
+    /// Every machine that believes that it leads, also one from before a restore.
+    pub(crate) fn leaders(&self) -> Vec<Rc<Machine>> {
+        self.machines_and_leftovers().into_iter().filter(|machine| machine.leads()).collect()
+    }
+
+    pub(crate) fn has_leftover(&self) -> bool {
+        !self.leftovers.borrow().is_empty()
+    }
+
     pub(crate) fn has(&self, machine: &Rc<Machine>) -> bool {
         self.machines.borrow().contains(machine)
     }
@@ -157,7 +176,7 @@ impl Cluster {
         let peers = self.ids().map(|id| (id, address(id))).collect();
         let is_new = members.members.is_empty() || fastrand::bool();
         let state = if is_new { InitialClusterState::New } else { InitialClusterState::Existing };
-        let placement = Placement { client_address: client_address(id), peers, joins: false, state };
+        let placement = Placement { client_address: client_address(id), peers, joining: Joining::Nobody, state };
         let starts = Arc::clone(&self.starts[id as usize - 1]);
         let machine = Machine::new(id, host, self.settings, placement, starts, &self.place);
         self.machines.borrow_mut().push(Rc::clone(&machine));
@@ -212,7 +231,16 @@ impl Cluster {
 
     /// A new client with all permissions.
     pub(crate) fn client(&self) -> Client {
-        let mut builder = Client::builder().endpoints(self.ids().map(client_address)).call_timeout(OPERATOR_TIMEOUT);
+        self.build_client(Client::builder().endpoints(self.ids().map(client_address)))
+    }
+
+    /// A new client with all permissions, which asks only this machine.
+    pub(crate) fn client_of(&self, machine: &Machine) -> Client {
+        self.build_client(Client::builder().endpoints([machine.own_address()]).only_endpoints(true))
+    }
+
+    fn build_client(&self, builder: ClientBuilder) -> Client {
+        let mut builder = builder.call_timeout(OPERATOR_TIMEOUT);
         if self.ledger.borrow().has_authentication {
             builder = builder.user(access::ROOT).password(access::PASSWORD);
         }

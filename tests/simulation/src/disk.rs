@@ -84,15 +84,8 @@ impl Disk {
 
     /// Another disk, with a copy of a log.
     pub(crate) fn load(&self, log: &dyn StorageEngine) {
-        let StorageState { identity, vote, committed, purged, .. } = log.state().expect("the log can be read");
-        let records = log.read(LogIndex(0), LogIndex(u64::MAX), usize::MAX).expect("the log can be read");
-        let mut operations = Vec::from_iter(identity.map(StorageOperation::SaveIdentity));
-        operations.extend(vote.map(StorageOperation::SaveVote));
-        operations.extend(purged.map(StorageOperation::PurgeTo));
-        operations.extend(records.into_iter().map(StorageOperation::Append));
-        operations.extend(committed.map(StorageOperation::SaveCommitted));
         let image = MemoryStorageEngine::new();
-        image.write(&operations, Durability::Fsync).expect("it is a log");
+        copy_log(log, &image);
         self.replace(&image);
     }
 
@@ -111,6 +104,15 @@ impl Disk {
         found.iter().any(|record| record.position == entry) || purged >= Some(entry)
     }
 
+    /// Whether any entry has these bytes.
+    pub(crate) fn contains(&self, bytes: &[u8]) -> bool {
+        let records = self.0.lock().written.read(LogIndex(0), LogIndex(u64::MAX), usize::MAX);
+        records
+            .expect("memory can be read")
+            .iter()
+            .any(|record| record.payload.windows(bytes.len()).any(|it| it == bytes))
+    }
+
     /// The disk is in this condition until `end`.
     pub(crate) fn turn(&self, condition: Condition, end: Duration) {
         let mut content = self.0.lock();
@@ -121,6 +123,18 @@ impl Disk {
     pub(crate) fn was_faulty_since(&self, time: Duration) -> bool {
         self.0.lock().condition_end > time
     }
+}
+
+/// Copies a log into an empty one.
+pub(crate) fn copy_log(log: &dyn StorageEngine, empty: &dyn StorageEngine) {
+    let StorageState { identity, vote, committed, purged, .. } = log.state().expect("the log can be read");
+    let records = log.read(LogIndex(0), LogIndex(u64::MAX), usize::MAX).expect("the log can be read");
+    let mut operations = Vec::from_iter(identity.map(StorageOperation::SaveIdentity));
+    operations.extend(vote.map(StorageOperation::SaveVote));
+    operations.extend(purged.map(StorageOperation::PurgeTo));
+    operations.extend(records.into_iter().map(StorageOperation::Append));
+    operations.extend(committed.map(StorageOperation::SaveCommitted));
+    empty.write(&operations, Durability::Fsync).expect("it is a log");
 }
 
 impl Content {

@@ -3,7 +3,7 @@
 //! | the faults so far | the run demands |
 //! | --- | --- |
 //! | are tolerated | safety at all times, and recovery once the faults have ended |
-//! | have destroyed the data of a quorum | safety at all times, and a restore that works |
+//! | have destroyed the data of a quorum, or corrupted a state | safety at all times, and a restore that works |
 //! | are not tolerated | that no member drops an entry that it knows to be committed, and a restore that works |
 //!
 //! Actions ask before they destroy or copy data, so that most runs stay in the first row. Overlapping actions can still
@@ -22,6 +22,7 @@ use d_engine_server::storage::{LogPosition, Vote};
 use crate::cluster::Cluster;
 use crate::machine::Machine;
 use crate::replacement::REPLACEMENTS_MAX;
+use crate::settings::Joining;
 use crate::{clock, trace};
 
 /// The faults of one cluster, from its bootstrap or restore on.
@@ -35,6 +36,15 @@ pub(crate) struct FaultModel {
     cloned: BTreeSet<u64>,
     /// The members that have not caught up since a rollback.
     rollbacks: Vec<Rollback>,
+    divergence: Option<Divergence>,
+}
+
+struct Divergence {
+    incarnation: Option<u64>,
+    /// The first term in which the member has led since. Only during that term does it know who has copied its state.
+    term: Option<u64>,
+    /// Whether its state may count as that of other members.
+    may_have_spread: bool,
 }
 
 struct Rollback {
@@ -54,7 +64,7 @@ impl FaultModel {
 
     /// Whether the cluster must recover without a restore.
     pub(crate) fn promises_recovery(&self, cluster: &Cluster) -> bool {
-        self.promises_safety() && self.has_quorum(&cluster.machines())
+        self.promises_safety() && self.divergence.is_none() && self.has_quorum(&cluster.machines())
     }
 
     /// Whether the cluster must replace this member, which has lost its data, without an operator.
@@ -84,6 +94,14 @@ impl FaultModel {
         machine.configuration().voters() >= 3 && self.twins(&cluster.machines()).is_empty()
     }
 
+    pub(crate) fn allows_divergence(&self) -> bool {
+        self.divergence.is_none()
+    }
+
+    pub(crate) fn note_divergence(&mut self, machine: &Machine) {
+        self.divergence = Some(Divergence { incarnation: machine.incarnation(), term: None, may_have_spread: false });
+    }
+
     pub(crate) fn note_clone(&mut self, original: &Machine) {
         self.cloned.extend(original.incarnation());
     }
@@ -101,10 +119,19 @@ impl FaultModel {
 
     /// Whether the faults are a documented reason for this node to stop.
     pub(crate) fn explains_failure(&self, cluster: &Cluster, machine: &Rc<Machine>, error: &NodeError) -> bool {
+        if self.is_exceeded || !cluster.has(machine) {
+            return true;
+        }
+        if let NodeError::Consensus(StartError::Diverged { .. } | StartError::MarkedDiverged { .. }) = error {
+            return self
+                .divergence
+                .as_ref()
+                .is_some_and(|it| it.may_have_spread || it.incarnation == machine.incarnation());
+        }
         let NodeError::Consensus(StartError::Refused(refusal)) = error else {
-            return self.is_exceeded || machine.disk.was_faulty_since(machine.started_at.get());
+            return machine.disk.was_faulty_since(machine.started_at.get());
         };
-        let is_explained = match refusal {
+        match refusal {
             MembershipRefused::Removed { .. } => cluster.invariants.borrow().was_removed(machine),
             // The entry that gives a learner's ID to a successor need not be committed yet.
             MembershipRefused::LostDirectory { .. } => {
@@ -114,14 +141,14 @@ impl FaultModel {
             MembershipRefused::InUse { .. } => machine.incarnation().is_some_and(|it| self.cloned.contains(&it)),
             MembershipRefused::DifferingLists { .. } => machine.cluster_id().is_none(),
             _ => false,
-        };
-        is_explained || self.is_exceeded || !cluster.has(machine)
+        }
     }
 
     /// To be called after every step, before the invariants are checked. Fails if a second cluster has formed although
     /// the faults do not explain that.
     pub(crate) fn observe(&mut self, cluster: &Cluster, machines: &[Rc<Machine>]) -> Result<(), String> {
-        self.observe_rollbacks(machines);
+        self.observe_rollbacks(machines)?;
+        self.observe_divergence(cluster);
         if self.twins(machines).iter().any(|twin| twin.configuration().voters() == 1) {
             self.exceed("the only voter may have a clone");
         }
@@ -140,25 +167,51 @@ impl FaultModel {
             return Err(format!("{founder} has formed a second cluster, although it was told that one exists"));
         }
         let was_empty = |id| self.last_empty.get(&id) >= Some(&founder.started_at.get());
-        if let Some(id) = cluster.ids().find(|id| *id != founder.id && !was_empty(*id)) {
+        let (start, expects_joins) =
+            (founder.started_at.get(), founder.placement.borrow().joining == Joining::AllButFirst);
+        let may_be_overlooked = |id| {
+            let member = cluster.machine(id);
+            let is_listed = founder.placement.borrow().peers[&id] == member.peer_address();
+            expects_joins && (!is_listed || founder.disturbance.end().max(member.disturbance.end()) > start)
+        };
+        if let Some(id) = cluster.ids().find(|id| *id != founder.id && !was_empty(*id) && !may_be_overlooked(*id)) {
             return Err(format!("{founder} has formed a second cluster, although member {id} has its data"));
         }
-        self.exceed("all members were empty, and have formed a second cluster");
+        self.exceed("all members were empty or silent, so a second cluster has formed");
         Ok(())
     }
 
+    fn observe_divergence(&mut self, cluster: &Cluster) {
+        let Some(divergence) = &mut self.divergence else { return };
+        for leader in cluster.leaders() {
+            let term = leader.node().map(|node| node.term().get());
+            if leader.incarnation() == divergence.incarnation {
+                divergence.term = divergence.term.or(term);
+            }
+            // Of three voters, no two can agree against the leader and its copy.
+            let is_known =
+                divergence.term == term && cluster.ids().count() == 3 && leader.configuration().voters() == 3;
+            divergence.may_have_spread |= divergence.term.is_some() && !is_known;
+        }
+    }
+
     /// The leader must reach a rolled-back follower before any candidate or former leader does.
-    fn observe_rollbacks(&mut self, machines: &[Rc<Machine>]) {
+    fn observe_rollbacks(&mut self, machines: &[Rc<Machine>]) -> Result<(), String> {
         let mut is_misled = false;
         self.rollbacks.retain_mut(|Rollback { machine, lost: (entry, leaders_vote), old_vote, is_known }| {
             let vote = machine.stored().vote;
-            *is_known = *is_known || machine.directory.join("ROLLED_BACK").exists();
+            *is_known = *is_known || machine.knows_of_rollback();
             let is_rival = |other: &Rc<Machine>| other.leads() && other.stored().vote != *leaders_vote;
             is_misled |= !*is_known && (![*leaders_vote, *old_vote].contains(&vote) || machines.iter().any(is_rival));
             machines.contains(machine) && (machine.last_entry() < *entry || !*is_known && vote != *leaders_vote)
         });
         if is_misled {
             self.exceed("an election came before a rolled-back member had heard from its leader");
+        }
+        let has_forgotten = |it: &&Rollback| it.is_known && !it.machine.knows_of_rollback();
+        match self.rollbacks.iter().find(has_forgotten).filter(|_| !self.is_exceeded) {
+            Some(rollback) => Err(format!("{} has forgotten its rollback before it has caught up", rollback.machine)),
+            None => Ok(()),
         }
     }
 

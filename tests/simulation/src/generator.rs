@@ -22,8 +22,27 @@ pub(crate) struct Generator {
     actions: Vec<(&'static Action, u32)>,
     /// The mean time between two actions.
     interval: Duration,
+    moments: [(Moment, u32); 3],
+    victims: [(Victim, u32); 3],
     /// The node ID of the last victim.
     last_victim: Cell<u32>,
+}
+
+/// When an action starts.
+#[derive(Clone, Copy, Debug)]
+enum Moment {
+    AfterLastAction,
+    /// A few messages after a step of a protocol.
+    AfterEvent,
+    Any,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Victim {
+    Leader,
+    /// It may not have recovered from the last action.
+    Last,
+    Any,
 }
 
 impl Generator {
@@ -44,7 +63,11 @@ impl Generator {
         let actions: Vec<_> = enabled.into_iter().map(|action| (action, fastrand::u32(1..=4))).collect();
         let names: Vec<_> = actions.iter().map(|(action, weight)| format!("{} {weight}", action.name)).collect();
         trace::say(&format!("about every {interval:?}, one of: {}", names.join(", ")));
-        Self { cluster, actions, interval, last_victim: Cell::new(1) }
+        let weight = || if one_in(4) { 8 } else { 1 };
+        let moments = [(Moment::AfterLastAction, 1), (Moment::AfterEvent, 2 * weight()), (Moment::Any, 1)];
+        let victims = [Victim::Leader, Victim::Last, Victim::Any].map(|victim| (victim, weight()));
+        trace::say(&format!("the moments are {moments:?}, and the victims {victims:?}"));
+        Self { cluster, actions, interval, moments, victims, last_victim: Cell::new(cluster.any().id) }
     }
 
     /// Starts actions until `end`, when all faults end too. Returns when the last action has.
@@ -57,7 +80,7 @@ impl Generator {
     }
 
     async fn perform(&self, action: &Action, end_max: Duration) {
-        let lasting = if one_in(4) { time_between(3000, 12_000) } else { time_between(100, 3200) };
+        let lasting = if one_in(4) { time_between(3000, 24_000) } else { time_between(100, 3200) };
         let (victim, end) = (self.victim(), end_max.min(clock::elapsed() + lasting));
         self.last_victim.set(victim.id);
         trace::count(action.name);
@@ -65,30 +88,28 @@ impl Generator {
         (action.run)(Turn { cluster: self.cluster, victim, end }).await;
     }
 
-    /// Often right after the last action, or a few messages after a step of a protocol.
     async fn next_moment(&self) {
         let pause = self.interval.mul_f64(3.0 * fastrand::f64());
-        match fastrand::u8(..4) {
-            0 => wait::pass(time_between(5, 320)).await,
-            1 => {
+        match choose(&self.moments) {
+            Some(Moment::AfterLastAction) => wait::pass(time_between(5, 320)).await,
+            Some(Moment::AfterEvent) => {
                 let _ = tokio::time::timeout(2 * pause, self.cluster.event.notified()).await;
                 wait::pass(time_between(1, 64)).await;
             }
-            _ => wait::pass(pause).await,
+            Some(Moment::Any) | None => wait::pass(pause).await,
         }
     }
 
-    /// Often the leader, or the member that may not have recovered from the last action.
     fn victim(&self) -> Rc<Machine> {
-        match fastrand::u8(..3) {
-            0 => self.cluster.leader().unwrap_or_else(|| self.cluster.any()),
-            1 => self.cluster.machine(self.last_victim.get()),
-            _ => self.cluster.any(),
+        match choose(&self.victims) {
+            Some(Victim::Leader) => self.cluster.leader().unwrap_or_else(|| self.cluster.any()),
+            Some(Victim::Last) => self.cluster.machine(self.last_victim.get()),
+            Some(Victim::Any) | None => self.cluster.any(),
         }
     }
 }
 
-fn choose(weighted: &[(&'static Action, u32)]) -> Option<&'static Action> {
-    let lots = weighted.iter().flat_map(|(action, weight)| std::iter::repeat_n(*action, *weight as usize));
+fn choose<T: Copy>(weighted: &[(T, u32)]) -> Option<T> {
+    let lots = weighted.iter().flat_map(|(choice, weight)| std::iter::repeat_n(*choice, *weight as usize));
     fastrand::choice(lots.collect::<Vec<_>>())
 }

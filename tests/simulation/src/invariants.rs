@@ -11,6 +11,7 @@ use d_engine_server::storage::LogPosition;
 
 use crate::cluster::Cluster;
 use crate::configuration::Configuration;
+use crate::deposed::Deposed;
 use crate::machine::Machine;
 use crate::replacement::Replacements;
 use crate::{clock, trace};
@@ -33,6 +34,7 @@ pub(crate) struct Invariants {
     held: BTreeMap<(u16, Duration), Option<LogPosition>>,
     /// By how many nanoseconds store time was behind the time of the run, when a leader last had its lease.
     store_time_lag: Option<i128>,
+    deposed: Deposed,
     pub(crate) replacements: Replacements,
 }
 
@@ -105,7 +107,7 @@ impl Invariants {
                 self.store_time_is_never_faster_than_time(machine, store_time.0)?;
             }
         }
-        Ok(())
+        self.deposed.check(machines, self.leaders.keys().next_back().copied().unwrap_or(0))
     }
 
     fn follow_membership(&mut self, cluster: &Cluster, machine: &Machine, node: &Consensus) {

@@ -20,10 +20,20 @@ pub(crate) struct Ledger {
     pub(crate) epoch: u64,
     /// The IDs of all leases that were granted, also before a restore.
     pub(crate) leases: BTreeSet<u64>,
+    /// The same for sessions.
+    pub(crate) sessions: BTreeSet<u64>,
     pub(crate) roles: Vec<String>,
     /// The storage format that the acknowledged commands need.
     pub(crate) format: u32,
     pub(crate) has_authentication: bool,
-    /// The file with the last backup.
-    pub(crate) backup: Option<PathBuf>,
+    /// For each node ID, the requests for its removal that may have been applied.
+    pub(crate) removals: BTreeMap<u32, u32>,
+    /// The files of all backups, also from before a restore.
+    pub(crate) backups: Vec<PathBuf>,
+}
+
+impl Ledger {
+    pub(crate) fn require_format(&mut self, format: u32) {
+        self.format = self.format.max(format);
+    }
 }

@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 
 use crate::clock::{self, Until};
 use crate::configuration::Configuration;
-use crate::disk::Disk;
+use crate::disk::{Disk, copy_log};
 use crate::host::Host;
 use crate::process::Process;
 use crate::settings::{LEASE_MAX, PORT, Placement, Settings};
@@ -139,6 +139,10 @@ impl Machine {
         }
     }
 
+    pub(crate) fn is_paused(&self) -> bool {
+        self.process.borrow().as_ref().is_some_and(|process| process.pause.is_active())
+    }
+
     pub(crate) fn is_running(&self) -> bool {
         self.process.borrow().is_some()
     }
@@ -187,6 +191,10 @@ impl Machine {
 
     pub(crate) fn cluster_id(&self) -> Option<u64> {
         self.stored().identity?.cluster_id
+    }
+
+    pub(crate) fn knows_of_rollback(&self) -> bool {
+        self.directory.join("ROLLED_BACK").exists()
     }
 
     /// A node with another data directory is another node, whatever its ID.
@@ -239,6 +247,14 @@ impl fmt::Display for Machine {
 pub(crate) struct Image {
     directory: PathBuf,
     log: MemoryStorageEngine,
+}
+
+impl Image {
+    /// Puts the log into files, and returns the complete data directory.
+    pub(crate) fn write_log(&self) -> &Path {
+        copy_log(&self.log, &SegmentStorageEngine::open(self.directory.join("log")).expect("a log can be made"));
+        &self.directory
+    }
 }
 
 impl Drop for Image {

@@ -6,7 +6,8 @@
 //! generator  actions          what happens in a round, and when
 //! recovery  restore           how a round ends
 //! fault_model                 what a run may demand after its faults
-//! invariants  replacement     what must hold at every step
+//! invariants                  what must hold at every step
+//! replacement  deposed        the same for self-replacements, and for former leaders
 //! ledger  configuration       what clients were told, and which members a node knows
 //! cluster  machine            all machines, and one of them
 //! process  host  network      what nodes and clients run on
@@ -19,6 +20,7 @@ mod arguments;
 mod clock;
 mod cluster;
 mod configuration;
+mod deposed;
 mod disk;
 mod fault_model;
 mod generator;

@@ -12,6 +12,7 @@ use futures_util::future::join_all;
 use crate::cluster::Cluster;
 use crate::fault_model::FaultModel;
 use crate::machine::Machine;
+use crate::settings::Joining;
 use crate::{clock, trace};
 
 const REPAIR_INTERVAL: Duration = Duration::from_millis(250);
@@ -45,12 +46,17 @@ async fn repair(cluster: &Cluster, id: u32) {
             cluster.client().promote_member(NodeId(id))
         }
         _ if machine.is_refused.get() && machine.cluster_id().is_some() && !machine.is_in(&members) => {
-            cluster.add_successor(id).placement.borrow_mut().joins =
-                members.get(NodeId(id)).is_none() && fastrand::bool();
+            let successor = cluster.add_successor(id);
+            if members.get(NodeId(id)).is_none() && fastrand::bool() {
+                successor.placement.borrow_mut().joining = Joining::Itself;
+            }
             return cluster.destroy(&machine);
         }
         Some(_) if FaultModel::promises_self_replacement(cluster, id) => return,
-        Some(_) => cluster.client().remove_member(NodeId(id)),
+        Some(_) => {
+            *cluster.ledger.borrow_mut().removals.entry(id).or_default() += 1;
+            cluster.client().remove_member(NodeId(id))
+        }
         None => cluster.client().add_member(&machine.peer_address()),
     };
     let _ = request.await;
@@ -82,7 +88,7 @@ async fn wait_until_complete(cluster: &Cluster) -> Result<bool, String> {
         wait::pass(REPAIR_INTERVAL).await;
     }
     trace::say("the cluster has recovered");
-    Ok(cluster.model.borrow().promises_safety())
+    Ok(cluster.model.borrow().promises_recovery(cluster))
 }
 
 /// Gives the member's addresses to the machine that has its data, and removes the machines that cannot know that they

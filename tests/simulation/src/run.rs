@@ -4,7 +4,6 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use d_engine_client::Client;
 use d_engine_tests::judge::history::Operation;
 use d_engine_tests::load::episode::{Episode, History, check_linearizable};
 use d_engine_tests::wait;
@@ -14,7 +13,8 @@ use crate::actions::{AUTHENTICATED_REQUESTS, Action, FAULTS, REQUESTS, access, l
 use crate::cluster::Cluster;
 use crate::generator::Generator;
 use crate::process::Process;
-use crate::settings::{Settings, one_in, time_between};
+use crate::restore::OldClient;
+use crate::settings::{Joining, Settings, one_in, time_between};
 use crate::{clock, host, network, recovery, restore, trace};
 
 /// The workload gives up after a minute without progress, so faults must end well before.
@@ -47,7 +47,12 @@ pub(crate) fn simulate(seed: u64, duration: Duration, actions: Vec<String>, plac
     clock::simulate(seed);
     host::install();
     network::install();
-    let settings = Settings::draw();
+    let mut settings = Settings::draw();
+    if !actions.is_empty() {
+        settings.has_authentication =
+            AUTHENTICATED_REQUESTS.iter().any(|it| actions.iter().any(|name| name == it.name));
+        settings.upgrades.take_if(|_| settings.has_authentication);
+    }
     trace::say(&format!("{settings:?}"));
     // Every process refers to it, until this binary exits.
     let cluster: &Cluster = Box::leak(Box::new(Cluster::new(settings, place)));
@@ -92,22 +97,25 @@ impl Run {
         let (cluster, settings) = (self.cluster, self.cluster.settings);
         self.add_machines();
         let mut is_up = self.form().await?;
-        for number in 0..rounds as usize {
+        for number in 0..rounds as usize - usize::from(settings.has_authentication) {
             if !is_up {
                 break;
             }
-            let client = self.connect().await;
+            let client = OldClient::connect(cluster).await;
+            // In case the round loses the cluster.
+            while cluster.ledger.borrow().backups.is_empty() {
+                operator::save_backup(cluster, &cluster.any()).await;
+            }
             is_up = self.round_with_workload(number, duration).await?;
-            let backup = cluster.ledger.borrow().backup.clone();
-            if let Some(backup) = backup.filter(|_| !is_up || settings.has_disasters) {
+            if !is_up || settings.has_disasters {
                 let watched = self.seen.histories.iter().flat_map(|history| &history.watched);
                 let truths: Vec<_> = watched.map(|watched| &watched.truth).collect();
-                restore::restore(cluster, &backup, &truths, &client).await?;
+                restore::restore(cluster, &truths, &client).await?;
                 is_up = self.form().await?;
             }
         }
-        // The workload has no credentials, and the recordings of releases have users of their own.
-        if is_up && settings.has_authentication && settings.upgrades.is_none() {
+        // The workload has no credentials.
+        if is_up && settings.has_authentication {
             access::enable(cluster).await.map_err(|error| format!("authentication cannot be enabled: {error}"))?;
             if self.round(AUTHENTICATED_REQUESTS, duration).await? {
                 recovery::check_stores(cluster).await?;
@@ -122,6 +130,9 @@ impl Run {
         for id in self.cluster.ids() {
             let machine = self.cluster.add_successor(id);
             machine.host.old_level.set(settings.old_level.filter(|_| fastrand::bool()));
+            if settings.grows {
+                machine.placement.borrow_mut().joining = Joining::AllButFirst;
+            }
             if let Some(release) = settings.upgrades {
                 release.unpack(id, &machine.directory);
                 machine.move_log_to_disk();
@@ -136,19 +147,6 @@ impl Run {
             faults.run(clock::elapsed() + time_between(500, 4000)).await;
         }
         recovery::recover(self.cluster).await
-    }
-
-    /// Returns a client that knows the present cluster. Makes sure that there is a backup in case the round loses it.
-    async fn connect(&self) -> Client {
-        let (cluster, client) = (self.cluster, self.cluster.client());
-        let written = wait::until("a write", wait::PATIENCE, || async { client.put("round", "").await.ok() }).await;
-        let revision = written.header.revision.get();
-        cluster.ledger.borrow_mut().revision = revision;
-        cluster.ledger.borrow_mut().compactable = revision - 1;
-        while cluster.ledger.borrow().backup.is_none() {
-            operator::save_backup(cluster, &cluster.any()).await;
-        }
-        client
     }
 
     async fn round_with_workload(&mut self, number: usize, duration: Duration) -> Result<bool, String> {
@@ -180,8 +178,8 @@ impl Run {
     async fn round(&self, requests: &'static [Action], duration: Duration) -> Result<bool, String> {
         let (cluster, end) = (self.cluster, clock::elapsed() + duration);
         trace::count("round");
-        let faults = Generator::draw(cluster, FAULTS, &self.actions, time_between(400, 3200));
-        let requests = Generator::draw(cluster, requests, &self.actions, time_between(200, 3200));
+        let faults = Generator::draw(cluster, FAULTS, &self.actions, time_between(400, 6400));
+        let requests = Generator::draw(cluster, requests, &self.actions, time_between(100, 3200));
         let repairs = async {
             let _ = tokio::time::timeout(duration, recovery::keep_repairing(cluster)).await;
         };

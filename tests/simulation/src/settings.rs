@@ -37,7 +37,9 @@ pub(crate) struct Settings {
     pub(crate) has_early_faults: bool,
     /// Backups are restored although the cluster could recover.
     pub(crate) has_disasters: bool,
-    /// The run ends with authentication enabled.
+    /// The first node forms the cluster alone, and the others join it.
+    pub(crate) grows: bool,
+    /// Authentication is enabled for the last round.
     pub(crate) has_authentication: bool,
     /// Actions do not try to stay within the fault model.
     pub(crate) is_reckless: bool,
@@ -72,7 +74,9 @@ impl Settings {
             upgrades,
             has_early_faults: one_in(4),
             has_disasters: one_in(5),
-            has_authentication: one_in(8),
+            grows: upgrades.is_none() && one_in(6),
+            // The recordings of releases have users of their own.
+            has_authentication: upgrades.is_none() && one_in(4),
             is_reckless: one_in(8),
             old_level: (upgrades.is_none() && one_in(8)).then(|| fastrand::u32(3..=4)),
             step: Duration::from_millis(if load == Load::Quiet { fastrand::u64(5..=10) } else { fastrand::u64(3..=6) }),
@@ -110,11 +114,16 @@ impl Settings {
         config.cluster.node_id = id;
         config.cluster.listen_address = Some(format!("0.0.0.0:{PORT}"));
         config.cluster.advertise_address = Some(placement.client_address.clone());
+        let is_joining = |member| match placement.joining {
+            Joining::Nobody => false,
+            Joining::Itself => member == id,
+            Joining::AllButFirst => member != 1,
+        };
         let member = |(member, address): (&u32, &String)| InitialMember {
             id: *member,
             address: address.clone(),
             role: MemberRole::Voter,
-            status: if placement.joins && *member == id { MemberStatus::Joining } else { MemberStatus::Active },
+            status: if is_joining(*member) { MemberStatus::Joining } else { MemberStatus::Active },
         };
         config.cluster.initial_cluster = placement.peers.iter().map(member).collect();
         config.cluster.initial_cluster_state = placement.state;
@@ -141,9 +150,16 @@ pub(crate) struct Placement {
     pub(crate) client_address: String,
     /// The peer address of each member, including its own.
     pub(crate) peers: BTreeMap<u32, String>,
-    /// Whether it asks to be added if it has no data.
-    pub(crate) joins: bool,
+    pub(crate) joining: Joining,
     pub(crate) state: InitialClusterState,
+}
+
+/// The members that a node lists as joining. Such a member asks to be added if it has no data.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Joining {
+    Nobody,
+    Itself,
+    AllButFirst,
 }
 
 /// Where clients look for a member.

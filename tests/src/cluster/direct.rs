@@ -42,6 +42,12 @@ impl DirectNode {
         self.starts.load(Ordering::SeqCst)
     }
 
+    /// The connection, for the services that have no method here.
+    #[must_use]
+    pub fn channel(&self) -> Channel {
+        self.channel.clone()
+    }
+
     /// Writes one key.
     ///
     /// # Errors

@@ -3,14 +3,20 @@
 use std::time::Duration;
 
 use d_engine_client::{Client, Consistency, KeyRange};
-use d_engine_proto::v1::{self, access_change::Change};
+use d_engine_proto::etcdserverpb::{self as etcd, cluster_client::ClusterClient};
+use d_engine_proto::v1::{self, access_change::Change, access_client::AccessClient};
+use d_engine_tests::cluster::direct::DirectNode;
 use d_engine_tests::wait;
 use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
+use tokio::time::timeout;
+use tonic::{Code, Request};
 
-use super::{Turn, unique};
+use super::{Turn, sessions, unique};
 use crate::cluster::{Cluster, OPERATOR_TIMEOUT};
 use crate::machine::Machine;
-use crate::trace;
+use crate::settings::time_between;
+use crate::{clock, trace};
 
 pub(crate) const ROOT: &str = "root";
 pub(crate) const PASSWORD: &str = "simulated";
@@ -22,11 +28,9 @@ const SECRET: &str = "secret";
 pub(crate) async fn enable(cluster: &Cluster) -> Result<(), d_engine_client::Error> {
     let client = cluster.endpoints().client(wait::PATIENCE);
     client.put(SECRET, "").await?;
+    sessions::open(cluster, 0).await;
     for name in [ROOT, USER] {
-        let password = Some(v1::Password { form: Some(v1::password::Form::Text(PASSWORD.to_owned())) });
-        client
-            .change_access(Change::AddUser(v1::UserPassword { user: name.into(), password, keep_old: false }))
-            .await?;
+        client.change_access(add_user(name)).await?;
         client.change_access(Change::AddRole(name.into())).await?;
         client.change_access(Change::GiveRole(v1::UserRole { user: name.into(), role: name.into() })).await?;
     }
@@ -58,11 +62,12 @@ pub(super) async fn anonymous(Turn { cluster, .. }: Turn) {
 
 /// A user loses the permission for a key, and then asks the victim for the key or its lease.
 pub(super) async fn revoke(Turn { cluster, victim, .. }: Turn) {
-    let (root, key) = (cluster.client(), unique("private"));
+    let (root, key, denied) = (cluster.client(), unique("private"), unique("denied"));
     let user = Client::builder().endpoints([victim.own_address()]).only_endpoints(true).call_timeout(OPERATOR_TIMEOUT);
     let user = user.user(USER).password(PASSWORD).build().expect("the options are valid");
     let grant = v1::Grant { range: Some(KeyRange::key(&key).into()), read: true, write: true };
     let grant = v1::RoleGrant { role: USER.to_owned(), grant: Some(grant) };
+    let start = clock::elapsed();
     let use_revoked = async {
         root.change_access(Change::Grant(grant.clone())).await?;
         let lease = user.grant_lease(Duration::from_secs(10)).await?.lease;
@@ -71,15 +76,98 @@ pub(super) async fn revoke(Turn { cluster, victim, .. }: Turn) {
                 cluster.report(format!("{victim} has denied a write of {key} after the permission was granted"));
             }
         })?;
+        wait::pass(time_between(10, 2000)).await;
         root.change_access(Change::Revoke(grant)).await?;
         trace::count("revoked permission");
         match fastrand::u8(..3) {
-            0 => user.put(&key, "").await.map(|_| "written"),
+            0 => user.put(&key, &denied).await.map(|_| "written"),
             1 => user.renew_lease(lease).await.map(|_| "renewed"),
             _ => user.get(&key).consistency(Consistency::Linearizable).await.map(|_| "read"),
         }
     };
-    if let Ok(Ok(done)) = tokio::time::timeout(OPERATOR_TIMEOUT, use_revoked).await {
+    if let Ok(Ok(done)) = timeout(OPERATOR_TIMEOUT, use_revoked).await {
         cluster.report(format!("{key} was {done} on {victim} after the permission was revoked"));
+    }
+    if let Some(leader) =
+        cluster.leader().filter(|leader| leader.disturbance.end() < start && leader.disk.contains(denied.as_bytes()))
+    {
+        cluster.report(format!("the denied write of {key} is in the log of {leader}"));
+    }
+}
+
+/// An administrator gets the role and loses it, and each time asks the victim to remove a member that does not exist.
+pub(super) async fn dismiss(Turn { cluster, victim, .. }: Turn) {
+    let (root, user) = (cluster.client(), unique("administrator"));
+    let role = v1::UserRole { user: user.clone(), role: ROOT.into() };
+    let use_role = async {
+        root.change_access(add_user(&user)).await.ok()?;
+        let token = Token::of(&user, &cluster.leader()?.direct).await?;
+        let remove = async || {
+            let request = token.sign(etcd::MemberRemoveRequest { id: 99 });
+            ClusterClient::new(victim.direct.channel()).member_remove(request).await.err()
+        };
+        root.change_access(Change::GiveRole(role.clone())).await.ok()?;
+        if fastrand::bool() && remove().await?.code() == Code::PermissionDenied {
+            cluster.report(format!("{victim} has denied {user} a request after the role was given"));
+        }
+        wait::pass(time_between(10, 2000)).await;
+        root.change_access(Change::TakeRole(role)).await.ok()?;
+        remove().await
+    };
+    if timeout(OPERATOR_TIMEOUT, use_role).await.ok().flatten().is_some_and(|status| status.code() == Code::NotFound) {
+        cluster.report(format!("{victim} has served {user} after the role was taken"));
+    }
+}
+
+/// A user tries to use a session of root, and one from before authentication was enabled.
+pub(super) async fn borrow_session(Turn { cluster, .. }: Turn) {
+    let borrow = async {
+        let node = cluster.leader()?.direct.clone();
+        let (root, user) = (Token::of(ROOT, &node).await?, Token::of(USER, &node).await?);
+        let of_root = node.session().register(root.sign(v1::SessionRegisterRequest::default())).await.ok()?;
+        let session = fastrand::choice([of_root.get_ref().session, *cluster.ledger.borrow().sessions.last()?])?;
+        node.session().renew(user.sign(v1::SessionRenewRequest { session })).await.ok().map(|_| session)
+    };
+    if let Ok(Some(session)) = timeout(OPERATOR_TIMEOUT, borrow).await {
+        cluster.report(format!("a user has renewed session {session}, which another client has opened"));
+    }
+}
+
+/// Root attaches a key to one of a user's two leases, so the user may no longer renew it. The other must be renewed.
+pub(super) async fn share_lease(Turn { cluster, .. }: Turn) {
+    let renew_both = async {
+        let (node, root, ttl) = (cluster.leader()?.direct.clone(), cluster.client(), OPERATOR_TIMEOUT);
+        let [shared, own] = [root.grant_lease(ttl).await.ok()?.lease, root.grant_lease(ttl).await.ok()?.lease];
+        root.put(unique("shared"), "").lease(shared).await.ok()?;
+        let requests = stream::iter([shared, own].map(|lease| v1::LeaseRenewRequest { lease: lease.get() }));
+        let requests = Token::of(USER, &node).await?.sign(requests.chain(stream::pending()));
+        let mut responses = node.lease().keep_alive(requests).await.ok()?.into_inner();
+        responses.message().await.and(responses.message().await).err()
+    };
+    if let Ok(Some(status)) = timeout(OPERATOR_TIMEOUT, renew_both).await
+        && d_engine_proto::DetailedStatus::from_status(&status).is_some_and(|error| error.detail.permission_denied)
+    {
+        cluster.report("the denial of one lease has ended the renewals of another".to_owned());
+    }
+}
+
+fn add_user(name: &str) -> Change {
+    let password = Some(v1::Password { form: Some(v1::password::Form::Text(PASSWORD.to_owned())) });
+    Change::AddUser(v1::UserPassword { user: name.into(), password, keep_old: false })
+}
+
+/// The credentials for requests that the Rust client would not send.
+struct Token(String);
+
+impl Token {
+    async fn of(user: &str, node: &DirectNode) -> Option<Self> {
+        let login = v1::LoginRequest { user: user.into(), password: PASSWORD.into() };
+        Some(Self(AccessClient::new(node.channel()).login(node.timed(login)).await.ok()?.into_inner().token))
+    }
+
+    fn sign<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        request.metadata_mut().insert("token", self.0.parse().expect("a token is ASCII"));
+        request
     }
 }

@@ -1,11 +1,15 @@
-//! Faults that lose, copy or roll back a data directory, or give a member's ID to a second process.
+//! Faults that lose, corrupt, copy or roll back a data directory, or give a member's ID to a second process.
 
 use std::rc::Rc;
 
+use d_engine_proto::v1::{self, access_change::Change, command::Command};
+use d_engine_server::state_machine::kv::KvStateMachine;
+use d_engine_server::state_machine::{CommittedEntry, EntryContent, StateMachine};
 use d_engine_tests::wait;
 use futures_util::future::join_all;
+use prost::Message;
 
-use super::Turn;
+use super::{Turn, operator, unique};
 use crate::cluster::Cluster;
 use crate::machine::Machine;
 use crate::settings::one_in;
@@ -18,7 +22,9 @@ const EXTRA_MACHINES_MAX: usize = 3;
 pub(super) async fn wipe(Turn { cluster, victim, .. }: Turn) {
     let victim = cluster.machine(victim.id);
     if cluster.model.borrow().allows_loss(cluster, &victim) {
-        cluster.add_successor(victim.id).host.old_level.set(victim.host.old_level.get());
+        let empty = cluster.add_successor(victim.id);
+        empty.host.old_level.set(victim.host.old_level.get());
+        empty.placement.borrow_mut().joining = victim.placement.borrow().joining;
         cluster.destroy(&victim);
     }
 }
@@ -70,13 +76,35 @@ pub(super) async fn roll_back(turn: Turn) {
         cluster.model.borrow_mut().note_rollback(cluster, &victim, || victim.load_image(&image));
     }
     for machine in cluster.machines() {
+        // The fault model would take the record of an earlier rollback in the image for that of the next.
         if machine.image.borrow().is_none()
+            && !machine.knows_of_rollback()
             && machine.node().is_some()
             && machine.is_in(&machine.configuration().members)
         {
             machine.image.replace(machine.take_image());
         }
     }
+}
+
+/// The state of a member gets a role that no entry has added, and a consistency check follows. Clients do not see that
+/// role, so their checks still apply.
+pub(super) async fn diverge(turn: Turn) {
+    let Turn { cluster, victim, .. } = &turn;
+    if victim.node().is_some() && cluster.model.borrow().allows_divergence() {
+        victim.kill(clock::elapsed());
+        let state = KvStateMachine::open(&victim.directory.join("state")).expect("the state can be opened");
+        let applied = state.applied();
+        let Some(position) = applied.position else { return };
+        let command = Command::Access(v1::AccessChange { change: Some(Change::AddRole(unique("diverged"))) });
+        let commands = vec![v1::Command::from(command).encode_to_vec().into()];
+        let content = EntryContent::Commands { store_time: applied.store_time, commands };
+        state.apply(&CommittedEntry { position, content }).and_then(|_| state.flush()).expect("it can be written");
+        cluster.model.borrow_mut().note_divergence(victim);
+        trace::say(&format!("the state of {victim} diverges"));
+    }
+    wait::pass(turn.remaining()).await;
+    operator::check(turn).await;
 }
 
 /// A copy of a member, whether it runs or not, starts at another address.

@@ -1,11 +1,15 @@
 //! Leases, and applications that hold a lock or a permit and may be paused meanwhile.
 
+use std::cell::Cell;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use d_engine_client::{Consistency, ErrorKind, LockGuard};
-use d_engine_proto::v1;
+use d_engine_client::{Client, Consistency, ErrorKind, LeaseId, LockGuard};
+use d_engine_proto::{etcdserverpb as etcd, v1};
+use d_engine_tests::cluster::direct::DirectNode;
 use d_engine_tests::wait;
+use futures_util::{StreamExt, stream};
+use tokio::time::timeout;
 
 use super::{Turn, unique};
 use crate::cluster::Cluster;
@@ -15,6 +19,7 @@ use crate::{clock, host, trace};
 
 const APPLICATIONS_MAX: usize = 4;
 const TTL_MAX_MS: u64 = 3000;
+const RENEWING_TIME: Duration = Duration::from_secs(6);
 
 /// Waits until the leases of these actions have expired. The watch checker needs a store that no longer changes.
 pub(crate) async fn wait_for_expiry(cluster: &Cluster) {
@@ -26,32 +31,62 @@ pub(crate) async fn wait_for_expiry(cluster: &Cluster) {
     .await;
 }
 
-/// Renews a lease a few times, at any node and often at the last moment. Its key must last as long as was confirmed.
-pub(super) async fn lease(Turn { cluster, .. }: Turn) {
+/// Grants a lease. Its ID must be new.
+pub(crate) async fn grant(cluster: &Cluster, client: &Client, ttl: Duration) -> Option<LeaseId> {
+    let lease = client.grant_lease(ttl).await.ok()?.lease;
+    if !cluster.ledger.borrow_mut().leases.insert(lease.get()) {
+        cluster.report(format!("lease {lease} was granted twice"));
+    }
+    Some(lease)
+}
+
+/// Renews a lease for a while, often at the last moment or always at one node. Its key must last as long as was confirmed.
+pub(super) async fn lease(Turn { cluster, victim, .. }: Turn) {
     let (client, key, ttl) = (cluster.client(), unique("leased"), time_between(500, TTL_MAX_MS));
-    let mut promised = clock::elapsed() + ttl;
-    let Ok(granted) = client.grant_lease(ttl).await else { return };
-    if !cluster.ledger.borrow_mut().leases.insert(granted.lease.get()) {
-        cluster.report(format!("lease {} was granted twice", granted.lease));
-    }
-    let mut is_gone = match client.put(&key, "").lease(granted.lease).await {
-        Ok(_) => false,
-        Err(error) if error.kind() == ErrorKind::LeaseNotFound => true,
-        Err(_) => return,
-    };
-    let end = clock::elapsed() + Duration::from_secs(5);
-    while !is_gone && clock::elapsed() < end {
-        wait::pass((ttl / 2).mul_f64(fastrand::f64())).await;
-        let (sent, node) = (clock::elapsed(), cluster.any().direct.clone());
-        if node.lease().renew(node.timed(v1::LeaseRenewRequest { lease: granted.lease.get() })).await.is_ok() {
-            promised = sent + ttl;
+    let promised = Cell::new(clock::elapsed() + ttl);
+    let Some(lease) = grant(cluster, &client, ttl).await else { return };
+    let gone = async {
+        match client.put(&key, "").lease(lease).await {
+            Ok(_) => {}
+            Err(error) => return (error.kind() == ErrorKind::LeaseNotFound).then(clock::elapsed),
         }
-        wait::pass((ttl / 2).mul_f64(fastrand::f64())).await;
-        is_gone = client.get(&key).consistency(Consistency::Linearizable).await.is_ok_and(|found| found.kv.is_none());
+        while !client.get(&key).consistency(Consistency::Linearizable).await.is_ok_and(|found| found.kv.is_none()) {
+            wait::pass(ttl / 2).await;
+        }
+        Some(clock::elapsed())
+    };
+    let (is_late, stays) = (fastrand::bool(), fastrand::bool());
+    let moments = stream::iter(0..8).then(async |_| {
+        let last_moment = promised.get().saturating_sub(clock::elapsed()) + time_between(5, 320);
+        wait::pass(if is_late && fastrand::bool() { last_moment } else { ttl.mul_f64(0.8 * fastrand::f64()) }).await;
+    });
+    let renewals = moments.for_each_concurrent(None, async |()| {
+        let leader = fastrand::choice(cluster.leaders()).filter(|leader| !stays && cluster.has(leader));
+        let sent = clock::elapsed();
+        if renew(&leader.as_ref().unwrap_or(&victim).direct, lease.get()).await == Some(true) {
+            promised.set(promised.get().max(sent + ttl));
+        }
+    });
+    let (gone, _) = tokio::join!(timeout(RENEWING_TIME, gone), timeout(RENEWING_TIME, renewals));
+    if let Some(gone) = gone.ok().flatten().filter(|gone| *gone < promised.get()) {
+        cluster.report(format!("lease {lease} had expired at {gone:?}, and was confirmed until {:?}", promised.get()));
     }
-    if is_gone && clock::elapsed() < promised {
-        cluster.report(format!("the lease of {key} has expired, although it was confirmed until {promised:?}"));
-    }
+}
+
+/// Renews a lease through any of the APIs, and returns whether it exists.
+async fn renew(node: &DirectNode, lease: u64) -> Option<bool> {
+    let request = v1::LeaseRenewRequest { lease };
+    Some(match fastrand::u8(..3) {
+        0 => node.lease().renew(node.timed(request)).await.ok()?.get_ref().ttl_ms > 0,
+        1 => {
+            node.lease().keep_alive(stream::iter([request])).await.ok()?.into_inner().message().await.ok()??.ttl_ms > 0
+        }
+        _ => {
+            let requests = stream::iter([etcd::LeaseKeepAliveRequest { id: lease.cast_signed() }]);
+            let responses = etcd::lease_client::LeaseClient::new(node.channel()).lease_keep_alive(requests).await;
+            responses.ok()?.into_inner().message().await.ok()??.ttl > 0
+        }
+    })
 }
 
 pub(super) async fn lock(turn: Turn) {

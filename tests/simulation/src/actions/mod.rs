@@ -3,12 +3,15 @@
 
 pub(crate) mod access;
 mod data;
+mod etcd;
 pub(crate) mod leases;
 mod links;
 mod neighbours;
 mod nodes;
 pub(crate) mod operator;
 mod requests;
+pub(crate) mod sessions;
+mod watches;
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -53,6 +56,8 @@ pub(crate) const FAULTS: &[Action] = actions! {
     "stall-connections",  3, links::stall_connections;
     "reset-connections",  2, links::reset_connections;
     "slow-links",         3, links::slow_links;
+    "client-outage",      2, sessions::client_outage;
+    "diverge",            2, data::diverge;
     "wipe",               6, data::wipe;
     "successor",          8, data::successor;
     "unmount",            4, data::unmount;
@@ -62,6 +67,7 @@ pub(crate) const FAULTS: &[Action] = actions! {
     "transfer",           8, operator::transfer;
     "add",                2, operator::add;
     "remove",             3, operator::remove;
+    "etcd-remove",        2, etcd::remove;
     "promote",            2, operator::promote;
     "demote",             3, operator::demote;
 };
@@ -71,8 +77,11 @@ pub(crate) const REQUESTS: &[Action] = actions! {
     "write",              8, requests::write;
     "read",               6, requests::read;
     "write-read",         8, requests::write_and_read;
+    "read-read",          4, requests::read_and_read;
+    "duplicate",          2, sessions::duplicate;
+    "watch",              3, watches::watch;
     "increment",          3, requests::increment;
-    "etcd",               2, requests::etcd;
+    "etcd",               2, etcd::keys;
     "flood",              1, requests::flood;
     "neighbours",         2, neighbours::write;
     "lease",              4, leases::lease;
@@ -88,8 +97,11 @@ pub(crate) const REQUESTS: &[Action] = actions! {
 
 /// The requests once authentication is enabled.
 pub(crate) const AUTHENTICATED_REQUESTS: &[Action] = actions! {
-    "anonymous",          1, access::anonymous;
-    "revoke",             1, access::revoke;
+    "anonymous",          3, access::anonymous;
+    "revoke",             3, access::revoke;
+    "dismiss",            2, access::dismiss;
+    "borrow-session",     1, access::borrow_session;
+    "share-lease",        1, access::share_lease;
 };
 
 pub(crate) fn names() -> impl Iterator<Item = &'static str> {

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use d_engine_client::{ChangeMember, Error, NodeId, Revision};
+use d_engine_client::{ChangeMember, Client, Error, NodeId, Revision};
 use d_engine_proto::v1::{self, access_change::Change};
 use d_engine_server::backup::Archive;
 use d_engine_server::consensus::Membership;
+use d_engine_tests::wait;
+use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::{Turn, unique};
@@ -25,29 +27,46 @@ pub(super) async fn transfer(turn: Turn) {
 }
 
 pub(super) async fn add(Turn { cluster, victim, .. }: Turn) {
-    let (client, address) = (cluster.client(), victim.peer_address());
-    let request = if one_in(4) { client.add_learner(&address) } else { client.add_member(&address) };
-    change(cluster, request, victim.id, "added", |votes| votes.is_some()).await;
+    let (address, stays_learner) = (victim.peer_address(), one_in(4));
+    let request =
+        |client: Client| if stays_learner { client.add_learner(&address) } else { client.add_member(&address) };
+    repeat(cluster, request, victim.id, "added", |votes| votes.is_some()).await;
 }
 
 pub(super) async fn remove(Turn { cluster, victim, .. }: Turn) {
-    let request = cluster.client().remove_member(NodeId(victim.id));
-    change(cluster, request, victim.id, "removed", |votes| votes.is_none()).await;
+    *cluster.ledger.borrow_mut().removals.entry(victim.id).or_default() += 1;
+    let request = |client: Client| client.remove_member(NodeId(victim.id));
+    repeat(cluster, request, victim.id, "removed", |votes| votes.is_none()).await;
 }
 
 pub(super) async fn promote(Turn { cluster, victim, .. }: Turn) {
-    let request = cluster.client().promote_member(NodeId(victim.id));
-    change(cluster, request, victim.id, "promoted", |votes| votes == Some(true)).await;
+    let request = |client: Client| client.promote_member(NodeId(victim.id));
+    repeat(cluster, request, victim.id, "promoted", |votes| votes == Some(true)).await;
 }
 
 pub(super) async fn demote(Turn { cluster, victim, .. }: Turn) {
-    let request = cluster.client().demote_member(NodeId(victim.id));
-    change(cluster, request, victim.id, "demoted", |votes| votes == Some(false)).await;
+    let request = |client: Client| client.demote_member(NodeId(victim.id));
+    repeat(cluster, request, victim.id, "demoted", |votes| votes == Some(false)).await;
 }
 
-/// If the request succeeds, a membership that was the committed one meanwhile must show its result. `is_done` gets
-/// whether the member votes, or `None` if it is no member.
-async fn change(cluster: &Cluster, request: ChangeMember, id: u32, done: &str, is_done: fn(Option<bool>) -> bool) {
+/// Gets whether a member votes, or `None` if it is no member.
+type IsDone = fn(Option<bool>) -> bool;
+
+/// Asks for a change, and often asks again without waiting, at every node that believes that it leads.
+async fn repeat(cluster: &Cluster, request: impl Fn(Client) -> ChangeMember, id: u32, done: &str, is_done: IsDone) {
+    let ask = |client| change(cluster, request(client), id, done, is_done);
+    let again = async {
+        if fastrand::bool() {
+            wait::pass(time_between(10, 2000)).await;
+            let leaders = cluster.leaders().into_iter().filter(|leader| cluster.has(leader));
+            join_all(leaders.map(|leader| ask(cluster.client_of(&leader)))).await;
+        }
+    };
+    tokio::join!(ask(cluster.client()), again);
+}
+
+/// If the request succeeds, a membership that was the committed one meanwhile must show its result.
+async fn change(cluster: &Cluster, request: ChangeMember, id: u32, done: &str, is_done: IsDone) {
     let first = cluster.invariants.borrow().memberships().len().saturating_sub(1);
     if interruptible(if one_in(6) { request.force() } else { request }).await.is_none() {
         return;
@@ -64,6 +83,7 @@ async fn change(cluster: &Cluster, request: ChangeMember, id: u32, done: &str, i
 
 /// A leader may list an old membership, but only one that was committed.
 pub(super) async fn list_members(Turn { cluster, victim, .. }: Turn) {
+    let victim = fastrand::choice(cluster.leaders()).filter(|leader| cluster.has(leader)).unwrap_or(victim);
     let Ok(response) = victim.direct.cluster().members(victim.direct.timed(v1::MembersRequest::default())).await else {
         return;
     };
@@ -93,17 +113,17 @@ pub(crate) async fn save_backup(cluster: &Cluster, machine: &Machine) {
         Ok(bytes)
     };
     let Some(bytes) = interruptible(receive).await.filter(|_| cluster.model.borrow().promises_safety()) else { return };
-    let path = cluster.place.join("backups/last");
+    let path = cluster.place.join(format!("backups/{}", cluster.ledger.borrow().backups.len()));
     fs::create_dir_all(cluster.place.join("backups")).expect("the directory can be made");
     fs::write(&path, bytes).expect("the backup can be written");
     if let Err(error) = Archive::open(&path).and_then(|archive| archive.verify()) {
         cluster.report(format!("the backup of {machine} is corrupt: {error}"));
     }
     trace::say(&format!("a backup of {machine} is saved"));
-    cluster.ledger.borrow_mut().backup = Some(path);
+    cluster.ledger.borrow_mut().backups.push(path);
 }
 
-/// A node whose state differs stops, which fails the run.
+/// A node whose state differs stops. That fails the run, unless a fault explains it.
 pub(super) async fn check(turn: Turn) {
     interruptible(turn.cluster.client().check()).await;
 }
@@ -118,6 +138,6 @@ pub(super) async fn add_role(Turn { cluster, .. }: Turn) {
     if interruptible(cluster.client().change_access(Change::AddRole(role.clone()))).await.is_some() {
         let mut ledger = cluster.ledger.borrow_mut();
         ledger.roles.push(role);
-        ledger.format = ledger.format.max(FORMAT_FOR_ROLES);
+        ledger.require_format(FORMAT_FOR_ROLES);
     }
 }

@@ -3,23 +3,22 @@
 use std::rc::Rc;
 
 use d_engine_client::Outcome;
-use d_engine_proto::etcdserverpb as etcd;
 use d_engine_proto::v1::Consistency;
+use d_engine_tests::wait;
 use futures_util::future::join_all;
 
 use super::{Turn, unique};
 use crate::cluster::Cluster;
 use crate::machine::Machine;
-use crate::settings::one_in;
+use crate::settings::{one_in, time_between};
 
 const KEY: &str = "probe";
-/// The storage formats of a store that a client of etcd has written to, and of one with counters.
-const FORMAT_FOR_ETCD: u32 = 4;
+/// The storage format of a store that has counters.
 const FORMAT_FOR_COUNTERS: u32 = 6;
 
 /// Writes at every node that believes that it leads.
 pub(super) async fn write(Turn { cluster, .. }: Turn) {
-    join_all(leaders(cluster).iter().map(|leader| write_at(cluster, leader))).await;
+    join_all(cluster.leaders().iter().map(|leader| write_at(cluster, leader))).await;
 }
 
 /// Reads at every node.
@@ -34,7 +33,17 @@ pub(super) async fn write_and_read(turn: Turn) {
             read(turn.clone()).await;
         }
     };
-    join_all(leaders(turn.cluster).into_iter().map(at)).await;
+    join_all(turn.cluster.leaders().into_iter().map(at)).await;
+}
+
+/// Reads twice while a write is under way. What one node has shown, the others must show too.
+pub(super) async fn read_and_read(turn: Turn) {
+    let reads = async {
+        wait::pass(time_between(5, 160)).await;
+        read_at(turn.cluster, &turn.cluster.any()).await;
+        read(turn.clone()).await;
+    };
+    tokio::join!(write(turn.clone()), reads);
 }
 
 /// Increments a new counter, which then shows how often the request was applied. It needs the latest feature level.
@@ -46,7 +55,7 @@ pub(super) async fn increment(Turn { cluster, .. }: Turn) {
         Err(_) => 0..=1,
     };
     if !allowed.contains(&0) {
-        require_format(cluster, FORMAT_FOR_COUNTERS);
+        cluster.ledger.borrow_mut().require_format(FORMAT_FOR_COUNTERS);
         let mut holders = cluster.ids().filter_map(|id| cluster.holder(id));
         if let Some(old) = holders.find(|holder| holder.host.old_level.get().is_some() && holder.is_in(&members)) {
             cluster.report(format!("a counter was incremented, although {old} does not support counters"));
@@ -56,31 +65,6 @@ pub(super) async fn increment(Turn { cluster, .. }: Turn) {
     let times = found.kv.map_or(0, |kv| kv.version);
     if !allowed.contains(&times) {
         cluster.report(format!("{key} was incremented {times} times, and its client was told {allowed:?}"));
-    }
-}
-
-/// Creates, reads and deletes a key with etcd's API, each time at another node.
-pub(super) async fn etcd(Turn { cluster, victim, .. }: Turn) {
-    let key = unique("etcd");
-    let put = etcd::PutRequest { key: key.clone().into(), ..Default::default() };
-    let put = etcd::RequestOp { request: Some(etcd::request_op::Request::RequestPut(put)) };
-    let txn = etcd::TxnRequest { success: vec![put], ..Default::default() };
-    // In an empty store, it would use up a revision without a change, which the watch checker takes for a loss.
-    if cluster.ledger.borrow().revision == 0 || victim.direct.etcd().txn(victim.direct.timed(txn)).await.is_err() {
-        return;
-    }
-    let (reader, range) = (cluster.any(), etcd::RangeRequest { key: key.clone().into(), ..Default::default() });
-    if let Ok(found) = reader.direct.etcd().range(reader.direct.timed(range)).await
-        && found.get_ref().kvs.first().map(|kv| kv.version) != Some(1)
-    {
-        cluster.report(format!("{key} was written once, and {reader} returned {:?}", found.get_ref().kvs));
-    }
-    let (deleter, delete) = (cluster.any(), etcd::DeleteRangeRequest { key: key.clone().into(), ..Default::default() });
-    if let Ok(response) = deleter.direct.etcd().delete_range(deleter.direct.timed(delete)).await {
-        require_format(cluster, FORMAT_FOR_ETCD);
-        if response.get_ref().deleted != 1 {
-            cluster.report(format!("{key} was written, and {deleter} found nothing to delete"));
-        }
     }
 }
 
@@ -97,10 +81,6 @@ pub(super) async fn flood(Turn { cluster, .. }: Turn) {
     if let Some(pair) = revisions.windows(2).find(|pair| pair[0] == pair[1]) {
         cluster.report(format!("two writes were acknowledged with revision {}", pair[0]));
     }
-}
-
-fn leaders(cluster: &Cluster) -> Vec<Rc<Machine>> {
-    cluster.machines_and_leftovers().into_iter().filter(|machine| machine.leads()).collect()
 }
 
 /// Returns whether the write was acknowledged.
@@ -125,9 +105,4 @@ fn observe(cluster: &Cluster, request: &str, revision: u64, least: u64) {
     }
     let mut ledger = cluster.ledger.borrow_mut();
     ledger.revision = ledger.revision.max(revision);
-}
-
-fn require_format(cluster: &Cluster, format: u32) {
-    let mut ledger = cluster.ledger.borrow_mut();
-    ledger.format = ledger.format.max(format);
 }
