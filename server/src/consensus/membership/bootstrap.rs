@@ -197,7 +197,7 @@ impl Bootstrap {
                     }
                     stage = Stage::Confirmed;
                     hellos.clear();
-                    if !self.wait_until_in_doubt(&raft, &leadership).await {
+                    if !self.wait_until_hello_is_due(&raft, &leadership).await {
                         return Ok(());
                     }
                     period = HELLO_PERIOD;
@@ -370,7 +370,7 @@ impl Bootstrap {
 
     /// Waits until this node is out of touch, or the membership records other addresses for it, such as those of a copy
     /// that ran while it was paused. Returns false once the node has stopped.
-    async fn wait_until_in_doubt(&self, raft: &Raft, leadership: &Leadership) -> bool {
+    async fn wait_until_hello_is_due(&self, raft: &Raft, leadership: &Leadership) -> bool {
         loop {
             tokio::time::sleep(self.timings.liveness_timeout()).await;
             if raft.metrics().borrow_watched().running_state.is_err() {
