@@ -21,6 +21,8 @@ pub(crate) const SNAPSHOT_DIRECTORY: &str = "snapshots";
 pub(crate) const PEER_ADDRESSES_FILE: &str = "PEER_ADDRESSES";
 /// The file that keeps a member whose disk was rolled back from electing a leader without the entries that it lost.
 pub(crate) const ROLLED_BACK_FILE: &str = "ROLLED_BACK";
+/// The file that keeps a member stopped once it has found that the other members have lost committed entries.
+pub(crate) const LOG_CONFLICT_FILE: &str = "LOG_CONFLICT";
 /// The file that marks a data directory whose state is wrong, and says what was found.
 pub(crate) const DIVERGED_FILE: &str = "DIVERGED";
 /// The file by which a node with `cluster.self_replacement` tells its next start that it found corrupt data.

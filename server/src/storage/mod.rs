@@ -16,13 +16,13 @@ pub(crate) mod log_engine;
 mod log_state;
 mod memory;
 pub(crate) mod owner_file;
+pub(crate) mod position_file;
 pub(crate) mod quarantine;
 pub(crate) mod ram;
 mod record;
 mod rocksdb_engine;
 mod rocksdb_options;
 mod rocksdb_records;
-pub(crate) mod rollback_file;
 mod segment_engine;
 pub(crate) mod space;
 pub mod suite;
@@ -256,11 +256,12 @@ pub enum StorageError {
         "this node committed entry {} in term {}, but the leader has entry {} of term {}: other members lost \
          committed writes, by a rolled-back disk or by a power failure with MemFirst; keep this data directory, which \
          may have the only copy of those writes: open it as a separate cluster with `d-engine snapshot restore \
-         --from-data-dir`, recover the writes, and only then replace this member",
+         --from-data-dir`, recover the writes, and only then replace this member; the file {} keeps it from starting",
         committed.index,
         committed.term,
         leaders.index,
-        leaders.term
+        leaders.term,
+        layout::LOG_CONFLICT_FILE
     )]
     LostByOthers {
         /// The last entry that is committed here.

@@ -24,7 +24,8 @@ use tokio::sync::watch;
 use crate::config::consensus::Persistence;
 use crate::consensus::failure::StartError;
 use crate::consensus::types::{LogId, from_position, to_position};
-use crate::storage::rollback_file::RollbackFile;
+use crate::storage::layout::ROLLED_BACK_FILE;
+use crate::storage::position_file::PositionFile;
 use crate::storage::{FileAccess, LogPosition, StorageError};
 use crate::work::spawn_blocking;
 
@@ -34,7 +35,7 @@ pub(crate) struct SetBack {
     persistence: Persistence,
     /// The last of these entries, as far as the leader has said.
     lost: watch::Sender<Option<LogId>>,
-    file: Mutex<RollbackFile>,
+    file: Mutex<PositionFile<1>>,
     access: FileAccess,
 }
 
@@ -47,13 +48,14 @@ impl SetBack {
         log_end: Option<LogPosition>,
         access: &FileAccess,
     ) -> Result<Arc<Self>, StartError> {
-        let directory = data_directory.to_owned();
+        let path = data_directory.join(ROLLED_BACK_FILE);
         let opened = spawn_blocking(access.guard(move || {
-            let mut file = RollbackFile::open(&directory, incarnation)?;
-            file.save(file.lost().filter(|lost| Some(*lost) > log_end && !without!("rollback-record"))).map(|()| file)
+            let mut file = PositionFile::open(path, incarnation)?;
+            let lost = file.positions().filter(|[lost]| Some(*lost) > log_end && !without!("rollback-record"));
+            file.save(lost).map(|()| file)
         }));
         let file = opened.await.map_err(|error| StartError::Raft(error.to_string()))?.flatten().map_err(Arc::new)?;
-        let lost = file.lost().map(from_position).inspect(warn_of_loss);
+        let lost = file.positions().map(|[lost]| from_position(lost)).inspect(warn_of_loss);
         Ok(Arc::new(Self {
             persistence,
             lost: watch::Sender::new(lost),
@@ -117,7 +119,7 @@ impl SetBack {
     fn save(&self) -> Result<(), StorageError> {
         let _access = self.access.enter()?;
         let mut file = self.file.lock();
-        let lost = self.lost.borrow().as_ref().map(to_position);
+        let lost = self.lost.borrow().map(|lost| [to_position(&lost)]);
         file.save(lost)
     }
 }

@@ -142,6 +142,14 @@ async fn a_node_that_remembers_more_than_the_leader_stops_instead_of_following_i
     assert!(message.contains("other members lost committed writes"), "{message}");
     assert!(message.contains("keep this data directory") && !message.contains("remove the member"), "{message}");
     assert_eq!(node.list.commands(), remembered, "nothing of another history was applied");
+
+    // It must not start again: by then, the leader may send a snapshot that shows no conflict.
+    node.stop().await;
+    let Disk { log, list, snapshots } = machines.sites[0].disk.clone();
+    let config = consensus_config(1, &machines.members, &RaftNodeConfig::default(), snapshots.path());
+    let config = ConsensusConfig { persistence: MEM_FIRST, ..config };
+    let restarted = Consensus::start(config, log, list, Arc::default(), None).await;
+    assert_eq!(restarted.err().map(|error| error.to_string()), Some(message));
 }
 
 /// The leader has not changed, and knows how far the follower's log had come.

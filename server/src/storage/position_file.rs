@@ -1,0 +1,94 @@
+//! A file in which a member records log positions that must outlast a restart, such as what a rollback has lost.
+//!
+//! It has one line: the incarnation of the data directory in hexadecimal, and the term and index of each position.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
+use std::path::PathBuf;
+
+use super::{LogPosition, StorageError, io_error};
+
+/// A file with `N` positions, whether or not it exists.
+#[derive(Debug)]
+pub(crate) struct PositionFile<const N: usize> {
+    path: PathBuf,
+    incarnation: u64,
+    positions: Option<[LogPosition; N]>,
+}
+
+impl<const N: usize> PositionFile<N> {
+    /// Reads the file. One that an earlier incarnation has left behind is removed. Blocks.
+    pub(crate) fn open(path: PathBuf, incarnation: u64) -> Result<Self, StorageError> {
+        let mut file = Self { path, incarnation, positions: None };
+        let bytes = match fs::read(&file.path) {
+            Ok(bytes) => bytes,
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(file),
+            Err(error) => return Err(io_error("read", &file.path, &error)),
+        };
+        let (owner, positions) = parse(&bytes).ok_or_else(|| StorageError::Corrupt {
+            what: "record of log positions".into(),
+            path: file.path.clone(),
+            message: "expected an incarnation, and a term and an index for each position".into(),
+        })?;
+        file.positions = Some(positions);
+        if owner != incarnation {
+            file.save(None)?;
+        }
+        Ok(file)
+    }
+
+    pub(crate) fn positions(&self) -> Option<[LogPosition; N]> {
+        self.positions
+    }
+
+    /// Records other positions durably, or removes the file. Blocks, unless nothing changes.
+    pub(crate) fn save(&mut self, positions: Option<[LogPosition; N]>) -> Result<(), StorageError> {
+        match positions {
+            _ if positions == self.positions => {}
+            Some(positions) => self.write(positions).map_err(|error| io_error("write", &self.path, &error))?,
+            None => fs::remove_file(&self.path).map_err(|error| io_error("remove", &self.path, &error))?,
+        }
+        self.positions = positions;
+        Ok(())
+    }
+
+    fn write(&self, positions: [LogPosition; N]) -> io::Result<()> {
+        let new = self.path.with_extension("new");
+        let mut file = File::create(&new)?;
+        let positions = positions.map(|LogPosition { term, index }| format!("{term} {index}"));
+        writeln!(file, "{:016x} {}", self.incarnation, positions.join(" "))?;
+        file.sync_all()?;
+        fs::rename(new, &self.path)?;
+        File::open(self.path.with_file_name("."))?.sync_all()
+    }
+}
+
+fn parse<const N: usize>(bytes: &[u8]) -> Option<(u64, [LogPosition; N])> {
+    let mut words = str::from_utf8(bytes).ok()?.split_whitespace();
+    let incarnation = u64::from_str_radix(words.next()?, 16).ok()?;
+    let numbers: Vec<u64> = words.map(str::parse).collect::<Result<_, _>>().ok()?;
+    let (pairs, []) = numbers.as_chunks() else { return None };
+    let pairs: [[u64; 2]; N] = pairs.try_into().ok()?;
+    Some((incarnation, pairs.map(|[term, index]| LogPosition { term: term.into(), index: index.into() })))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_record_counts_only_for_the_incarnation_that_wrote_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("POSITIONS");
+        let open = |id| PositionFile::open(path.clone(), id);
+        let lost = Some([LogPosition { term: 3.into(), index: 17.into() }]);
+        open(0xab).unwrap().save(lost).unwrap();
+        assert_eq!(fs::read_to_string(&path).unwrap(), "00000000000000ab 3 17\n", "later releases read this");
+        assert_eq!(open(0xab).unwrap().positions(), lost);
+        assert_eq!(open(0xcd).unwrap().positions(), None);
+        assert!(!path.exists());
+
+        fs::write(&path, "00000000000000ab 3").unwrap();
+        assert!(matches!(open(0xab), Err(StorageError::Corrupt { .. })));
+    }
+}
