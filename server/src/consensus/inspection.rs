@@ -1,15 +1,39 @@
-//! What the simulation's invariants need to know of Raft's state.
+//! The simulation's access to Raft.
 
 use std::collections::BTreeSet;
 
-use d_engine_proto::NodeId;
+use d_engine_proto::{LogIndex, NodeId};
+use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use super::handle::Consensus;
 use super::types::{Membership, StoredMembership, to_position};
+use crate::state_machine::StoreTime;
 use crate::storage::LogPosition;
 
 impl Consensus {
+    /// Whether this node is Raft's leader. [`role`](Self::role) follows that with a delay.
+    #[must_use]
+    pub fn leads(&self) -> bool {
+        self.inner.raft.metrics().borrow_watched().state == ServerState::Leader
+    }
+
+    /// The store time of the last applied entry.
+    #[must_use]
+    pub fn applied_store_time(&self) -> StoreTime {
+        self.inner.applied.borrow().store_time
+    }
+
+    /// The entry that a linearizable read would wait for; `None` if no leader confirms the read.
+    pub async fn read_index(&self) -> Option<LogIndex> {
+        Some(self.inner.read_index.anywhere().await.ok()?.index)
+    }
+
+    /// Sets whether this node asks for pre-votes before it campaigns.
+    pub fn set_pre_vote(&self, is_enabled: bool) {
+        self.inner.raft.runtime_config().pre_vote(is_enabled);
+    }
+
     /// The voters of the latest membership: two sets in a joint configuration, and otherwise one.
     #[must_use]
     pub fn voter_sets(&self) -> Vec<BTreeSet<u32>> {

@@ -1,7 +1,9 @@
 //! Tasks that stand for threads: a simulation decides their order.
 
+use std::future::poll_fn;
 use std::io;
 use std::sync::OnceLock;
+use std::task::ready;
 use std::time::Duration;
 
 use tokio::sync::{Semaphore, mpsc};
@@ -9,7 +11,23 @@ use tokio::task::JoinHandle;
 
 /// Does `work` at once when its turn comes.
 pub(crate) fn spawn_blocking<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> JoinHandle<R> {
-    tokio::spawn(async { work() })
+    tokio::spawn(preemptible("blocking work", async { work() }))
+}
+
+/// Lets the simulation delay a task whenever it is woken, as a busy or descheduled worker thread would.
+pub(crate) fn preemptible<F: Future>(task: &'static str, future: F) -> impl Future<Output = F::Output> {
+    let (mut future, mut delay) = (Box::pin(future), None);
+    poll_fn(move |context| {
+        if delay.is_none() {
+            let time = HOST.get().map(|host| (host.task_delay)(task)).filter(|time| !time.is_zero());
+            delay = time.map(|time| Box::pin(tokio::time::sleep(time)));
+        }
+        if let Some(sleep) = &mut delay {
+            ready!(sleep.as_mut().poll(context));
+            delay = None;
+        }
+        future.as_mut().poll(context)
+    })
 }
 
 /// Has `work` send all its messages while everything else stands still, so any number of them may wait.
@@ -32,8 +50,10 @@ pub static HOST: OnceLock<Host> = OnceLock::new();
 pub struct Host {
     /// How long the next write to the log's disk takes.
     pub disk_time: fn() -> Duration,
-    /// How long the state machine hangs before the next entry.
+    /// How long the state machine hangs before the next entry or snapshot.
     pub apply_time: fn() -> Duration,
+    /// How long the task with this name has to wait, now that it is woken.
+    pub task_delay: fn(&'static str) -> Duration,
     /// The free space on a disk of 64 GiB. `None`: it cannot be measured.
     pub free_disk_bytes: fn() -> Option<u64>,
     /// The free part of 8 GiB of memory. A node that gets `None` when it starts has no memory limit.

@@ -2,11 +2,10 @@
 
 use std::path::PathBuf;
 
-use clap::builder::PossibleValuesParser;
 use clap::{Parser, Subcommand};
 use d_engine_common::simulation;
 
-use crate::actions;
+use crate::focus;
 
 /// Simulates a cluster and its clients. A seed decides everything that happens.
 #[derive(Clone, Debug, Parser)]
@@ -25,9 +24,9 @@ pub(crate) struct Arguments {
     /// The first of these seeds. By default it is random, or 1 for guards.
     #[arg(long, global = true)]
     pub(crate) from: Option<u64>,
-    /// Enables only these actions.
-    #[arg(long, global = true, value_delimiter = ',', value_parser = PossibleValuesParser::new(actions::names()))]
-    pub(crate) actions: Vec<String>,
+    /// Enables only these actions and variants.
+    #[arg(long, global = true, value_delimiter = ',', value_parser = action_or_variant)]
+    pub(crate) focus: Vec<String>,
     /// Disables these guards.
     #[arg(long, global = true, value_parser = guards)]
     pub(crate) without: Vec<String>,
@@ -38,7 +37,8 @@ pub(crate) struct Arguments {
 
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum Task {
-    /// Searches for each guard a seed that fails without it and passes with it.
+    /// Searches for each guard a seed that fails without it and passes with it. The default focus is the guard's in
+    /// guards.md.
     Guards {
         /// All guards by default. Names that are joined by commas are disabled together.
         #[arg(value_parser = guards)]
@@ -50,7 +50,7 @@ impl Arguments {
     /// The arguments that run one seed in the same way.
     pub(crate) fn for_seed(&self, seed: u64) -> Vec<String> {
         let mut arguments = vec![format!("--seed={seed}"), format!("--seconds={}", self.seconds)];
-        for (option, names) in [("actions", &self.actions), ("without", &self.without)] {
+        for (option, names) in [("focus", &self.focus), ("without", &self.without)] {
             if !names.is_empty() {
                 arguments.push(format!("--{option}={}", names.join(",")));
             }
@@ -66,4 +66,10 @@ fn guards(names: &str) -> Result<String, String> {
         Some(name) => Err(format!("there is no guard {name:?}; the guards are {}", known.join(", "))),
         None => Ok(names.to_owned()),
     }
+}
+
+fn action_or_variant(name: &str) -> Result<String, String> {
+    let known = focus::names();
+    let found = known.iter().find(|known| *known == name).cloned();
+    found.ok_or_else(|| format!("there is no action or variant {name:?}; the names are {}", known.join(", ")))
 }

@@ -7,16 +7,17 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use d_engine_client::{Client, ClientBuilder, NodeId};
+use d_engine_client::{Client, NodeId};
 use d_engine_common::simulation;
 use d_engine_server::config::InitialClusterState;
 use d_engine_server::consensus::{Membership, StartError};
 use d_engine_server::node::NodeError;
+use d_engine_server::storage::StorageError;
 use d_engine_tests::cluster::endpoints::{Endpoints, NodeEndpoint};
 use tokio::sync::Notify;
 
 use crate::actions::access;
-use crate::clock::{self, ClockError};
+use crate::clock::{self, ClockError, Until};
 use crate::fault_model::FaultModel;
 use crate::host::Host;
 use crate::invariants::Invariants;
@@ -42,6 +43,9 @@ pub(crate) struct Cluster {
     pub(crate) applications: RefCell<Vec<Process<()>>>,
     /// Notified when a protocol takes a rare step, such as an election. That is a good moment for a fault.
     pub(crate) event: Notify,
+    /// Safety must not depend on pre-votes, because a granted one may be outdated when it arrives. Without them, there
+    /// are many more elections.
+    pub(crate) no_pre_vote: Until,
     machines: RefCell<Vec<Rc<Machine>>>,
     /// Machines that are left from before a restore.
     leftovers: RefCell<Vec<Rc<Machine>>>,
@@ -63,6 +67,7 @@ impl Cluster {
             ledger: RefCell::default(),
             applications: RefCell::default(),
             event: Notify::new(),
+            no_pre_vote: Until::default(),
             machines: RefCell::default(),
             leftovers: RefCell::default(),
             marks: Cell::new(0),
@@ -75,6 +80,9 @@ impl Cluster {
     pub(crate) fn step(&self) -> Result<(), String> {
         for machine in self.machines_and_leftovers() {
             match machine.step() {
+                None if machine.has_log_conflict.get() && machine.node().is_some() => {
+                    return Err(format!("{machine} runs again, so a snapshot may replace the writes that only it has"));
+                }
                 None => {}
                 Some(Ok(())) => machine.reconfigure(),
                 Some(Err(error)) => self.handle_failure(&machine, &error)?,
@@ -86,6 +94,9 @@ impl Cluster {
             self.event.notify_waiters();
         }
         let machines = self.machines();
+        for node in machines.iter().filter_map(|machine| machine.node()) {
+            node.set_pre_vote(!self.no_pre_vote.is_active());
+        }
         // An old level is only advertised. As the leader, such a node would propose newer commands.
         if let Some(leader) = self.leader() {
             leader.host.old_level.take();
@@ -100,6 +111,11 @@ impl Cluster {
             return Err(format!("{machine} stopped by itself: {error}"));
         }
         machine.kill(clock::elapsed() + time_between(500, 4000));
+        if let NodeError::Consensus(StartError::Storage(error)) = error
+            && let StorageError::LostByOthers { .. } = **error
+        {
+            machine.has_log_conflict.set(true);
+        }
         if matches!(error, NodeError::Consensus(StartError::Refused(_))) {
             machine.is_refused.set(true);
             if self.machine(machine.id) != *machine && self.holder(machine.id).as_ref() != Some(machine) {
@@ -231,16 +247,7 @@ impl Cluster {
 
     /// A new client with all permissions.
     pub(crate) fn client(&self) -> Client {
-        self.build_client(Client::builder().endpoints(self.ids().map(client_address)))
-    }
-
-    /// A new client with all permissions, which asks only this machine.
-    pub(crate) fn client_of(&self, machine: &Machine) -> Client {
-        self.build_client(Client::builder().endpoints([machine.own_address()]).only_endpoints(true))
-    }
-
-    fn build_client(&self, builder: ClientBuilder) -> Client {
-        let mut builder = builder.call_timeout(OPERATOR_TIMEOUT);
+        let mut builder = Client::builder().endpoints(self.ids().map(client_address)).call_timeout(OPERATOR_TIMEOUT);
         if self.ledger.borrow().has_authentication {
             builder = builder.user(access::ROOT).password(access::PASSWORD);
         }

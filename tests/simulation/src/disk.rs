@@ -104,13 +104,11 @@ impl Disk {
         found.iter().any(|record| record.position == entry) || purged >= Some(entry)
     }
 
-    /// Whether any entry has these bytes.
-    pub(crate) fn contains(&self, bytes: &[u8]) -> bool {
+    /// The last entry that has these bytes.
+    pub(crate) fn find(&self, bytes: &[u8]) -> Option<LogIndex> {
         let records = self.0.lock().written.read(LogIndex(0), LogIndex(u64::MAX), usize::MAX);
-        records
-            .expect("memory can be read")
-            .iter()
-            .any(|record| record.payload.windows(bytes.len()).any(|it| it == bytes))
+        let has_bytes = |record: &LogRecord| record.payload.windows(bytes.len()).any(|it| it == bytes);
+        Some(records.expect("memory can be read").into_iter().rfind(has_bytes)?.position.index)
     }
 
     /// The disk is in this condition until `end`.

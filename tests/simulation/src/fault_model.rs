@@ -53,8 +53,27 @@ struct Rollback {
     lost: (Option<LogPosition>, Option<Vote>),
     /// The vote in the image.
     old_vote: Option<Vote>,
+    /// The vote after the previous step.
+    last_vote: Option<Vote>,
     /// Whether the leader has told the member of its loss.
     is_known: bool,
+}
+
+impl Rollback {
+    /// Checks a member that knows of its loss, and has not caught up.
+    fn check(&mut self, machines: &[Rc<Machine>]) -> Result<(), String> {
+        let (machine, vote) = (&self.machine, self.machine.stored().vote);
+        if !machine.knows_of_rollback() {
+            return Err(format!("{machine} has forgotten its rollback before it has caught up"));
+        }
+        let is_new = std::mem::replace(&mut self.last_vote, vote) != vote;
+        let Some(vote) = vote.filter(|vote| is_new && !vote.committed) else { return Ok(()) };
+        let is_candidate = |other: &&Rc<Machine>| other.id == vote.node_id.get() && other.stored().vote == Some(vote);
+        match machines.iter().find(is_candidate).filter(|candidate| candidate.last_entry() < self.lost.0) {
+            Some(candidate) => Err(format!("{machine} votes for {candidate}, which lacks what the voter has lost")),
+            None => Ok(()),
+        }
+    }
 }
 
 impl FaultModel {
@@ -94,8 +113,23 @@ impl FaultModel {
         machine.configuration().voters() >= 3 && self.twins(&cluster.machines()).is_empty()
     }
 
-    pub(crate) fn allows_divergence(&self) -> bool {
-        self.divergence.is_none()
+    /// A clone at its original's address could complete a second quorum. That is only prevented while the original leads
+    /// and every member hears it.
+    pub(crate) fn tolerates_clone_in_place(
+        cluster: &Cluster,
+        original: &Rc<Machine>,
+        clone: Option<&Rc<Machine>>,
+    ) -> bool {
+        let has_lease = original.node().is_some_and(|node| original.host.enter(|| node.is_leader()));
+        // Later, only a vote for the clone can change that.
+        let follows = |machine: &Machine| clone.is_some() || machine.stored().vote == original.stored().vote;
+        has_lease
+            && original.configuration().voters() == cluster.ids().count()
+            && cluster.machines().iter().all(|machine| Some(machine) == clone || machine.is_calm() && follows(machine))
+    }
+
+    pub(crate) fn has_divergence(&self) -> bool {
+        self.divergence.is_some()
     }
 
     pub(crate) fn note_divergence(&mut self, machine: &Machine) {
@@ -114,7 +148,13 @@ impl FaultModel {
         let lost = (machine.last_entry(), machine.stored().vote);
         roll_back();
         let old_vote = machine.stored().vote;
-        self.rollbacks.push(Rollback { machine: Rc::clone(machine), lost, old_vote, is_known: false });
+        self.rollbacks.push(Rollback {
+            machine: Rc::clone(machine),
+            lost,
+            old_vote,
+            last_vote: old_vote,
+            is_known: false,
+        });
     }
 
     /// Whether the faults are a documented reason for this node to stop.
@@ -136,7 +176,9 @@ impl FaultModel {
             // The entry that gives a learner's ID to a successor need not be committed yet.
             MembershipRefused::LostDirectory { .. } => {
                 let members = cluster.members();
-                !machine.is_in(&members) || members.voters().all(|voter| voter.get() != machine.id)
+                let knows_it =
+                    !cluster.settings.has_self_replacement && machine.is_in(&machine.configuration().members);
+                !machine.is_in(&members) || !knows_it && members.voters().all(|voter| voter.get() != machine.id)
             }
             MembershipRefused::InUse { .. } => machine.incarnation().is_some_and(|it| self.cloned.contains(&it)),
             MembershipRefused::DifferingLists { .. } => machine.cluster_id().is_none(),
@@ -184,7 +226,7 @@ impl FaultModel {
     fn observe_divergence(&mut self, cluster: &Cluster) {
         let Some(divergence) = &mut self.divergence else { return };
         for leader in cluster.leaders() {
-            let term = leader.node().map(|node| node.term().get());
+            let term = leader.node().map(|node| node.progress().term.get());
             if leader.incarnation() == divergence.incarnation {
                 divergence.term = divergence.term.or(term);
             }
@@ -198,7 +240,7 @@ impl FaultModel {
     /// The leader must reach a rolled-back follower before any candidate or former leader does.
     fn observe_rollbacks(&mut self, machines: &[Rc<Machine>]) -> Result<(), String> {
         let mut is_misled = false;
-        self.rollbacks.retain_mut(|Rollback { machine, lost: (entry, leaders_vote), old_vote, is_known }| {
+        self.rollbacks.retain_mut(|Rollback { machine, lost: (entry, leaders_vote), old_vote, is_known, .. }| {
             let vote = machine.stored().vote;
             *is_known = *is_known || machine.knows_of_rollback();
             let is_rival = |other: &Rc<Machine>| other.leads() && other.stored().vote != *leaders_vote;
@@ -208,11 +250,10 @@ impl FaultModel {
         if is_misled {
             self.exceed("an election came before a rolled-back member had heard from its leader");
         }
-        let has_forgotten = |it: &&Rollback| it.is_known && !it.machine.knows_of_rollback();
-        match self.rollbacks.iter().find(has_forgotten).filter(|_| !self.is_exceeded) {
-            Some(rollback) => Err(format!("{} has forgotten its rollback before it has caught up", rollback.machine)),
-            None => Ok(()),
+        if self.is_exceeded {
+            return Ok(());
         }
+        self.rollbacks.iter_mut().filter(|rollback| rollback.is_known).try_for_each(|rollback| rollback.check(machines))
     }
 
     /// The machine must be a follower whose leader has received its last acknowledgement.

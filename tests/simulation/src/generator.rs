@@ -12,6 +12,7 @@ use futures_util::{StreamExt, stream};
 
 use crate::actions::{Action, Turn};
 use crate::cluster::Cluster;
+use crate::focus::{self, Variant};
 use crate::machine::Machine;
 use crate::settings::{one_in, time_between};
 use crate::{clock, trace};
@@ -20,12 +21,51 @@ pub(crate) struct Generator {
     cluster: &'static Cluster,
     /// The enabled actions, with their weights.
     actions: Vec<(&'static Action, u32)>,
-    /// The mean time between two actions.
-    interval: Duration,
+    pace: Pace,
     moments: [(Moment, u32); 3],
     victims: [(Victim, u32); 3],
     /// The node ID of the last victim.
     last_victim: Cell<u32>,
+}
+
+/// How many actions start, and how long they last.
+#[derive(Debug)]
+pub(crate) struct Pace {
+    /// The mean time between two actions.
+    interval: Duration,
+    /// One in so many actions lasts long: at least `long_ms`.
+    long_one_in: u32,
+    long_ms: u64,
+    actions_max: usize,
+}
+
+impl Pace {
+    pub(crate) fn every(interval: Duration) -> Self {
+        Self { interval, long_one_in: 4, long_ms: 3000, actions_max: usize::MAX }
+    }
+
+    pub(crate) fn of_faults() -> Self {
+        let usual = Self::every(time_between(400, 6400));
+        if Variant::FrequentFaults.is_drawn(6) {
+            Self { long_one_in: 32, ..Self::every(time_between(150, 600)) }
+        } else if Variant::LongFaults.is_drawn(8) {
+            Self { long_one_in: 1, long_ms: 20_000, actions_max: fastrand::usize(1..=3), ..usual }
+        } else {
+            usual
+        }
+    }
+
+    pub(crate) fn of_requests() -> Self {
+        Self::every(if Variant::FrequentRequests.is_drawn(3) {
+            time_between(100, 400)
+        } else {
+            time_between(400, 3200)
+        })
+    }
+
+    fn duration(&self) -> Duration {
+        if one_in(self.long_one_in) { time_between(self.long_ms, 24_000) } else { time_between(100, 3200) }
+    }
 }
 
 /// When an action starts.
@@ -46,28 +86,23 @@ enum Victim {
 }
 
 impl Generator {
-    /// Enables some actions of the table, or those that `only` names if it is not empty.
-    pub(crate) fn draw(
-        cluster: &'static Cluster,
-        table: &'static [Action],
-        only: &[String],
-        interval: Duration,
-    ) -> Self {
-        let enabled: Vec<_> = if only.is_empty() {
+    /// Enables some actions of the table, or those of the focus.
+    pub(crate) fn draw(cluster: &'static Cluster, table: &'static [Action], pace: Pace) -> Self {
+        let enabled: Vec<_> = if focus::is_set() {
+            table.iter().filter(|action| focus::has(action.name)).collect()
+        } else {
             let all: Vec<_> = table.iter().map(|action| (action, action.weight)).collect();
             let draws = if one_in(4) { fastrand::usize(6..30) } else { fastrand::usize(2..=5) };
             (0..draws).filter_map(|_| choose(&all)).collect()
-        } else {
-            table.iter().filter(|action| only.iter().any(|name| name == action.name)).collect()
         };
         let actions: Vec<_> = enabled.into_iter().map(|action| (action, fastrand::u32(1..=4))).collect();
         let names: Vec<_> = actions.iter().map(|(action, weight)| format!("{} {weight}", action.name)).collect();
-        trace::say(&format!("about every {interval:?}, one of: {}", names.join(", ")));
-        let weight = || if one_in(4) { 8 } else { 1 };
+        trace::say(&format!("at a {pace:?}, one of: {}", names.join(", ")));
+        let weight = || if one_in(4) { 4 << fastrand::u32(..5) } else { 1 };
         let moments = [(Moment::AfterLastAction, 1), (Moment::AfterEvent, 2 * weight()), (Moment::Any, 1)];
         let victims = [Victim::Leader, Victim::Last, Victim::Any].map(|victim| (victim, weight()));
         trace::say(&format!("the moments are {moments:?}, and the victims {victims:?}"));
-        Self { cluster, actions, interval, moments, victims, last_victim: Cell::new(cluster.any().id) }
+        Self { cluster, actions, pace, moments, victims, last_victim: Cell::new(cluster.any().id) }
     }
 
     /// Starts actions until `end`, when all faults end too. Returns when the last action has.
@@ -76,12 +111,11 @@ impl Generator {
             tokio::time::timeout(end.saturating_sub(clock::elapsed()), self.next_moment()).await.ok()?;
             Some((choose(&self.actions)?, ()))
         });
-        actions.for_each_concurrent(None, |action| self.perform(action, end)).await;
+        actions.take(self.pace.actions_max).for_each_concurrent(None, |action| self.perform(action, end)).await;
     }
 
     async fn perform(&self, action: &Action, end_max: Duration) {
-        let lasting = if one_in(4) { time_between(3000, 24_000) } else { time_between(100, 3200) };
-        let (victim, end) = (self.victim(), end_max.min(clock::elapsed() + lasting));
+        let (victim, end) = (self.victim(), end_max.min(clock::elapsed() + self.pace.duration()));
         self.last_victim.set(victim.id);
         trace::count(action.name);
         trace::say(&format!("{}: {victim}, until {end:.3?}", action.name));
@@ -89,7 +123,7 @@ impl Generator {
     }
 
     async fn next_moment(&self) {
-        let pause = self.interval.mul_f64(3.0 * fastrand::f64());
+        let pause = self.pace.interval.mul_f64(3.0 * fastrand::f64());
         match choose(&self.moments) {
             Some(Moment::AfterLastAction) => wait::pass(time_between(5, 320)).await,
             Some(Moment::AfterEvent) => {

@@ -2,13 +2,17 @@
 //! of them is the current host.
 
 use std::cell::{Cell, RefCell};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::rc::Rc;
 use std::time::Duration;
 
 use crate::clock::{self, ClockError, Until};
+use crate::settings::one_in;
 
 /// The number of the host of all clients.
 pub(crate) const CLIENTS: u16 = 0;
+/// The name under which the state machine is delayed like a task.
+pub(crate) const STATE_MACHINE: &str = "the state machine";
 
 const DISK_TIME_MAX: Duration = Duration::from_millis(4);
 /// So little that the node measures often, and soon notices a shortage.
@@ -33,6 +37,37 @@ pub(crate) struct Host {
     pub(crate) low_memory: Until,
     /// The feature level that its node advertises, unless that is the latest.
     pub(crate) old_level: Cell<Option<u32>>,
+    pub(crate) slowdowns: RefCell<Vec<Slowdown>>,
+}
+
+/// Delays one in so many wakeups of some tasks, until `end`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Slowdown {
+    pub(crate) tasks: Tasks,
+    pub(crate) one_in: u32,
+    pub(crate) delay_max: Duration,
+    pub(crate) end: Duration,
+}
+
+/// Tasks, by the names that they have in the server's `Poison::guard`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Tasks {
+    Named(&'static str),
+    /// A third of all names.
+    Random {
+        seed: u64,
+    },
+}
+
+impl Tasks {
+    fn contain(self, task: &str) -> bool {
+        match self {
+            Self::Named(name) => name == task,
+            Self::Random { seed } => {
+                BuildHasherDefault::<DefaultHasher>::new().hash_one((seed, task)).is_multiple_of(3)
+            }
+        }
+    }
 }
 
 impl Host {
@@ -44,6 +79,21 @@ impl Host {
         clock::set_error(before.clock.get());
         CURRENT.set(before);
         result
+    }
+
+    pub(crate) fn slow_down(&self, slowdown: Slowdown) {
+        self.slowdowns.borrow_mut().push(slowdown);
+    }
+
+    pub(crate) fn has_slow_tasks(&self) -> bool {
+        self.slowdowns.borrow().iter().any(|slowdown| clock::elapsed() < slowdown.end)
+    }
+
+    fn task_delay(&self, task: &str) -> Duration {
+        let (mut slowdowns, now) = (self.slowdowns.borrow_mut(), clock::elapsed());
+        slowdowns.retain(|slowdown| now < slowdown.end);
+        let slowdown = slowdowns.iter().find(|it| it.tasks.contain(task)).filter(|it| one_in(it.one_in));
+        slowdown.map_or(Duration::ZERO, |it| it.delay_max.mul_f64(fastrand::f64()).min(it.end - now))
     }
 
     fn disk_time(&self) -> Duration {
@@ -61,7 +111,8 @@ pub(crate) fn current() -> Rc<Host> {
 pub(crate) fn install() {
     d_engine_server::HOST.get_or_init(|| d_engine_server::Host {
         disk_time: || current().disk_time(),
-        apply_time: || current().hung_state_machine.remaining(),
+        apply_time: || current().hung_state_machine.remaining().max(current().task_delay(STATE_MACHINE)),
+        task_delay: |task| current().task_delay(task),
         free_disk_bytes: || Some(free_bytes(&current().low_disk)),
         free_memory_bytes: || Some(free_bytes(&current().low_memory)),
         feature_level: || current().old_level.get(),

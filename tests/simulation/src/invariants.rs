@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use d_engine_client::LogIndex;
-use d_engine_server::consensus::{Consensus, Membership, Role};
+use d_engine_server::consensus::{Consensus, Membership};
 use d_engine_server::storage::LogPosition;
 
 use crate::cluster::Cluster;
@@ -44,6 +44,11 @@ impl Invariants {
         self.leaders.values().next_back().cloned()
     }
 
+    /// The last entry that any node knows to be committed.
+    pub(crate) fn commit_index(&self) -> LogIndex {
+        self.known
+    }
+
     /// Every committed membership, in order.
     pub(crate) fn memberships(&self) -> &[Rc<Membership>] {
         &self.memberships
@@ -71,7 +76,7 @@ impl Invariants {
             let Some(identity) = state.identity else { continue };
             let stored = self.stored.entry(identity.incarnation).or_default();
             *stored = state.last.max(state.purged).max(*stored);
-            if machine.is_running() {
+            if machine.is_running() && !machine.is_paused() {
                 self.replacements.note_running(identity.incarnation);
             }
         }
@@ -81,7 +86,7 @@ impl Invariants {
             let (progress, before) = (node.progress(), machine.configuration());
             known = known.max(progress.committed);
             self.follow_membership(cluster, machine, node);
-            if node.role() != Role::Leader {
+            if !node.leads() {
                 continue;
             }
             if self.one_leader_in_a_term(machine, node)? {
@@ -93,7 +98,7 @@ impl Invariants {
             self.replacements.check(machines, machine, &before)?;
             if progress.committed > self.known {
                 // No other node has told it, as may happen in the step of its election. So the entry is of its own term.
-                let entry = LogPosition { term: node.term(), index: progress.committed };
+                let entry = LogPosition { term: progress.term, index: progress.committed };
                 self.a_quorum_has(entry, machine, &before)?;
                 self.committed = self.committed.max(Some(entry));
             }
@@ -105,9 +110,12 @@ impl Invariants {
             if let Some(store_time) = machine.host.enter(|| node.store_time().filter(|_| node.is_leader())) {
                 self.only_the_last_leader_has_a_lease(machine)?;
                 self.store_time_is_never_faster_than_time(machine, store_time.0)?;
+                if node.applied_store_time() > store_time {
+                    return Err(format!("{machine} has applied an entry whose store time is ahead of its own"));
+                }
             }
         }
-        self.deposed.check(machines, self.leaders.keys().next_back().copied().unwrap_or(0))
+        self.deposed.check(machines, self.leaders.keys().next_back().copied().unwrap_or(0), cluster.settings.step)
     }
 
     fn follow_membership(&mut self, cluster: &Cluster, machine: &Machine, node: &Consensus) {
@@ -129,7 +137,7 @@ impl Invariants {
 
     /// Leadership. Returns whether this leader is new.
     fn one_leader_in_a_term(&mut self, machine: &Rc<Machine>, leader: &Consensus) -> Result<bool, String> {
-        let term = leader.term().get();
+        let term = leader.progress().term.get();
         match self.leaders.insert(term, Rc::clone(machine)) {
             Some(first) if first == *machine => Ok(false),
             Some(first) => Err(format!("{first} and {machine} lead in term {term}")),
@@ -144,7 +152,7 @@ impl Invariants {
     /// Leadership. A vote may arrive so late that its leader has been replaced before it knows that it was elected.
     fn a_leader_has_what_was_committed(&self, machine: &Machine, leader: &Consensus) -> Result<(), String> {
         match self.committed {
-            Some(entry) if entry.term < leader.term() && !machine.disk.holds(entry) => {
+            Some(entry) if entry.term < leader.progress().term && !machine.disk.holds(entry) => {
                 Err(format!("{machine} leads without {entry:?}, which was committed"))
             }
             _ => Ok(()),

@@ -26,8 +26,6 @@ pub(crate) struct Ledger {
     /// The storage format that the acknowledged commands need.
     pub(crate) format: u32,
     pub(crate) has_authentication: bool,
-    /// For each node ID, the requests for its removal that may have been applied.
-    pub(crate) removals: BTreeMap<u32, u32>,
     /// The files of all backups, also from before a restore.
     pub(crate) backups: Vec<PathBuf>,
 }

@@ -10,11 +10,12 @@ use std::time::Duration;
 use std::{fmt, fs};
 
 use d_engine_client::NodeId;
-use d_engine_server::consensus::{Consensus, Membership, Role};
+use d_engine_server::consensus::{Consensus, Membership};
 use d_engine_server::node::{NodeBuilder, NodeError};
 use d_engine_server::storage::{Durability, LogPosition, MemoryStorageEngine, SegmentStorageEngine, StorageState};
 use d_engine_tests::cluster::direct::DirectNode;
 use tokio::sync::Notify;
+use tokio::task::JoinHandle;
 
 use crate::clock::{self, Until};
 use crate::configuration::Configuration;
@@ -26,6 +27,8 @@ use crate::{network, trace};
 
 /// Longer than an election, so that a request outlasts one.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// Two nodes that have had no fault for so long hear each other.
+pub(crate) const RECONNECT_TIME: Duration = Duration::from_secs(3);
 
 pub(crate) struct Machine {
     /// The ID of its node. Several machines may have the same.
@@ -48,6 +51,8 @@ pub(crate) struct Machine {
     pub(crate) started_at: Cell<Duration>,
     /// Whether its node has ever stopped because the cluster refused it.
     pub(crate) is_refused: Cell<bool>,
+    /// Whether its node has stopped because other members have lost entries that it has committed.
+    pub(crate) has_log_conflict: Cell<bool>,
     /// As last seen, also while the node is down.
     pub(crate) configuration: RefCell<Rc<Configuration>>,
     /// Counts the starts and ends of all processes with its ID.
@@ -82,6 +87,7 @@ impl Machine {
             disturbance: Until::default(),
             started_at: Cell::new(clock::elapsed()),
             is_refused: Cell::new(false),
+            has_log_conflict: Cell::new(false),
             configuration: RefCell::default(),
             starts,
             process: RefCell::default(),
@@ -107,6 +113,11 @@ impl Machine {
         let node = NodeBuilder::new(config).storage_engine(self.disk.mount()).start().await?;
         self.node.replace(node.engine().map(|engine| engine.consensus().clone()));
         node.run_until(self.told_to_stop.notified()).await
+    }
+
+    /// Runs a task in the node's process; `None` if that is down.
+    pub(crate) fn spawn<F: Future<Output: Send> + Send + 'static>(&self, task: F) -> Option<JoinHandle<F::Output>> {
+        self.process.borrow().as_ref()?.spawn(task)
     }
 
     /// As SIGKILL. The node starts again at `restart`.
@@ -143,6 +154,11 @@ impl Machine {
         self.process.borrow().as_ref().is_some_and(|process| process.pause.is_active())
     }
 
+    /// Whether it has had no fault for so long that it hears every other machine of which that is true.
+    pub(crate) fn is_calm(&self) -> bool {
+        self.disturbance.end() + RECONNECT_TIME < clock::elapsed()
+    }
+
     pub(crate) fn is_running(&self) -> bool {
         self.process.borrow().is_some()
     }
@@ -154,7 +170,7 @@ impl Machine {
 
     /// Whether the node believes that it leads.
     pub(crate) fn leads(&self) -> bool {
-        self.node().is_some_and(|node| node.role() == Role::Leader)
+        self.node().is_some_and(|node| node.leads())
     }
 
     pub(crate) fn configuration(&self) -> Rc<Configuration> {
@@ -215,6 +231,7 @@ impl Machine {
         self.remove_files();
         copy(&image.directory, &self.directory).expect("the image can be copied");
         self.disk.replace(&image.log);
+        self.has_log_conflict.set(false);
     }
 
     pub(crate) fn remove_files(&self) {

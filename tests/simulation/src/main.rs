@@ -3,7 +3,7 @@
 //! ```text
 //! arguments  search  seed     the command line, many seeds, and one seed
 //! run  settings  released     the rounds of a run, and how it begins
-//! generator  actions          what happens in a round, and when
+//! generator  actions  focus   what happens in a round, and when
 //! recovery  restore           how a round ends
 //! fault_model                 what a run may demand after its faults
 //! invariants                  what must hold at every step
@@ -23,6 +23,7 @@ mod configuration;
 mod deposed;
 mod disk;
 mod fault_model;
+mod focus;
 mod generator;
 mod host;
 mod invariants;

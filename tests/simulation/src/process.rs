@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
 use tokio::runtime::{Builder, Runtime};
+use tokio::task::JoinHandle;
 
 use crate::clock::{self, Until};
 use crate::host::Host;
@@ -26,6 +27,11 @@ impl<T> Process<T> {
         let runtime = host.enter(|| deterministic_builder().enable_time().start_paused(true).build());
         let runtime = runtime.expect("a runtime without threads or sockets can be built");
         Self { host, running: Some((runtime, Box::pin(main))), time: clock::elapsed(), pause: Until::default() }
+    }
+
+    /// Adds a task, which runs from the next step on.
+    pub(crate) fn spawn<F: Future<Output: Send> + Send + 'static>(&self, task: F) -> Option<JoinHandle<F::Output>> {
+        self.running.as_ref().map(|(runtime, _)| runtime.spawn(task))
     }
 
     /// Runs all tasks for `step`. Returns the result of `main` once it has ended; then the process must be dropped.

@@ -29,7 +29,20 @@ pub(crate) async fn keep_repairing(cluster: &Cluster) {
             repair(cluster, id).await;
         }
     };
-    join_all(cluster.ids().map(keep_repairing_one)).await;
+    let keep_removing_unstarted = async {
+        loop {
+            wait::pass(REPAIR_INTERVAL).await;
+            if let Some(id) = unstarted_member(cluster) {
+                let _ = cluster.client().remove_member(id).await;
+            }
+        }
+    };
+    tokio::join!(join_all(cluster.ids().map(keep_repairing_one)), keep_removing_unstarted);
+}
+
+/// A member that was added through etcd's API. It has no machine.
+fn unstarted_member(cluster: &Cluster) -> Option<NodeId> {
+    cluster.members().members.keys().copied().find(|member| cluster.ids().all(|id| id != member.get()))
 }
 
 /// Takes the next step towards a membership in which the machine of this ID votes. Any request may fail.
@@ -53,10 +66,7 @@ async fn repair(cluster: &Cluster, id: u32) {
             return cluster.destroy(&machine);
         }
         Some(_) if FaultModel::promises_self_replacement(cluster, id) => return,
-        Some(_) => {
-            *cluster.ledger.borrow_mut().removals.entry(id).or_default() += 1;
-            cluster.client().remove_member(NodeId(id))
-        }
+        Some(_) => cluster.client().remove_member(NodeId(id)),
         None => cluster.client().add_member(&machine.peer_address()),
     };
     let _ = request.await;
@@ -65,10 +75,16 @@ async fn repair(cluster: &Cluster, id: u32) {
 /// Repairs the cluster after the last fault. Returns false if it is lost, as far as the fault model allows that.
 pub(crate) async fn recover(cluster: &Cluster) -> Result<bool, String> {
     trace::say("no more faults");
-    tokio::select! {
-        recovered = wait_until_complete(cluster) => recovered,
+    let recovered = tokio::select! {
+        recovered = wait_until_complete(cluster) => recovered?,
         () = keep_repairing(cluster) => unreachable!("it never returns"),
+    };
+    if cluster.model.borrow().has_divergence() {
+        // If it stops the wrong member, that fails the run.
+        let _ = cluster.client().check().await;
+        wait::pass(STABLE_TIME).await;
     }
+    Ok(recovered)
 }
 
 async fn wait_until_complete(cluster: &Cluster) -> Result<bool, String> {
@@ -116,7 +132,7 @@ fn problem(cluster: &Cluster, machine: &Rc<Machine>) -> Option<String> {
         "is down or has no leader"
     } else if !machine.is_in(&known.members) || !known.will_vote(machine.id) {
         "is no voter"
-    } else if known.voter_sets.len() > 1 || known.members != *cluster.members() {
+    } else if known.voter_sets.len() > 1 || known.members != *cluster.members() || unstarted_member(cluster).is_some() {
         "is in a membership change"
     } else {
         return None;

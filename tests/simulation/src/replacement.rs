@@ -10,13 +10,13 @@ use std::time::Duration;
 use d_engine_server::consensus::{Member, Membership};
 
 use crate::configuration::Configuration;
-use crate::machine::Machine;
-use crate::{clock, trace};
+use crate::machine::{Machine, RECONNECT_TIME};
+use crate::{clock, network, trace};
 
 /// The documented limit for one member in an hour.
 pub(crate) const REPLACEMENTS_MAX: usize = 3;
-/// Two nodes that have had no fault for so long hear each other.
-const RECONNECT_TIME: Duration = Duration::from_secs(3);
+/// Without faults, a hello takes no longer than this, also on a new connection.
+const HELLO_TIME_MAX: Duration = Duration::from_millis(150);
 
 #[derive(Default)]
 pub(crate) struct Replacements {
@@ -92,7 +92,6 @@ impl Replacements {
         id: u32,
         member: &Member,
     ) -> Option<&'static str> {
-        let is_calm = |machine: &Machine| machine.disturbance.end() + RECONNECT_TIME < clock::elapsed();
         let holder = machines.iter().find(|machine| machine.incarnation() == Some(member.incarnation));
         let taken_at = |address: &String| self.taken_at(address, holder.map(|holder| holder.host.number));
         let (at_known, at_configured) =
@@ -100,12 +99,18 @@ impl Replacements {
         let Some(requested) = at_known.into_iter().chain(at_configured).min() else {
             return Some("no other node was at its address");
         };
-        if at_known.is_none() && is_calm(leader) && holder.is_some_and(|holder| is_calm(holder)) {
+        if at_known.is_none() && leader.is_calm() && holder.is_some_and(|holder| holder.is_calm()) {
             return Some("it still responds");
         }
-        if !before.has_quorum(|voter| voter != member.incarnation && self.last_running.get(&voter) >= Some(&requested))
-        {
-            return Some("the other voters that have run since the request are no quorum");
+        // The leader decides as soon as the successor and the other voters have responded.
+        let is_prompt = |machine: &Rc<Machine>| machine.disturbance.end() + 3 * HELLO_TIME_MAX < clock::elapsed();
+        let has_just_asked = leader.is_calm()
+            && before.members.members.len() == 3
+            && machines.iter().filter(|machine| machine.id == id).all(is_prompt)
+            && network::last_late_delivery() + HELLO_TIME_MAX < clock::elapsed();
+        let asked = if has_just_asked { requested.max(clock::elapsed() - HELLO_TIME_MAX) } else { requested };
+        if !before.has_quorum(|voter| voter != member.incarnation && self.last_running.get(&voter) >= Some(&asked)) {
+            return Some("the other voters that have run since it asked them are no quorum");
         }
         if before.members.members.values().any(|(other, votes)| other.promotable && !votes) {
             return Some("another learner has to be promoted first");
@@ -113,7 +118,7 @@ impl Replacements {
         // Members count in memory, so only one that has seen all replacements is sure to object.
         let first = self.times.get(&id)?.iter().nth_back(REPLACEMENTS_MAX - 1)?;
         let is_witness = |machine: &Rc<Machine>| {
-            let is_asked = **machine == *leader || is_calm(leader) && before.will_vote(machine.id);
+            let is_asked = **machine == *leader || leader.is_calm() && before.will_vote(machine.id);
             is_asked && machine.is_in(&before.members) && machine.disturbance.end() + RECONNECT_TIME < *first
         };
         machines.iter().any(is_witness).then_some("it has reached the limit of replacements")

@@ -11,7 +11,8 @@ use fastrand::Rng;
 
 use crate::actions::{AUTHENTICATED_REQUESTS, Action, FAULTS, REQUESTS, access, leases, operator};
 use crate::cluster::Cluster;
-use crate::generator::Generator;
+use crate::focus::Variant;
+use crate::generator::{Generator, Pace};
 use crate::process::Process;
 use crate::restore::OldClient;
 use crate::settings::{Joining, Settings, one_in, time_between};
@@ -42,22 +43,17 @@ impl Seen {
 }
 
 /// Simulates a workload of `duration` on this thread, which must be new: the standard library draws the keys of its
-/// hash maps once for each thread. The nodes keep their files in `place`. Without `actions`, the seed chooses them.
-pub(crate) fn simulate(seed: u64, duration: Duration, actions: Vec<String>, place: &Path) -> Result<Seen, String> {
+/// hash maps once for each thread. The nodes keep their files in `place`.
+pub(crate) fn simulate(seed: u64, duration: Duration, place: &Path) -> Result<Seen, String> {
     clock::simulate(seed);
     host::install();
     network::install();
-    let mut settings = Settings::draw();
-    if !actions.is_empty() {
-        settings.has_authentication =
-            AUTHENTICATED_REQUESTS.iter().any(|it| actions.iter().any(|name| name == it.name));
-        settings.upgrades.take_if(|_| settings.has_authentication);
-    }
+    let settings = Settings::draw();
     trace::say(&format!("{settings:?}"));
     // Every process refers to it, until this binary exits.
     let cluster: &Cluster = Box::leak(Box::new(Cluster::new(settings, place)));
     let rounds = u32::try_from(duration.as_secs().div_ceil(ROUND_MAX.as_secs())).unwrap_or(u32::MAX).max(1);
-    let run = Run { cluster, actions, seen: Seen::default() };
+    let run = Run { cluster, seen: Seen::default() };
     let mut clients = Process::start(host::current(), run.all_rounds(rounds, duration / rounds));
     let seen = step_to_the_end(cluster, &mut clients, FINISH_MAX * rounds);
     trace::count_times("simulated second", clock::elapsed().as_secs());
@@ -88,7 +84,6 @@ fn step_to_the_end(
 
 struct Run {
     cluster: &'static Cluster,
-    actions: Vec<String>,
     seen: Seen,
 }
 
@@ -143,7 +138,7 @@ impl Run {
     /// Lets new machines become a cluster. Returns false if it is lost.
     async fn form(&self) -> Result<bool, String> {
         if self.cluster.settings.has_early_faults {
-            let faults = Generator::draw(self.cluster, FAULTS, &self.actions, time_between(20, 320));
+            let faults = Generator::draw(self.cluster, FAULTS, Pace::every(time_between(20, 320)));
             faults.run(clock::elapsed() + time_between(500, 4000)).await;
         }
         recovery::recover(self.cluster).await
@@ -178,11 +173,15 @@ impl Run {
     async fn round(&self, requests: &'static [Action], duration: Duration) -> Result<bool, String> {
         let (cluster, end) = (self.cluster, clock::elapsed() + duration);
         trace::count("round");
-        let faults = Generator::draw(cluster, FAULTS, &self.actions, time_between(400, 6400));
-        let requests = Generator::draw(cluster, requests, &self.actions, time_between(100, 3200));
+        let faults = Generator::draw(cluster, FAULTS, Pace::of_faults());
+        let requests = Generator::draw(cluster, requests, Pace::of_requests());
         let repairs = async {
             let _ = tokio::time::timeout(duration, recovery::keep_repairing(cluster)).await;
         };
+        if Variant::NoPreVote.is_drawn(5) {
+            trace::say("candidates skip the pre-vote");
+            cluster.no_pre_vote.extend(end);
+        }
         tokio::join!(faults.run(end), requests.run(end), repairs);
         cluster.applications.take();
         for machine in cluster.machines().iter().filter(|machine| machine.host.old_level.take().is_some()) {

@@ -60,6 +60,8 @@ pub(crate) fn for_guards(arguments: &Arguments, names: &[String]) -> ExitCode {
 }
 
 fn finds_guard(arguments: &Arguments, name: &str) -> bool {
+    let focus = if arguments.focus.is_empty() { focus_of(name) } else { arguments.focus.clone() };
+    let arguments = &Arguments { focus, ..arguments.clone() };
     let (mut without, mut tried) = (arguments.clone(), 0);
     without.without.push(name.to_owned());
     let failed = find(&without, arguments.from.unwrap_or(1).., |run| {
@@ -78,6 +80,14 @@ fn finds_guard(arguments: &Arguments, name: &str) -> bool {
         println!("{name:<20} NOT FOUND: seed {seed} fails with the guard, too");
     }
     is_found
+}
+
+/// The last column of the guard's row.
+fn focus_of(guard: &str) -> Vec<String> {
+    let start = format!("| `{guard}` |");
+    let row = include_str!("../guards.md").lines().find(|line| line.starts_with(&start));
+    let cell = row.and_then(|row| row.strip_suffix("` |")?.rsplit('`').next());
+    cell.into_iter().flat_map(|names| names.split(',')).map(str::to_owned).collect()
 }
 
 /// Runs as many seeds at a time as there are cores, until one `is_wanted` or the time is over.

@@ -12,7 +12,7 @@ use d_engine_common::simulation;
 
 use crate::arguments::Arguments;
 use crate::run::{STEPS, simulate};
-use crate::trace;
+use crate::{focus, trace};
 
 /// Begins the line with the hash of everything that has happened in a run.
 pub(crate) const TRACE: &str = "  trace: ";
@@ -28,6 +28,7 @@ const STEP_MAX: Duration = Duration::from_secs(60);
 
 pub(crate) fn run(seed: u64, arguments: &Arguments) -> ExitCode {
     arguments.without.iter().flat_map(|names| names.split(',')).for_each(simulation::disable);
+    focus::set(&arguments.focus);
     let place = tempfile::Builder::new().prefix("d-engine-simulation-").tempdir_in("/dev/shm");
     let place = place.expect("a folder in memory can be made").keep();
     let file = arguments.trace.as_ref().map(|path| std::fs::File::create(path).expect("the trace can be written"));
@@ -64,12 +65,12 @@ fn commit() -> String {
 }
 
 fn verdict(seed: u64, arguments: &Arguments, place: &Path) -> Result<(), String> {
-    let (duration, actions) = (Duration::from_secs(arguments.seconds), arguments.actions.clone());
+    let duration = Duration::from_secs(arguments.seconds);
     let (start, directory) = (Instant::now(), place.to_owned());
     let (done, seen) = mpsc::sync_channel(1);
     // A thread of its own, whose hash maps are those of the seed.
     let simulation = thread::spawn(move || {
-        let _ = done.send(simulate(seed, duration, actions, &directory));
+        let _ = done.send(simulate(seed, duration, &directory));
     });
     let mut steps = 0;
     let seen = loop {

@@ -10,6 +10,7 @@ use d_engine_server::config::{
 };
 use d_engine_tests::load::episode::Volume;
 
+use crate::focus::Variant;
 use crate::released::{RELEASES, Release};
 
 pub(crate) const PORT: u16 = 9081;
@@ -61,31 +62,31 @@ pub(crate) struct Settings {
 
 impl Settings {
     pub(crate) fn draw() -> Self {
-        let nodes = if one_in(4) { 5 } else { 3 };
+        let nodes = if Variant::FiveNodes.is_drawn(4) { 5 } else { 3 };
         // The others take several times as long as a quiet run.
-        let load = match fastrand::u8(..20) {
-            0 => Load::Busy,
-            1 => Load::Writing,
-            _ => Load::Quiet,
+        let load = match Variant::Load.is_drawn(10) {
+            true if fastrand::bool() => Load::Busy,
+            true => Load::Writing,
+            false => Load::Quiet,
         };
-        let upgrades = fastrand::choice(RELEASES).filter(|_| nodes == 3 && one_in(4));
+        let upgrades = fastrand::choice(RELEASES).filter(|_| nodes == 3 && Variant::Release.is_drawn(4));
         Self {
             nodes,
             upgrades,
-            has_early_faults: one_in(4),
-            has_disasters: one_in(5),
-            grows: upgrades.is_none() && one_in(6),
+            has_early_faults: Variant::EarlyFaults.is_drawn(4),
+            has_disasters: Variant::Restores.is_drawn(5),
+            grows: upgrades.is_none() && Variant::Growth.is_drawn(6),
             // The recordings of releases have users of their own.
-            has_authentication: upgrades.is_none() && one_in(4),
-            is_reckless: one_in(8),
-            old_level: (upgrades.is_none() && one_in(8)).then(|| fastrand::u32(3..=4)),
+            has_authentication: upgrades.is_none() && Variant::Authentication.is_drawn(4),
+            is_reckless: Variant::Reckless.is_drawn(8),
+            old_level: (upgrades.is_none() && Variant::OldLevel.is_drawn(8)).then(|| fastrand::u32(3..=4)),
             step: Duration::from_millis(if load == Load::Quiet { fastrand::u64(5..=10) } else { fastrand::u64(3..=6) }),
             load,
-            syncs_later: one_in(4),
+            syncs_later: Variant::MemFirst.is_drawn(4),
             lease: Duration::from_millis(fastrand::u64(100..500)),
-            has_snapshots: one_in(2),
-            has_self_replacement: one_in(3),
-            priorities: if one_in(3) { [(); 5].map(|()| fastrand::u32(..3)) } else { [0; 5] },
+            has_snapshots: Variant::Snapshots.is_drawn(2),
+            has_self_replacement: Variant::SelfReplacement.is_drawn(3),
+            priorities: if Variant::Priorities.is_drawn(3) { [(); 5].map(|()| fastrand::u32(..3)) } else { [0; 5] },
         }
     }
 

@@ -65,6 +65,8 @@ impl Poison {
     /// Runs `future`; its panic is the node's failure, under the name `task`.
     pub fn guard<F: Future>(&self, task: &'static str, future: F) -> impl Future<Output = F::Output> + use<F> {
         let poison = self.clone();
+        #[cfg(simulation)]
+        let future = crate::work::preemptible(task, future);
         async move {
             let mut future = pin!(future);
             let polls = poll_fn(|context| {

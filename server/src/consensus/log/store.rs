@@ -98,10 +98,14 @@ impl Log {
                 Some(Flusher::start(engine.clone(), fault.clone(), entries, interval, guard)?)
             }
         };
+        let vote = state.vote.map(from_vote);
+        // After a restart, openraft keeps its promise to an elected leader, which would hide that the guard is missing.
+        #[cfg(simulation)]
+        let vote = vote.map(|vote| RaftVote { committed: vote.committed && !without!("vote-withholding"), ..vote });
         let shared = Arc::new(Shared {
             engine: engine.clone(),
             window: RwLock::new(Window::new(state.last, state.purged)),
-            vote: Mutex::new(state.vote.map(from_vote)),
+            vote: Mutex::new(vote),
             committed: Mutex::new(None),
             jobs,
             appended: watch::Sender::new(state.last),

@@ -233,6 +233,9 @@ impl Batcher {
 
     async fn submit(&self, mut proposals: Vec<Proposal>, in_flight: InFlight) {
         let stamp = self.leadership.stamp();
+        // A real thread can be preempted anywhere, and a simulated one only where it yields.
+        #[cfg(simulation)]
+        tokio::task::yield_now().await;
         let store_time = stamp.map_or_else(StoreTime::default, |stamp| stamp.store_time);
         let mut commands = Vec::with_capacity(proposals.iter().map(|proposal| proposal.commands.len()).sum());
         for proposal in &proposals {

@@ -28,7 +28,7 @@
 
 use std::sync::Arc;
 
-use d_engine_common::{guard, reached};
+use d_engine_common::{guard, reached, without};
 use d_engine_proto::LogIndex;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
@@ -224,7 +224,7 @@ impl Local {
         }
         #[cfg(simulation)]
         let state = match self.previous_vote.lock().replace(state.vote) {
-            Some(vote) if d_engine_common::without!("reader-vote") => State { vote, ..state },
+            Some(vote) if without!("reader-vote") => State { vote, ..state },
             _ => state,
         };
         let id = state.vote.leader_id().voted_for;
@@ -249,8 +249,9 @@ impl Local {
     async fn confirmed_by(&self, asker: &Asker) -> Result<Option<LogIndex>, ReadIndexError> {
         let state = self.state().await?;
         let (Some(index), Some(member)) = (state.read_index(), state.completes_quorum(asker)) else { return Ok(None) };
-        // The lease would hide that either of these guards is missing.
-        let has_lease = guard!("reader-quorum", guard!("reader-vote", self.leadership.lease_is_valid()));
+        // The lease would hide that any of these guards is missing.
+        let ignores_lease = without!("reader-quorum") || without!("reader-vote") || without!("own-term-commit");
+        let has_lease = ignores_lease || self.leadership.lease_is_valid();
         let counts = has_lease && self.peers.is_at_its_address(asker.id, member, asker.process).await == Ok(true);
         Ok(counts.then_some(index))
     }

@@ -9,6 +9,7 @@ use d_engine_tests::cluster::direct::DirectNode;
 use d_engine_tests::wait;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
+use prost::Message;
 use tokio::time::timeout;
 use tonic::{Code, Request};
 
@@ -65,9 +66,7 @@ pub(super) async fn revoke(Turn { cluster, victim, .. }: Turn) {
     let (root, key, denied) = (cluster.client(), unique("private"), unique("denied"));
     let user = Client::builder().endpoints([victim.own_address()]).only_endpoints(true).call_timeout(OPERATOR_TIMEOUT);
     let user = user.user(USER).password(PASSWORD).build().expect("the options are valid");
-    let grant = v1::Grant { range: Some(KeyRange::key(&key).into()), read: true, write: true };
-    let grant = v1::RoleGrant { role: USER.to_owned(), grant: Some(grant) };
-    let start = clock::elapsed();
+    let (grant, start) = (grant_of(&key), clock::elapsed());
     let use_revoked = async {
         root.change_access(Change::Grant(grant.clone())).await?;
         let lease = user.grant_lease(Duration::from_secs(10)).await?.lease;
@@ -88,10 +87,39 @@ pub(super) async fn revoke(Turn { cluster, victim, .. }: Turn) {
     if let Ok(Ok(done)) = timeout(OPERATOR_TIMEOUT, use_revoked).await {
         cluster.report(format!("{key} was {done} on {victim} after the permission was revoked"));
     }
-    if let Some(leader) =
-        cluster.leader().filter(|leader| leader.disturbance.end() < start && leader.disk.contains(denied.as_bytes()))
+    if let Some(leader) = cluster
+        .leader()
+        .filter(|leader| leader.disturbance.end() < start && leader.disk.find(denied.as_bytes()).is_some())
     {
         cluster.report(format!("the denied write of {key} is in the log of {leader}"));
+    }
+}
+
+/// A user retries a write while its permission is being revoked. The order in the log decides whether it must be denied.
+pub(super) async fn retry_revoked(Turn { cluster, .. }: Turn) {
+    let (key, value) = (unique("private"), unique("retried"));
+    let is_served_late = async {
+        cluster.client().change_access(Change::Grant(grant_of(&key))).await.ok()?;
+        let leader = cluster.leader()?;
+        let node = &leader.direct;
+        let (root, user) = (Token::of(ROOT, node).await?, Token::of(USER, node).await?);
+        let opened = node.session().register(user.sign(v1::SessionRegisterRequest::default())).await.ok()?;
+        let session = Some(v1::SessionCall { session: opened.get_ref().session, sequence: 1, acknowledged_through: 0 });
+        let put = async || {
+            wait::pass(time_between(1, 32)).await;
+            let put =
+                v1::PutRequest { key: key.clone().into(), value: value.clone().into(), session, ..Default::default() };
+            node.kv().put(user.sign(put)).await
+        };
+        put().await.ok()?;
+        let revocation = v1::AccessChange { change: Some(Change::Revoke(grant_of(&key))) };
+        let request = root.sign(v1::ChangeAccessRequest { change: Some(revocation.clone()) });
+        let mut access = AccessClient::new(node.channel());
+        tokio::try_join!(access.change(request), put()).ok()?;
+        Some(leader.disk.find(&revocation.encode_to_vec())? < leader.disk.find(value.as_bytes())?)
+    };
+    if timeout(OPERATOR_TIMEOUT, is_served_late).await == Ok(Some(true)) {
+        cluster.report(format!("a retried write of {key} got its cached response after the permission was revoked"));
     }
 }
 
@@ -149,6 +177,11 @@ pub(super) async fn share_lease(Turn { cluster, .. }: Turn) {
     {
         cluster.report("the denial of one lease has ended the renewals of another".to_owned());
     }
+}
+
+fn grant_of(key: &str) -> v1::RoleGrant {
+    let grant = v1::Grant { range: Some(KeyRange::key(key).into()), read: true, write: true };
+    v1::RoleGrant { role: USER.to_owned(), grant: Some(grant) }
 }
 
 fn add_user(name: &str) -> Change {

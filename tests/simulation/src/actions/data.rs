@@ -1,6 +1,7 @@
 //! Faults that lose, corrupt, copy or roll back a data directory, or give a member's ID to a second process.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use d_engine_proto::v1::{self, access_change::Change, command::Command};
 use d_engine_server::state_machine::kv::KvStateMachine;
@@ -9,11 +10,12 @@ use d_engine_tests::wait;
 use futures_util::future::join_all;
 use prost::Message;
 
-use super::{Turn, operator, unique};
+use super::{Turn, unique};
 use crate::cluster::Cluster;
+use crate::fault_model::FaultModel;
 use crate::machine::Machine;
 use crate::settings::one_in;
-use crate::{clock, trace};
+use crate::{clock, network, trace};
 
 /// Machines beyond one for each member. Each makes the run slower.
 const EXTRA_MACHINES_MAX: usize = 3;
@@ -87,11 +89,9 @@ pub(super) async fn roll_back(turn: Turn) {
     }
 }
 
-/// The state of a member gets a role that no entry has added, and a consistency check follows. Clients do not see that
-/// role, so their checks still apply.
-pub(super) async fn diverge(turn: Turn) {
-    let Turn { cluster, victim, .. } = &turn;
-    if victim.node().is_some() && cluster.model.borrow().allows_divergence() {
+/// The state of a member gets a role that no entry has added. Clients do not see that role, so their checks still apply.
+pub(super) async fn diverge(Turn { cluster, victim, .. }: Turn) {
+    if victim.node().is_some() && !cluster.model.borrow().has_divergence() {
         victim.kill(clock::elapsed());
         let state = KvStateMachine::open(&victim.directory.join("state")).expect("the state can be opened");
         let applied = state.applied();
@@ -100,25 +100,50 @@ pub(super) async fn diverge(turn: Turn) {
         let commands = vec![v1::Command::from(command).encode_to_vec().into()];
         let content = EntryContent::Commands { store_time: applied.store_time, commands };
         state.apply(&CommittedEntry { position, content }).and_then(|_| state.flush()).expect("it can be written");
-        cluster.model.borrow_mut().note_divergence(victim);
+        cluster.model.borrow_mut().note_divergence(&victim);
         trace::say(&format!("the state of {victim} diverges"));
     }
-    wait::pass(turn.remaining()).await;
-    operator::check(turn).await;
 }
 
 /// A copy of a member, whether it runs or not, starts at another address.
 pub(super) async fn clone(Turn { cluster, victim, end }: Turn) {
-    let is_allowed = has_room(cluster) && cluster.model.borrow().allows_clone(cluster, &victim);
-    let Some(image) = is_allowed.then(|| victim.take_image()).flatten() else { return };
-    cluster.model.borrow_mut().note_clone(&victim);
-    let clone = add_elsewhere(cluster, victim.id);
-    clone.load_image(&image);
-    clone.settings.set(victim.settings.get());
-    trace::say(&format!("{clone} is a clone of {victim}"));
+    if !has_room(cluster) || !cluster.model.borrow().allows_clone(cluster, &victim) {
+        return;
+    }
+    let clone = add_clone(cluster, &victim);
     if one_in(3) {
         clone.downtime.extend(end);
     }
+}
+
+/// A copy of the leader gets its peer address, while the leader keeps the connections that it has opened.
+pub(super) async fn clone_in_place(Turn { cluster, end, .. }: Turn) {
+    let is_allowed = |leader: &Rc<Machine>| {
+        cluster.model.borrow().allows_clone(cluster, leader)
+            && FaultModel::tolerates_clone_in_place(cluster, leader, None)
+    };
+    let Some(leader) = cluster.leader().filter(is_allowed) else { return };
+    let (clone, address, host) = (add_clone(cluster, &leader), leader.peer_address(), leader.host.number);
+    clone.placement.replace(leader.placement.borrow().clone());
+    network::assign(&address, clone.host.number);
+    network::reset(|route| route.to == host);
+    while clock::elapsed() < end && FaultModel::tolerates_clone_in_place(cluster, &leader, Some(&clone)) {
+        wait::pass(Duration::from_millis(1)).await;
+    }
+    if clone.has_its_address() {
+        network::assign(&address, host);
+    }
+    leader.disturbance.extend(clock::elapsed());
+    cluster.destroy(&clone);
+}
+
+fn add_clone(cluster: &Cluster, original: &Machine) -> Rc<Machine> {
+    cluster.model.borrow_mut().note_clone(original);
+    let clone = add_elsewhere(cluster, original.id);
+    clone.load_image(&original.take_image().expect("a node that knows the voters has data"));
+    clone.settings.set(original.settings.get());
+    trace::say(&format!("{clone} is a clone of {original}"));
+    clone
 }
 
 /// An empty node with a member's ID runs at another address. Sometimes the other members are configured with that address.

@@ -1,12 +1,10 @@
 //! etcd's API, which any member serves.
 
-use std::time::Duration;
-
-use d_engine_client::NodeId;
 use d_engine_proto::etcdserverpb::{self as etcd, cluster_client::ClusterClient};
-use d_engine_tests::wait;
+use tonic::Request;
 
 use super::{Turn, unique};
+use crate::settings::{PORT, time_between};
 
 /// The storage format of a store that a client of etcd has written to.
 const FORMAT_FOR_ETCD: u32 = 4;
@@ -36,21 +34,22 @@ pub(super) async fn keys(Turn { cluster, victim, .. }: Turn) {
     }
 }
 
-/// Removes a member. "No leader" tells etcd's clients that nothing has changed.
-pub(super) async fn remove(Turn { cluster, victim, .. }: Turn) {
-    let (node, id) = (cluster.any().direct.clone(), victim.id);
-    let was_member = cluster.members().get(NodeId(id)).is_some();
-    *cluster.ledger.borrow_mut().removals.entry(id).or_default() += 1;
-    let request = node.timed(etcd::MemberRemoveRequest { id: id.into() });
-    let response = ClusterClient::new(node.channel()).member_remove(request).await;
-    if response.is_err_and(|status| status.message() == "etcdserver: no leader") {
-        *cluster.ledger.borrow_mut().removals.entry(id).or_default() -= 1;
-        let first = cluster.invariants.borrow().memberships().len().saturating_sub(1);
-        wait::pass(Duration::from_secs(3)).await;
-        let was_removed =
-            cluster.invariants.borrow().memberships()[first..].iter().any(|it| it.get(NodeId(id)).is_none());
-        if was_member && was_removed && cluster.ledger.borrow().removals[&id] == 0 {
-            cluster.report(format!("member {id} was removed by a request that failed with \"no leader\""));
-        }
+/// Adds a learner that never starts. "No leader" tells etcd's clients that nothing has changed.
+pub(super) async fn add(Turn { cluster, .. }: Turn) {
+    let address = format!("{}:{PORT}", unique("unstarted"));
+    let mut request =
+        Request::new(etcd::MemberAddRequest { peer_ur_ls: vec![format!("http://{address}")], is_learner: true });
+    request.set_timeout(time_between(200, 3200));
+    let response = ClusterClient::new(cluster.any().direct.channel()).member_add(request).await;
+    if response.is_err_and(|status| status.message() == "etcdserver: no leader")
+        && let Some(machine) = cluster.machines().iter().find(|it| it.disk.find(address.as_bytes()).is_some())
+    {
+        cluster.report(format!("adding {address} failed with \"no leader\", and is in the log of {machine}"));
     }
+}
+
+pub(super) async fn remove(Turn { cluster, victim, .. }: Turn) {
+    let node = cluster.any().direct.clone();
+    let request = node.timed(etcd::MemberRemoveRequest { id: victim.id.into() });
+    let _ = ClusterClient::new(node.channel()).member_remove(request).await;
 }

@@ -1,6 +1,7 @@
 //! Leases, and applications that hold a lock or a permit and may be paused meanwhile.
 
 use std::cell::Cell;
+use std::future::ready;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ use crate::{clock, host, trace};
 
 const APPLICATIONS_MAX: usize = 4;
 const TTL_MAX_MS: u64 = 3000;
+const RENEWALS_MAX: usize = 20;
 const RENEWING_TIME: Duration = Duration::from_secs(6);
 
 /// Waits until the leases of these actions have expired. The watch checker needs a store that no longer changes.
@@ -55,20 +57,25 @@ pub(super) async fn lease(Turn { cluster, victim, .. }: Turn) {
         }
         Some(clock::elapsed())
     };
-    let (is_late, stays) = (fastrand::bool(), fastrand::bool());
-    let moments = stream::iter(0..8).then(async |_| {
+    let (is_late, stays, ended) = (fastrand::bool(), fastrand::bool(), Cell::new(None));
+    let moments = stream::repeat(()).then(async |()| {
         let last_moment = promised.get().saturating_sub(clock::elapsed()) + time_between(5, 320);
-        wait::pass(if is_late && fastrand::bool() { last_moment } else { ttl.mul_f64(0.8 * fastrand::f64()) }).await;
+        let is_overdue = promised.get() < clock::elapsed();
+        let usual = if is_overdue { time_between(100, 400) } else { ttl.mul_f64(0.8 * fastrand::f64()) };
+        wait::pass(if is_late && !is_overdue && fastrand::bool() { last_moment } else { usual }).await;
     });
+    let moments = moments.take_while(|()| ready(ended.get().is_none())).take(RENEWALS_MAX);
     let renewals = moments.for_each_concurrent(None, async |()| {
         let leader = fastrand::choice(cluster.leaders()).filter(|leader| !stays && cluster.has(leader));
         let sent = clock::elapsed();
-        if renew(&leader.as_ref().unwrap_or(&victim).direct, lease.get()).await == Some(true) {
-            promised.set(promised.get().max(sent + ttl));
+        match renew(&leader.as_ref().unwrap_or(&victim).direct, lease.get()).await {
+            Some(true) => promised.set(promised.get().max(sent + ttl)),
+            Some(false) => ended.set(ended.get().or(Some(clock::elapsed()))),
+            None => {}
         }
     });
     let (gone, _) = tokio::join!(timeout(RENEWING_TIME, gone), timeout(RENEWING_TIME, renewals));
-    if let Some(gone) = gone.ok().flatten().filter(|gone| *gone < promised.get()) {
+    if let Some(gone) = gone.ok().flatten().into_iter().chain(ended.get()).find(|gone| *gone < promised.get()) {
         cluster.report(format!("lease {lease} had expired at {gone:?}, and was confirmed until {:?}", promised.get()));
     }
 }
@@ -84,7 +91,8 @@ async fn renew(node: &DirectNode, lease: u64) -> Option<bool> {
         _ => {
             let requests = stream::iter([etcd::LeaseKeepAliveRequest { id: lease.cast_signed() }]);
             let responses = etcd::lease_client::LeaseClient::new(node.channel()).lease_keep_alive(requests).await;
-            responses.ok()?.into_inner().message().await.ok()??.ttl > 0
+            // In whole seconds, so 0 may also mean that the lease is short.
+            return (responses.ok()?.into_inner().message().await.ok()??.ttl > 0).then_some(true);
         }
     })
 }

@@ -9,8 +9,10 @@ mod links;
 mod neighbours;
 mod nodes;
 pub(crate) mod operator;
+mod read_index;
 mod requests;
 pub(crate) mod sessions;
+mod tasks;
 mod watches;
 
 use std::rc::Rc;
@@ -44,6 +46,10 @@ pub(crate) const FAULTS: &[Action] = actions! {
     "upgrade",            1, nodes::upgrade;
     "pause",              8, nodes::pause;
     "hang-state-machine", 3, nodes::hang_state_machine;
+    "slow-tasks",         6, tasks::slow_tasks;
+    "slow-proposer",      2, tasks::slow_proposer;
+    "slow-monitor",       2, tasks::slow_monitor;
+    "slow-state-machine", 2, tasks::slow_state_machine;
     "step-clock",         1, nodes::step_clock;
     "low-memory",         1, nodes::low_memory;
     "low-disk",           1, nodes::low_disk;
@@ -63,10 +69,12 @@ pub(crate) const FAULTS: &[Action] = actions! {
     "unmount",            4, data::unmount;
     "roll-back",          6, data::roll_back;
     "clone",              4, data::clone;
+    "clone-in-place",     1, data::clone_in_place;
     "impostor",           3, data::impostor;
     "transfer",           8, operator::transfer;
     "add",                2, operator::add;
     "remove",             3, operator::remove;
+    "etcd-add",           2, etcd::add;
     "etcd-remove",        2, etcd::remove;
     "promote",            2, operator::promote;
     "demote",             3, operator::demote;
@@ -78,6 +86,7 @@ pub(crate) const REQUESTS: &[Action] = actions! {
     "read",               6, requests::read;
     "write-read",         8, requests::write_and_read;
     "read-read",          4, requests::read_and_read;
+    "read-index",         6, read_index::ask_all;
     "duplicate",          2, sessions::duplicate;
     "watch",              3, watches::watch;
     "increment",          3, requests::increment;
@@ -90,6 +99,7 @@ pub(crate) const REQUESTS: &[Action] = actions! {
     "pause-client",       3, leases::pause_client;
     "list-members",       2, operator::list_members;
     "backup",             1, operator::backup;
+    "recover-copy",       1, operator::recover_copy;
     "check",              2, operator::check;
     "compact",            1, operator::compact;
     "add-role",           1, operator::add_role;
@@ -99,6 +109,7 @@ pub(crate) const REQUESTS: &[Action] = actions! {
 pub(crate) const AUTHENTICATED_REQUESTS: &[Action] = actions! {
     "anonymous",          3, access::anonymous;
     "revoke",             3, access::revoke;
+    "retry-revoked",      1, access::retry_revoked;
     "dismiss",            2, access::dismiss;
     "borrow-session",     1, access::borrow_session;
     "share-lease",        1, access::share_lease;

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::rc::Rc;
 
-use d_engine_client::{ChangeMember, Client, Error, NodeId, Revision};
-use d_engine_proto::v1::{self, access_change::Change};
-use d_engine_server::backup::Archive;
+use d_engine_client::{Error, NodeId, Revision};
+use d_engine_proto::v1::{self, access_change::Change, change_member_request::Change as MemberChange};
+use d_engine_server::backup::{self, Archive};
 use d_engine_server::consensus::Membership;
 use d_engine_tests::wait;
 use futures_util::future::join_all;
@@ -15,66 +16,84 @@ use super::{Turn, unique};
 use crate::cluster::{Cluster, OPERATOR_TIMEOUT};
 use crate::machine::Machine;
 use crate::settings::{one_in, time_between};
-use crate::trace;
+use crate::{restore, trace};
 
 /// The storage format of a store that has roles.
 const FORMAT_FOR_ROLES: u32 = 5;
 
-pub(super) async fn transfer(turn: Turn) {
-    let request = turn.cluster.client().transfer_leadership();
-    let is_leader = turn.cluster.leader().as_ref() == Some(&turn.victim);
-    interruptible(if is_leader { request } else { request.to(NodeId(turn.victim.id)) }).await;
+/// Sometimes the leadership is transferred back at once, so work that a leader has begun ends in a later term.
+pub(super) async fn transfer(Turn { cluster, victim, .. }: Turn) {
+    let (client, leader) = (cluster.client(), cluster.leader());
+    let request = client.transfer_leadership();
+    interruptible(if leader.as_ref() == Some(&victim) { request } else { request.to(NodeId(victim.id)) }).await;
+    if let Some(leader) = leader.filter(|_| one_in(3)) {
+        interruptible(client.transfer_leadership().to(NodeId(leader.id))).await;
+    }
 }
 
 pub(super) async fn add(Turn { cluster, victim, .. }: Turn) {
-    let (address, stays_learner) = (victim.peer_address(), one_in(4));
-    let request =
-        |client: Client| if stays_learner { client.add_learner(&address) } else { client.add_member(&address) };
-    repeat(cluster, request, victim.id, "added", |votes| votes.is_some()).await;
+    let member = v1::AddMember { peer_address: victim.peer_address(), stays_learner: one_in(4) };
+    repeat(cluster, victim.id, MemberChange::Add(member)).await;
 }
 
 pub(super) async fn remove(Turn { cluster, victim, .. }: Turn) {
-    *cluster.ledger.borrow_mut().removals.entry(victim.id).or_default() += 1;
-    let request = |client: Client| client.remove_member(NodeId(victim.id));
-    repeat(cluster, request, victim.id, "removed", |votes| votes.is_none()).await;
+    repeat(cluster, victim.id, MemberChange::Remove(v1::RemoveMember { id: victim.id })).await;
 }
 
 pub(super) async fn promote(Turn { cluster, victim, .. }: Turn) {
-    let request = |client: Client| client.promote_member(NodeId(victim.id));
-    repeat(cluster, request, victim.id, "promoted", |votes| votes == Some(true)).await;
+    repeat(cluster, victim.id, MemberChange::Promote(v1::PromoteMember { id: victim.id })).await;
 }
 
 pub(super) async fn demote(Turn { cluster, victim, .. }: Turn) {
-    let request = |client: Client| client.demote_member(NodeId(victim.id));
-    repeat(cluster, request, victim.id, "demoted", |votes| votes == Some(false)).await;
+    repeat(cluster, victim.id, MemberChange::Demote(v1::DemoteMember { id: victim.id })).await;
 }
 
-/// Gets whether a member votes, or `None` if it is no member.
-type IsDone = fn(Option<bool>) -> bool;
-
-/// Asks for a change, and often asks again without waiting, at every node that believes that it leads.
-async fn repeat(cluster: &Cluster, request: impl Fn(Client) -> ChangeMember, id: u32, done: &str, is_done: IsDone) {
-    let ask = |client| change(cluster, request(client), id, done, is_done);
+/// Asks for a change of a member, and often asks again without waiting, at every node that believes that it leads.
+async fn repeat(cluster: &Cluster, id: u32, change: MemberChange) {
+    let (client, force) = (cluster.client(), one_in(6));
+    let request = match &change {
+        MemberChange::Add(member) if member.stays_learner => client.add_learner(&member.peer_address),
+        MemberChange::Add(member) => client.add_member(&member.peer_address),
+        MemberChange::Remove(_) => client.remove_member(NodeId(id)),
+        MemberChange::Promote(_) => client.promote_member(NodeId(id)),
+        MemberChange::Demote(_) => client.demote_member(NodeId(id)),
+    };
+    // The client would not ask a leader that has lost its lease.
+    let ask_directly = async |leader: Rc<Machine>| {
+        let request = leader.direct.timed(v1::ChangeMemberRequest { change: Some(change.clone()), force });
+        check_change(cluster, id, &change, leader.direct.cluster().change_member(request)).await;
+    };
     let again = async {
         if fastrand::bool() {
             wait::pass(time_between(10, 2000)).await;
-            let leaders = cluster.leaders().into_iter().filter(|leader| cluster.has(leader));
-            join_all(leaders.map(|leader| ask(cluster.client_of(&leader)))).await;
+            join_all(cluster.leaders().into_iter().filter(|leader| cluster.has(leader)).map(ask_directly)).await;
         }
     };
-    tokio::join!(ask(cluster.client()), again);
+    tokio::join!(check_change(cluster, id, &change, if force { request.force() } else { request }), again);
 }
 
 /// If the request succeeds, a membership that was the committed one meanwhile must show its result.
-async fn change(cluster: &Cluster, request: ChangeMember, id: u32, done: &str, is_done: IsDone) {
+async fn check_change<T, E>(
+    cluster: &Cluster,
+    id: u32,
+    change: &MemberChange,
+    request: impl IntoFuture<Output = Result<T, E>>,
+) {
     let first = cluster.invariants.borrow().memberships().len().saturating_sub(1);
-    if interruptible(if one_in(6) { request.force() } else { request }).await.is_none() {
+    if interruptible(request).await.is_none() {
         return;
     }
+    // Whether the member votes afterwards; `None` if it is no member.
+    let (done, results): (_, &[_]) = match change {
+        MemberChange::Add(_) => ("added", &[Some(false), Some(true)]),
+        MemberChange::Remove(_) => ("removed", &[None]),
+        MemberChange::Promote(_) => ("promoted", &[Some(true)]),
+        MemberChange::Demote(_) => ("demoted", &[Some(false)]),
+    };
     trace::say(&format!("an operator has {done} member {id}"));
     // A single voter can commit several memberships within one step, of which only the last is seen.
     let shows_result = |members: &Membership| {
-        members.voters().count() == 1 || is_done(members.members.get(&NodeId(id)).map(|(_, votes)| *votes))
+        members.voters().count() == 1 || results.contains(&members.members.get(&NodeId(id)).map(|(_, votes)| *votes))
     };
     if !cluster.invariants.borrow().memberships()[first..].iter().any(|members| shows_result(members)) {
         cluster.report(format!("member {id} was reported as {done}, which no committed membership shows"));
@@ -94,7 +113,7 @@ pub(super) async fn list_members(Turn { cluster, victim, .. }: Turn) {
     }
 }
 
-async fn interruptible<T>(request: impl IntoFuture<Output = Result<T, Error>>) -> Option<T> {
+async fn interruptible<T, E>(request: impl IntoFuture<Output = Result<T, E>>) -> Option<T> {
     timeout(if one_in(4) { time_between(20, 500) } else { OPERATOR_TIMEOUT }, request).await.ok()?.ok()
 }
 
@@ -110,7 +129,7 @@ pub(crate) async fn save_backup(cluster: &Cluster, machine: &Machine) {
         while let Some(piece) = snapshot.next().await? {
             bytes.extend(piece);
         }
-        Ok(bytes)
+        Ok::<_, Error>(bytes)
     };
     let Some(bytes) = interruptible(receive).await.filter(|_| cluster.model.borrow().promises_safety()) else { return };
     let path = cluster.place.join(format!("backups/{}", cluster.ledger.borrow().backups.len()));
@@ -121,6 +140,20 @@ pub(crate) async fn save_backup(cluster: &Cluster, machine: &Machine) {
     }
     trace::say(&format!("a backup of {machine} is saved"));
     cluster.ledger.borrow_mut().backups.push(path);
+}
+
+/// Recovers a copy of a member's volume, as for staging. The copy may be taken at any point of a catch-up.
+pub(super) async fn recover_copy(Turn { cluster, victim, .. }: Turn) {
+    // It costs as much as several other requests.
+    if !one_in(4) || victim.node().is_none_or(|node| node.progress().applied.get() == 0) {
+        return;
+    }
+    let image = victim.take_image().expect("it has started");
+    let node = restore::new_node(victim.id, cluster.place.join("staging"));
+    if let Err(error) = backup::force_recover(image.write_log(), &node) {
+        cluster.report(format!("a copy of {victim} cannot be recovered: {error}"));
+    }
+    let _ = fs::remove_dir_all(node.data_directory);
 }
 
 /// A node whose state differs stops. That fails the run, unless a fault explains it.

@@ -28,7 +28,8 @@ pub(super) async fn watch(Turn { cluster, .. }: Turn) {
             !machine.is_in(&members) || machine.disturbance.end() + CATCH_UP_TIME > sent
         };
         let is_complete = members == cluster.members() && members.voters().count() == cluster.ids().count();
-        (is_complete && cluster.ids().filter(is_disturbed).count() <= minority as usize).then_some(sent)
+        let is_stable = is_complete && cluster.no_pre_vote.end() < sent;
+        (is_stable && cluster.ids().filter(is_disturbed).count() <= minority as usize).then_some(sent)
     };
     tokio::select! {
         biased;

@@ -69,6 +69,7 @@ enum Packet {
 }
 
 struct InFlight {
+    sent: Duration,
     due: Duration,
     connection: Arc<Connection>,
     packet: Packet,
@@ -81,6 +82,7 @@ struct State {
     connections: Vec<Weak<Connection>>,
     in_flight: BTreeMap<Route, VecDeque<InFlight>>,
     faults: Vec<Fault>,
+    last_late_delivery: Duration,
 }
 
 /// Makes nodes and clients use this network.
@@ -111,6 +113,11 @@ pub(crate) fn reset(affects: impl Fn(Route) -> bool) {
     }
 }
 
+/// When the last packet arrived that a fault had delayed.
+pub(crate) fn last_late_delivery() -> Duration {
+    STATE.lock().last_late_delivery
+}
+
 /// Delivers the packets that are due.
 pub(crate) fn deliver() {
     for (route, InFlight { connection, packet, .. }) in take_due() {
@@ -122,7 +129,7 @@ pub(crate) fn deliver() {
 }
 
 fn take_due() -> Vec<(Route, InFlight)> {
-    let State { in_flight, faults, .. } = &mut *STATE.lock();
+    let State { in_flight, faults, last_late_delivery, .. } = &mut *STATE.lock();
     let (now, mut due) = (clock::elapsed(), Vec::new());
     faults.retain(|fault| now < fault.end);
     in_flight.retain(|route, packets| {
@@ -138,6 +145,9 @@ fn take_due() -> Vec<(Route, InFlight)> {
         }
         !packets.is_empty()
     });
+    if due.iter().any(|(_, packet)| packet.sent + 2 * LATENCY_MAX < now) {
+        *last_late_delivery = now;
+    }
     due
 }
 
@@ -156,8 +166,14 @@ fn send(connection: &Arc<Connection>, route: Route, packet: Packet) {
         Effect::Delay(time) if (fault.affects)(route) => Some(time),
         _ => None,
     });
-    let due = clock::elapsed() + latency(delay.unwrap_or(LATENCY_MAX));
-    state.in_flight.entry(route).or_default().push_back(InFlight { due, connection: Arc::clone(connection), packet });
+    let sent = clock::elapsed();
+    let due = sent + latency(delay.unwrap_or(LATENCY_MAX));
+    state.in_flight.entry(route).or_default().push_back(InFlight {
+        sent,
+        due,
+        connection: Arc::clone(connection),
+        packet,
+    });
 }
 
 /// A quarter of `max` on average.

@@ -12,6 +12,7 @@ use d_engine_tests::wait;
 use tokio::time::timeout;
 
 use self::procedures::Restored;
+pub(crate) use self::procedures::new_node;
 use crate::actions::{leases, sessions};
 use crate::cluster::{Cluster, OPERATOR_TIMEOUT};
 use crate::trace;

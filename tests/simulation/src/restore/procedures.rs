@@ -2,7 +2,7 @@
 
 use std::error::Error;
 use std::fs::{self, File};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -65,17 +65,16 @@ fn on_one_machine(
     // Only the first restore tolerates a wrong clock.
     let is_unset = cluster.ledger.borrow().epoch == 0 && one_in(4);
     first.host.clock.set(if is_unset { ClockError::UNSET } else { ClockError::default() });
-    let node = NewNode {
-        data_directory: first.directory.clone(),
-        node_id: NodeId(first.id),
-        peer_address: peer_address(first.id),
-        client_address: client_address(first.id),
-        log_engine: LogEngine::Segments,
-    };
+    let node = new_node(first.id, first.directory.clone());
     let backup::Restored { epoch, revision, revision_before, .. } = first.host.enter(|| restore(&node))?;
     first.move_log_to_disk();
     trace::say(&format!("revision {revision_before} is restored on {first}"));
     Ok(Restored { epoch, revision, revision_before })
+}
+
+pub(crate) fn new_node(id: u32, data_directory: PathBuf) -> NewNode {
+    let (peer_address, client_address) = (peer_address(id), client_address(id));
+    NewNode { data_directory, node_id: NodeId(id), peer_address, client_address, log_engine: LogEngine::Segments }
 }
 
 /// Restores a snapshot in etcd's format on every member. The operator may start over, and get to one member late.

@@ -1,0 +1,45 @@
+//! Read indexes, taken inside the nodes. A client notices a stale one only if its node happens to be behind as well.
+
+use std::rc::Rc;
+
+use d_engine_client::NodeId;
+use d_engine_tests::wait;
+use futures_util::future::join_all;
+
+use super::Turn;
+use crate::cluster::Cluster;
+use crate::machine::Machine;
+use crate::settings::time_between;
+
+/// Asks every node, often several times in a row.
+pub(super) async fn ask_all(Turn { cluster, .. }: Turn) {
+    let times = if fastrand::bool() { 1 } else { fastrand::u32(2..12) };
+    let keep_asking = async |machine: &Rc<Machine>| {
+        for _ in 0..times {
+            ask(cluster, machine).await;
+            wait::pass(time_between(5, 80)).await;
+        }
+    };
+    join_all(cluster.machines().iter().map(keep_asking)).await;
+}
+
+async fn ask(cluster: &Cluster, machine: &Rc<Machine>) -> Option<()> {
+    let (node, committed) = (machine.node()?, cluster.invariants.borrow().commit_index());
+    let replaced_before = replacement(cluster, machine);
+    let index = machine.spawn(async move { node.read_index().await })?.await.ok()??;
+    if index < committed {
+        cluster.report(format!("{machine} got the read index {index} after entry {committed} was committed"));
+    }
+    if replaced_before.is_some() && replaced_before == replacement(cluster, machine) {
+        cluster.report(format!("{machine} got a read index from a leader that knows that it was replaced"));
+    }
+    Some(())
+}
+
+/// The term of the last leader and the successor's incarnation, if that leader has committed the machine's replacement.
+fn replacement(cluster: &Cluster, machine: &Machine) -> Option<(u64, u64)> {
+    let leader = cluster.leader()?.node().filter(|node| node.leads())?;
+    let incarnation = leader.committed_membership().get(NodeId(machine.id))?.incarnation;
+    let is_replaced = machine.incarnation() != Some(incarnation) && !machine.is_in(&leader.membership());
+    is_replaced.then(|| (leader.progress().term.get(), incarnation))
+}

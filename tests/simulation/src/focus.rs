@@ -1,0 +1,63 @@
+//! Narrows the choices of a seed. A focus never adds anything: it names actions and variants that a seed could also have
+//! chosen by itself, and leaves their order, times and victims to chance.
+
+use std::sync::OnceLock;
+
+use clap::ValueEnum;
+
+use crate::actions;
+use crate::settings::one_in;
+
+static FOCUS: OnceLock<Vec<String>> = OnceLock::new();
+
+/// What only some runs or rounds have. The README explains each.
+#[derive(Clone, Copy, ValueEnum)]
+pub(crate) enum Variant {
+    Snapshots,
+    SelfReplacement,
+    Priorities,
+    FiveNodes,
+    MemFirst,
+    Release,
+    EarlyFaults,
+    Authentication,
+    Restores,
+    Growth,
+    Reckless,
+    OldLevel,
+    Load,
+    NoPreVote,
+    FrequentRequests,
+    FrequentFaults,
+    LongFaults,
+}
+
+impl Variant {
+    /// True with a chance of one in `number`; with a focus, if that names the variant.
+    pub(crate) fn is_drawn(self, number: u32) -> bool {
+        if is_set() { has(&self.name()) } else { one_in(number) }
+    }
+
+    fn name(self) -> String {
+        self.to_possible_value().expect("no variant is skipped").get_name().to_owned()
+    }
+}
+
+/// All that a focus can name.
+pub(crate) fn names() -> Vec<String> {
+    let variants = Variant::value_variants().iter().map(|variant| variant.name());
+    actions::names().map(str::to_owned).chain(variants).collect()
+}
+
+/// Sets the focus of this process. Without names, the seed chooses.
+pub(crate) fn set(names: &[String]) {
+    FOCUS.get_or_init(|| names.to_vec());
+}
+
+pub(crate) fn is_set() -> bool {
+    FOCUS.get().is_some_and(|names| !names.is_empty())
+}
+
+pub(crate) fn has(name: &str) -> bool {
+    FOCUS.get().is_some_and(|names| names.iter().any(|named| named == name))
+}
