@@ -50,16 +50,17 @@ impl MembershipTask {
         if moved.is_none() && !arrives && !starts {
             return None;
         }
-        // Only believed if that very node answers there.
+        // Only believed if that very node answers there. This node does not introduce itself in turn, or two members that
+        // have both moved would greet each other without end.
         let address = &news.addresses.peer;
-        let hello = self.bootstrap.hello(&self.peers, news.id, address).await.ok()?;
+        let hello = self.peers.hello(news.id, address, Vec::new(), None).await.ok()?;
         if hello.node_id != news.id || hello.incarnation != news.incarnation {
             return None;
         }
         if let Some(member) = moved {
             let before = self.peers.address_of(news.id, member);
             if before != *address {
-                let others = self.bootstrap.hello(&self.peers, news.id, &before).await;
+                let others = self.peers.hello(news.id, &before, Vec::new(), None).await;
                 let is_member =
                     |other: &v1::HelloResponse| (other.node_id, other.incarnation) == (news.id, news.incarnation);
                 if others.is_ok_and(|other| is_member(&other) && other.process != hello.process) {

@@ -3,6 +3,7 @@
 
 use d_engine_proto::v1::peer_client::PeerClient;
 
+use super::promises::reach;
 use super::*;
 use crate::consensus::types::{Entry, LogId, Payload, RaftMembership, change_membership, entry};
 use crate::storage::Identity;
@@ -501,6 +502,34 @@ async fn nodes_that_first_ran_alone_stay_apart_and_say_how_they_become_one_clust
     let add = MemberChange::Add { peer_address: peer_address(&node), promotable: true };
     let refused = change(&cluster, add).await.unwrap_err().to_string();
     assert!(refused.contains("list a member of this cluster in its cluster.initial_cluster"), "{refused}");
+}
+
+/// Otherwise, each hello would cause another, and both nodes would warn as fast as the network allows.
+#[tokio::test]
+async fn a_moved_member_does_not_introduce_itself_while_it_verifies_another() {
+    let (mut logged, _logging) = read_log();
+    let mut cluster = Cluster::start(3).await;
+    cluster.write(&Bytes::from_static(b"x")).await;
+    cluster.settled(1).await;
+    futures_util::future::join_all(cluster.nodes.drain(..).map(Node::stop)).await;
+    let guest = |id: u32| Guest { id, engine: cluster.engines[id as usize - 1].clone() };
+    let (one, two) = (guest(1).start(&[], false).await, guest(2).start(&[], false).await);
+
+    let ((mut peer, to_one), (_, to_two)) = (reach(&cluster, &one).await, reach(&cluster, &two).await);
+    let hello = v1::HelloRequest {
+        route: Some(v1::Route { from: 2, from_incarnation: to_two.to_incarnation, ..to_one }),
+        initial_cluster: vec![v1::InitialMember { id: 2, ..Default::default() }],
+        addresses: Some(v1::Addresses { peer: two.address.clone(), ..Default::default() }),
+        ..Default::default()
+    };
+    let warnings_of = |node: &Node, log: &str| {
+        log.lines().filter(|line| line.contains("could be a copy") && line.contains(&node.address)).count()
+    };
+    for sent in 1..=10 {
+        peer.hello(hello.clone()).await.unwrap();
+        within(logged.wait_for(|log| warnings_of(&two, log) >= sent)).await.unwrap();
+    }
+    assert_eq!(warnings_of(&one, &logged.borrow()), 0);
 }
 
 #[tokio::test]
