@@ -230,6 +230,16 @@ fn entry(term: u64, index: u64, payload: Payload) -> Entry {
     Entry { log_id: LogId::new_term_index(term, index), payload }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_start_syncs_what_the_previous_process_has_only_written() {
+    let log = Arc::new(Synced::default());
+    start_waiting(Disk::new(log.clone())).await.stop().await;
+    let vote = crate::storage::Vote { term: Term(3), node_id: NodeId(2), committed: false };
+    log.write(&[StorageOperation::SaveVote(vote)], Durability::OperatingSystem).unwrap();
+    let _node = start_waiting(Disk::new(log.clone())).await;
+    assert_eq!(log.after_power_cut().state().unwrap().vote, Some(vote));
+}
+
 /// The leaders are made up: they only send messages.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_starts_although_its_log_had_other_entries_before_a_leader_replaced_them() {
