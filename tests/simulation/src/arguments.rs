@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use clap::{Parser, Subcommand};
+use clap::error::ErrorKind;
+use clap::{CommandFactory, Parser, Subcommand};
 use d_engine_common::simulation;
 
 use crate::focus;
@@ -19,7 +20,7 @@ pub(crate) struct Arguments {
     #[arg(long, global = true, default_value_t = 60)]
     pub(crate) seconds: u64,
     /// How long to try new seeds.
-    #[arg(long, global = true, default_value_t = 10.0)]
+    #[arg(long, global = true, default_value_t = 10.0, value_parser = minutes)]
     pub(crate) minutes: f64,
     /// The first of these seeds. By default it is random, or 1 for guards.
     #[arg(long, global = true)]
@@ -47,6 +48,17 @@ pub(crate) enum Task {
 }
 
 impl Arguments {
+    /// Reads the command line, and exits if it is invalid.
+    pub(crate) fn read() -> Self {
+        let arguments = Self::parse();
+        let checked = match (&arguments.task, arguments.seed) {
+            (Some(_), Some(_)) => Err("a search takes --from instead of --seed".to_owned()),
+            _ => focus::check(&arguments.focus),
+        };
+        checked.unwrap_or_else(|conflict| Self::command().error(ErrorKind::ArgumentConflict, conflict).exit());
+        arguments
+    }
+
     /// The arguments that run one seed in the same way.
     pub(crate) fn for_seed(&self, seed: u64) -> Vec<String> {
         let mut arguments = vec![format!("--seed={seed}"), format!("--seconds={}", self.seconds)];
@@ -72,4 +84,8 @@ fn action_or_variant(name: &str) -> Result<String, String> {
     let known = focus::names();
     let found = known.iter().find(|known| *known == name).cloned();
     found.ok_or_else(|| format!("there is no action or variant {name:?}; the names are {}", known.join(", ")))
+}
+
+fn minutes(text: &str) -> Result<f64, &'static str> {
+    text.parse().ok().filter(|minutes| (0.001..=1e6).contains(minutes)).ok_or("expected a number from 0.001 to 1000000")
 }

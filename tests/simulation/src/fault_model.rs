@@ -1,4 +1,4 @@
-//! Decides what a run may demand, by `docs/concepts/fault-model.md`. No other file excuses a failure.
+//! Decides what a run may demand, by `docs/concepts/fault-model.md`.
 //!
 //! | the faults so far | the run demands |
 //! | --- | --- |

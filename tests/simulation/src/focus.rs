@@ -49,6 +49,21 @@ pub(crate) fn names() -> Vec<String> {
     actions::names().map(str::to_owned).chain(variants).collect()
 }
 
+/// Rejects names that no run can have together.
+pub(crate) fn check(names: &[String]) -> Result<(), String> {
+    let is_named = |variant: &Variant| names.contains(&variant.name());
+    let of_new_clusters = [Variant::FiveNodes, Variant::Authentication, Variant::Growth, Variant::OldLevel];
+    if let Some(variant) = of_new_clusters.into_iter().find(is_named).filter(|_| is_named(&Variant::Release)) {
+        return Err(format!("the variant release excludes {}", variant.name()));
+    }
+    match actions::AUTHENTICATED_REQUESTS.iter().find(|action| names.iter().any(|name| name == action.name)) {
+        Some(action) if !is_named(&Variant::Authentication) => {
+            Err(format!("the action {} needs the variant authentication", action.name))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Sets the focus of this process. Without names, the seed chooses.
 pub(crate) fn set(names: &[String]) {
     FOCUS.get_or_init(|| names.to_vec());

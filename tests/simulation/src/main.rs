@@ -41,8 +41,6 @@ mod seed;
 mod settings;
 mod trace;
 
-use clap::Parser;
-
 use arguments::{Arguments, Task};
 
 /// As in the server.
@@ -50,7 +48,7 @@ use arguments::{Arguments, Task};
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> std::process::ExitCode {
-    let arguments = Arguments::parse();
+    let arguments = Arguments::read();
     match (&arguments.task, arguments.seed) {
         (Some(Task::Guards { names }), _) => search::for_guards(&arguments, names),
         (None, Some(seed)) => seed::run(seed, &arguments),

@@ -29,9 +29,15 @@ const STEP_MAX: Duration = Duration::from_secs(60);
 pub(crate) fn run(seed: u64, arguments: &Arguments) -> ExitCode {
     arguments.without.iter().flat_map(|names| names.split(',')).for_each(simulation::disable);
     focus::set(&arguments.focus);
+    let file = match arguments.trace.as_ref().map(std::fs::File::create).transpose() {
+        Ok(file) => file,
+        Err(error) => {
+            eprintln!("cannot create the file of --trace: {error}");
+            return ExitCode::FAILURE;
+        }
+    };
     let place = tempfile::Builder::new().prefix("d-engine-simulation-").tempdir_in("/dev/shm");
     let place = place.expect("a folder in memory can be made").keep();
-    let file = arguments.trace.as_ref().map(|path| std::fs::File::create(path).expect("the trace can be written"));
     trace::start(place.display().to_string(), file);
     let verdict = verdict(seed, arguments, &place);
     // The folders of the nodes go. The history of the clients, and the picture of a violation, are files.

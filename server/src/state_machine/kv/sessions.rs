@@ -114,7 +114,9 @@ impl Sessions {
     pub(super) fn keep(&mut self, call: &Call, answer: &[u8]) {
         let fits = answer.len() as u64 <= limits::SESSION_ANSWER_BYTES_MAX;
         let kept = if fits { answer } else { &[] };
-        if let Some(session) = self.by_id.get_mut(&call.session) {
+        if let Some(session) = self.by_id.get_mut(&call.session)
+            && !without!("repetition")
+        {
             let answers = &mut Arc::make_mut(session).answers;
             let before = answers.memory_bytes();
             answers.insert(call.sequence, call.payload_hash, kept);
@@ -212,7 +214,6 @@ impl Session {
             return Err(KvError::AlreadyAcknowledged { sequence, acknowledged_through });
         }
         match self.answers.get(sequence) {
-            Some(_) if without!("repetition") => Ok(None),
             Some(answer) if answer.payload_hash != call.payload_hash => Err(KvError::SequenceReused { sequence }),
             Some(answer) => {
                 let mut reply = BytesMut::new();

@@ -156,7 +156,11 @@ pub(super) async fn impostor(turn: Turn) {
     trace::say(&format!("{impostor} is an empty node at another address"));
     if fastrand::bool() {
         impostor.downtime.extend(turn.end);
-        for other in cluster.machines().iter().filter(|other| other.id != id && other.cluster_id().is_some()) {
+        // A member whose log has an outdated address depends on its configuration.
+        let knows_address = |other: &Machine| {
+            other.configuration().member(id).is_some_and(|member| network::resolve(&member.peer_address).is_some())
+        };
+        for other in cluster.machines().iter().filter(|other| other.id != id && knows_address(other)) {
             other.placement.borrow_mut().peers.insert(id, impostor.peer_address());
             other.kill(clock::elapsed());
         }
