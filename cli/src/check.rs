@@ -51,7 +51,7 @@ pub(crate) async fn run(args: &ClientArgs) -> Result<(), Failure> {
     } else if members.iter().any(|member| member.finding == CheckFinding::Same) {
         Err(Failure::Unhealthy(format!(
             "after log entry {index}, the state of these members differed from the cluster's: {different}. These \
-             members stop. Remove each one, empty its data directory, and add it again"
+             members stop. Remove each one, move its data aside, and add it again"
         )))
     } else {
         Err(Failure::Unhealthy(format!(

@@ -17,6 +17,7 @@ use crate::config::{MemberStatus, RaftNodeConfig};
 use crate::consensus::{AddressBook, Inquiry, StartError};
 use crate::limits::QUARANTINE_WAIT;
 use crate::metrics::Metrics;
+use crate::storage::layout::LOG_CONFLICT_FILE;
 use crate::storage::{FileAccess, Identity, StorageError, quarantine, read_log_state};
 use crate::tls::PortsTls;
 
@@ -102,8 +103,12 @@ pub(super) async fn remember(failure: &NodeError, root: PathBuf, access: &FileAc
 /// Whether the error says that files in `root` are corrupt, or that their state has diverged.
 ///
 /// A log that is missing, or that contradicts the state or the leader's log, does not count: a volume may not be mounted,
-/// or this node may have the only copy of writes that the other members have lost.
+/// or this node may have the only copy of writes that the other members have lost. Once it has recorded that, no error
+/// counts.
 fn is_corruption(error: &NodeError, root: &Path) -> bool {
+    if root.join(LOG_CONFLICT_FILE).exists() {
+        return false;
+    }
     let storage = match error {
         NodeError::Consensus(StartError::Diverged { .. } | StartError::MarkedDiverged { .. }) => return true,
         // The log is there, but has lost its newest file.
@@ -221,6 +226,16 @@ mod tests {
         for (error, expected) in errors {
             assert_eq!(is_corruption(&error, Path::new("/data")), expected, "{error}");
         }
+    }
+
+    #[test]
+    fn a_member_with_a_log_conflict_keeps_even_corrupt_data() {
+        let root = tempfile::tempdir().unwrap();
+        let path = root.path().join("state");
+        let error = StorageError::Corrupt { what: "state".into(), path, message: String::new() }.into();
+        assert!(is_corruption(&error, root.path()));
+        std::fs::write(root.path().join(LOG_CONFLICT_FILE), "").unwrap();
+        assert!(!is_corruption(&error, root.path()));
     }
 
     #[test]

@@ -256,7 +256,8 @@ pub enum StorageError {
         "this node committed entry {} in term {}, but the leader has entry {} of term {}: other members lost \
          committed writes, by a rolled-back disk or by a power failure with MemFirst; keep this data directory, which \
          may have the only copy of those writes: open it as a separate cluster with `d-engine snapshot restore \
-         --from-data-dir`, recover the writes, and only then replace this member; the file {} keeps it from starting",
+         --from-data-dir`, recover the writes, and only then replace this member; the file {} keeps it from starting, \
+         because the leader would overwrite those writes",
         committed.index,
         committed.term,
         leaders.index,

@@ -71,8 +71,8 @@ pub enum StartError {
     /// The state differs from that of the other members.
     #[error(
         "the state of this node diverged from the cluster's after log entry {index} (hash {ours:016x}, expected \
-         {right:016x}), so the node must not serve requests; remove the member from the cluster, empty its data \
-         directory and add it again"
+         {right:016x}), so the node must not serve requests; remove the member from the cluster, move its data \
+         aside and add it again"
     )]
     Diverged {
         /// The entry after which the states were compared.

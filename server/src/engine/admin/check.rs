@@ -122,9 +122,7 @@ impl Engine {
             raise(text.clone());
             return Err(self.unavailable(text));
         }
-        raise(format!(
-            "{diverged}; a diverged member stops: remove the member, empty its data directory and add it again"
-        ));
+        raise(format!("{diverged}; a diverged member stops: remove the member, move its data aside and add it again"));
         // This node last: once it stops, it can tell no other.
         let (own, others): (Vec<_>, Vec<_>) = different.into_iter().partition(|id| *id == consensus.node_id());
         for id in others.into_iter().chain(own) {
