@@ -79,7 +79,15 @@ impl Cluster {
     /// Runs every node and application for one step, and checks the invariants.
     pub(crate) fn step(&self) -> Result<(), String> {
         for machine in self.machines_and_leftovers() {
-            match machine.step() {
+            let result = machine.step();
+            // The invariants would miss what a node has committed in its last step.
+            if result.is_some()
+                && self.has(&machine)
+                && let Some(node) = machine.node()
+            {
+                self.invariants.borrow_mut().follow_membership(self, &machine, &node);
+            }
+            match result {
                 None if machine.has_log_conflict.get() && machine.node().is_some() => {
                     return Err(format!("{machine} runs again, so a snapshot may replace the writes that only it has"));
                 }

@@ -118,7 +118,7 @@ impl Invariants {
         self.deposed.check(machines, self.leaders.keys().next_back().copied().unwrap_or(0), cluster.settings.step)
     }
 
-    fn follow_membership(&mut self, cluster: &Cluster, machine: &Machine, node: &Consensus) {
+    pub(crate) fn follow_membership(&mut self, cluster: &Cluster, machine: &Machine, node: &Consensus) {
         let (effective, committed) = node.membership_positions();
         if effective != machine.configuration().position {
             machine.configuration.replace(Rc::new(Configuration::of(node)));
