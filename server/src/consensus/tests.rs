@@ -380,6 +380,21 @@ async fn a_transfer_ends_the_lease_for_good_and_the_successor_has_every_write() 
     assert_eq!(old.list.commands(), ["before", "after"]);
 }
 
+/// The successor can lose its vote while a transfer is under way.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_only_voter_serves_again_after_a_failed_transfer() {
+    let cluster = Cluster::start(1).await;
+    cluster.write(&Bytes::from_static(b"before")).await;
+    let node = &cluster.leader().await.consensus;
+    let term = node.term();
+    let transfer = node.inner.leadership.renounce(term.get());
+    node.inner.raft.trigger().transfer_leader(2).await.unwrap();
+    drop(transfer);
+    until("it leads in a later term", || node.term() > term && node.is_leader()).await;
+    cluster.write(&Bytes::from_static(b"after")).await;
+    cluster.settled(2).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn store_time_is_the_leaders_and_no_batch_is_stamped_before_what_a_read_saw() {
     let cluster = Cluster::start_stable(3).await;

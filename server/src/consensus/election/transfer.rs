@@ -2,7 +2,8 @@
 //!
 //! The leader gives up its read lease before it asks the successor, and gets none for the rest of the term, even if the
 //! transfer fails: nobody can tell whether the successor's campaign is still under way. openraft takes no writes for
-//! the rest of that term either, so a leader whose transfer failed has to go on trying: see `membership::manager`.
+//! the rest of that term either, so a leader whose transfer failed has to go on trying, or to resign if it is the
+//! only voter by then: see `membership::manager`.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,6 +13,7 @@ use std::time::Duration;
 use d_engine_common::without;
 use d_engine_proto::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::VoteRequest;
 
 use super::leadership::{LeaderInfo, Leadership};
 use super::liveness::{lag, responsive_members};
@@ -19,6 +21,7 @@ use super::priorities::Priorities;
 use crate::clock::Moment;
 use crate::config::consensus::Timings;
 use crate::consensus::log::Raft;
+use crate::consensus::types::{NOBODY, RaftVote};
 use crate::limits::LEARNER_LAG_ENTRIES_MAX;
 use crate::metrics::Metrics;
 
@@ -122,6 +125,19 @@ impl Transfer {
     /// As [`run`](Self::run), for an operator: the successor ignores leader priorities for a while.
     pub(crate) async fn run_manually(&self, to: Option<u32>) -> Result<LeaderInfo, TransferError> {
         self.run_for(Origin::Operator, to).await
+    }
+
+    /// Ends the term that this node leads with `vote`, without a successor. An ordinary election follows. Returns whether
+    /// the term has ended.
+    pub(crate) async fn resign(&self, vote: RaftVote) -> bool {
+        tracing::info!("no other voter can take over the leadership: starting a new term");
+        // openraft has no command for this, but a leader steps down for a candidate that it has authorized.
+        let Ok(last_log_id) = self.raft.with_raft_state(|state| state.log_ids.last().copied()).await else {
+            return false;
+        };
+        let next_term = RaftVote::new(vote.leader_id().term + 1, NOBODY);
+        let request = VoteRequest { vote: next_term, last_log_id, leadership_transfer_from: Some(vote) };
+        self.raft.vote(request).await.is_ok_and(|response| response.vote_granted)
     }
 
     async fn run_for(&self, origin: Origin, to: Option<u32>) -> Result<LeaderInfo, TransferError> {

@@ -20,10 +20,7 @@
 use d_engine_common::{reached, without};
 use d_engine_proto::v1;
 
-use crate::consensus::types::{RaftVote, StoredMembership, to_position};
-
-/// No node has this ID.
-const NOBODY: u32 = 0;
+use crate::consensus::types::{NOBODY, RaftVote, StoredMembership, to_position};
 
 /// Whether `vote` is for the node with this ID, whichever process that was.
 pub(crate) fn names(vote: &RaftVote, id: u32) -> bool {

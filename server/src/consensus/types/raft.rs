@@ -18,6 +18,9 @@ use crate::storage::{LogPosition, Vote};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Types;
 
+/// No node has this ID, so a vote for it only raises the term.
+pub(crate) const NOBODY: u32 = 0;
+
 /// One leader per term, as in the Raft paper, so that every reign has a term of its own.
 pub(super) type LeaderId = leader_id_std::LeaderId<u64, u32>;
 pub(crate) type LogId = openraft::alias::LogIdOf<Types>;
