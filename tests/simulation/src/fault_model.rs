@@ -9,7 +9,7 @@
 //! Actions ask before they destroy or copy data, so that most runs stay in the first row. Overlapping actions can still
 //! leave it, so the row follows from what has happened, not from what was intended.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -32,8 +32,8 @@ pub(crate) struct FaultModel {
     cluster_id: Option<u64>,
     /// When each node ID last had an empty machine.
     last_empty: BTreeMap<u32, Duration>,
-    /// The incarnations that were cloned.
-    cloned: BTreeSet<u64>,
+    /// The incarnations that were cloned, with the last entry that any of their copies has stored.
+    cloned: BTreeMap<u64, Option<LogPosition>>,
     /// The members that have not caught up since a rollback.
     rollbacks: Vec<Rollback>,
     divergence: Option<Divergence>,
@@ -137,7 +137,9 @@ impl FaultModel {
     }
 
     pub(crate) fn note_clone(&mut self, original: &Machine) {
-        self.cloned.extend(original.incarnation());
+        if let Some(incarnation) = original.incarnation() {
+            self.cloned.entry(incarnation).or_default();
+        }
     }
 
     /// Calls `roll_back`, which replaces the machine's data with an image.
@@ -180,7 +182,7 @@ impl FaultModel {
                     !cluster.settings.has_self_replacement && machine.is_in(&machine.configuration().members);
                 !machine.is_in(&members) || !knows_it && members.voters().all(|voter| voter.get() != machine.id)
             }
-            MembershipRefused::InUse { .. } => machine.incarnation().is_some_and(|it| self.cloned.contains(&it)),
+            MembershipRefused::InUse { .. } => machine.incarnation().is_some_and(|it| self.cloned.contains_key(&it)),
             MembershipRefused::DifferingLists { .. } => machine.cluster_id().is_none(),
             _ => false,
         }
@@ -191,6 +193,7 @@ impl FaultModel {
     pub(crate) fn observe(&mut self, cluster: &Cluster, machines: &[Rc<Machine>]) -> Result<(), String> {
         self.observe_rollbacks(machines)?;
         self.observe_divergence(cluster);
+        self.observe_copies(machines);
         if self.twins(machines).iter().any(|twin| twin.configuration().voters() == 1) {
             self.exceed("the only voter may have a clone");
         }
@@ -221,6 +224,21 @@ impl FaultModel {
         }
         self.exceed("all members were empty or silent, so a second cluster has formed");
         Ok(())
+    }
+
+    /// An outdated copy that takes over is a rollback. That matters once another member asks it for a vote.
+    fn observe_copies(&mut self, machines: &[Rc<Machine>]) {
+        for copy in machines {
+            let Some(newest) = copy.incarnation().and_then(|it| self.cloned.get_mut(&it)) else { continue };
+            *newest = copy.last_entry().max(*newest);
+            let is_later = |vote: &Vote| !vote.committed && Some(vote.term) > newest.map(|entry| entry.term);
+            let Some(vote) = copy.stored().vote.filter(is_later) else { continue };
+            let is_candidate = |other: &Machine| other.id == vote.node_id.get() && other.stored().vote == Some(vote);
+            let is_outdated = |machine: &Machine| machine.last_entry() < *newest;
+            if is_outdated(copy) && machines.iter().any(|it| it.id != copy.id && is_candidate(it) && is_outdated(it)) {
+                self.exceed("an outdated copy has voted for a candidate that lacks what the member had stored");
+            }
+        }
     }
 
     fn observe_divergence(&mut self, cluster: &Cluster) {
@@ -281,7 +299,7 @@ impl FaultModel {
             };
             known.has_quorum(|voter| {
                 let mut copies = machines.iter().filter(|it| it.incarnation() == Some(voter) && !waits(it));
-                copies.any(|copy| !self.cloned.contains(&voter) || is_recorded(copy))
+                copies.any(|copy| !self.cloned.contains_key(&voter) || is_recorded(copy))
             })
         };
         self.cluster_id.is_none() || machines.iter().filter(|machine| machine.last_entry() == longest).any(is_electable)
@@ -290,7 +308,7 @@ impl FaultModel {
     /// The machines that share their incarnation with another.
     fn twins<'a>(&self, machines: &'a [Rc<Machine>]) -> Vec<&'a Rc<Machine>> {
         let copies = |cloned: &u64| machines.iter().filter(|it| it.incarnation() == Some(*cloned)).collect::<Vec<_>>();
-        self.cloned.iter().map(copies).filter(|copies| copies.len() > 1).flatten().collect()
+        self.cloned.keys().map(copies).filter(|copies| copies.len() > 1).flatten().collect()
     }
 
     fn exceed(&mut self, reason: &str) {

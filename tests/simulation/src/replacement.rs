@@ -20,8 +20,8 @@ const HELLO_TIME_MAX: Duration = Duration::from_millis(150);
 
 #[derive(Default)]
 pub(crate) struct Replacements {
-    /// When each peer address was assigned to a machine, and to which host.
-    assignments: BTreeMap<String, Vec<(Duration, u16)>>,
+    /// The hosts that have had each peer address, in order.
+    assignments: BTreeMap<String, Vec<u16>>,
     /// When a node last ran with each incarnation.
     last_running: BTreeMap<u64, Duration>,
     /// When each member has replaced itself, since an operator last removed it.
@@ -36,7 +36,7 @@ impl Replacements {
     }
 
     pub(crate) fn note_assignment(&mut self, machine: &Machine) {
-        self.assignments.entry(machine.peer_address()).or_default().push((clock::elapsed(), machine.host.number));
+        self.assignments.entry(machine.peer_address()).or_default().push(machine.host.number);
     }
 
     pub(crate) fn note_running(&mut self, incarnation: u64) {
@@ -93,23 +93,22 @@ impl Replacements {
         member: &Member,
     ) -> Option<&'static str> {
         let holder = machines.iter().find(|machine| machine.incarnation() == Some(member.incarnation));
-        let taken_at = |address: &String| self.taken_at(address, holder.map(|holder| holder.host.number));
-        let (at_known, at_configured) =
-            (taken_at(&member.peer_address), taken_at(&leader.placement.borrow().peers[&id]));
-        let Some(requested) = at_known.into_iter().chain(at_configured).min() else {
+        let was_taken = |address: &String| self.was_taken(address, holder.map(|holder| holder.host.number));
+        let is_at_known = was_taken(&member.peer_address);
+        if !is_at_known && !was_taken(&leader.placement.borrow().peers[&id]) {
             return Some("no other node was at its address");
-        };
-        if at_known.is_none() && leader.is_calm() && holder.is_some_and(|holder| holder.is_calm()) {
+        }
+        if !is_at_known && leader.is_calm() && holder.is_some_and(|holder| holder.is_calm()) {
             return Some("it still responds");
         }
         // The leader decides as soon as the successor and the other voters have responded.
         let is_prompt = |machine: &Rc<Machine>| machine.disturbance.end() + 3 * HELLO_TIME_MAX < clock::elapsed();
-        let has_just_asked = leader.is_calm()
-            && before.members.members.len() == 3
+        let has_just_asked = before.members.members.len() == 3
             && machines.iter().filter(|machine| machine.id == id).all(is_prompt)
             && network::last_late_delivery() + HELLO_TIME_MAX < clock::elapsed();
-        let asked = if has_just_asked { requested.max(clock::elapsed() - HELLO_TIME_MAX) } else { requested };
-        if !before.has_quorum(|voter| voter != member.incarnation && self.last_running.get(&voter) >= Some(&asked)) {
+        let asked = clock::elapsed().saturating_sub(if has_just_asked { HELLO_TIME_MAX } else { RECONNECT_TIME });
+        let has_run = |voter| voter != member.incarnation && self.last_running.get(&voter) >= Some(&asked);
+        if leader.is_calm() && !before.has_quorum(has_run) {
             return Some("the other voters that have run since it asked them are no quorum");
         }
         if before.members.members.values().any(|(other, votes)| other.promotable && !votes) {
@@ -124,10 +123,10 @@ impl Replacements {
         machines.iter().any(is_witness).then_some("it has reached the limit of replacements")
     }
 
-    /// When a machine other than `holder` last got the address, unless `holder` has had it ever since it first got it.
-    fn taken_at(&self, address: &str, holder: Option<u16>) -> Option<Duration> {
-        let assignments = self.assignments.get(address)?;
-        let first = assignments.iter().position(|(_, host)| Some(*host) == holder).unwrap_or(0);
-        assignments[first..].iter().rfind(|(_, host)| Some(*host) != holder).map(|(time, _)| *time)
+    /// Whether another machine has got the address, since `holder` first got it.
+    fn was_taken(&self, address: &str, holder: Option<u16>) -> bool {
+        let Some(hosts) = self.assignments.get(address) else { return false };
+        let first = hosts.iter().position(|host| Some(*host) == holder).unwrap_or(0);
+        hosts[first..].iter().any(|host| Some(*host) != holder)
     }
 }
