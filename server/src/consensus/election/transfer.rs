@@ -2,8 +2,8 @@
 //!
 //! The leader gives up its read lease before it asks the successor, and gets none for the rest of the term, even if the
 //! transfer fails: nobody can tell whether the successor's campaign is still under way. openraft takes no writes for
-//! the rest of that term either, so a leader whose transfer failed has to go on trying, or to resign if it is the
-//! only voter by then: see `membership::manager`.
+//! the rest of that term either, so a leader whose transfer failed has to [retry](Transfer::retry): see
+//! `membership::manager`.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -127,9 +127,16 @@ impl Transfer {
         self.run_for(Origin::Operator, to).await
     }
 
-    /// Ends the term that this node leads with `vote`, without a successor. An ordinary election follows. Returns whether
-    /// the term has ended.
-    pub(crate) async fn resign(&self, vote: RaftVote) -> bool {
+    /// Ends the term that this node leads with `vote`, in which a transfer has failed. Returns whether it has ended.
+    pub(crate) async fn retry(&self, vote: RaftVote) -> bool {
+        match self.run(None).await {
+            Err(TransferError::Nobody) => self.resign(vote).await,
+            transferred => transferred.is_ok(),
+        }
+    }
+
+    /// Steps down without a successor, because this node may be the only one that can win an election.
+    async fn resign(&self, vote: RaftVote) -> bool {
         tracing::info!("no other voter can take over the leadership: starting a new term");
         // openraft has no command for this, but a leader steps down for a candidate that it has authorized.
         let Ok(last_log_id) = self.raft.with_raft_state(|state| state.log_ids.last().copied()).await else {

@@ -296,10 +296,7 @@ impl MembershipTask {
     /// Returns whether it succeeded.
     async fn perform(&self, action: Action, view: View) -> bool {
         let (name, done) = match action {
-            Action::RetryTransfer if view.voters.iter().eq([self.raft.node_id()]) => {
-                return self.transfer.resign(view.vote).await;
-            }
-            Action::RetryTransfer => return self.transfer.run(None).await.is_ok(),
+            Action::RetryTransfer => return self.transfer.retry(view.vote).await,
             Action::ConsiderReplacement(node, led_for) => return self.consider_replacement(&view, node, led_for).await,
             Action::StepDown => {
                 tracing::info!("the leader is no longer a voter: transferring leadership");
