@@ -203,6 +203,9 @@ impl Bootstrap {
                     period = HELLO_PERIOD;
                 }
                 step @ (Step::Announce | Step::Retry) => {
+                    if matches!(self.standing(&local_membership), Standing::Unrecorded) {
+                        self.announce_to_leader(&peers, &hellos).await;
+                    }
                     // A member that is down must not keep this node from asking the others again.
                     if step == Step::Announce || (period == HELLO_PERIOD_MAX && self.is_out_of_touch(&leadership)) {
                         hellos.clear();
@@ -220,6 +223,14 @@ impl Bootstrap {
             rounds += 1;
             tokio::time::sleep(period).await;
         }
+    }
+
+    /// Only the leader records a new address, and it may have joined or moved since this node's last entry.
+    async fn announce_to_leader(&self, peers: &Peers, hellos: &Hellos) {
+        let leaders = hellos.values().map(|hello| (hello.leader_id, &hello.leader_address));
+        let unasked: BTreeSet<_> =
+            leaders.filter(|(id, _)| ![0, self.local.node_id].contains(id) && !hellos.contains_key(id)).collect();
+        join_all(unasked.into_iter().map(|(id, address)| self.hello(peers, id, address))).await;
     }
 
     /// Whether the nodes may take their cluster for a new one.

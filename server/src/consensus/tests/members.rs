@@ -210,6 +210,23 @@ async fn a_member_that_moved_is_found_and_the_membership_says_where_it_is() {
 
 /// As when a copy of it ran elsewhere for a moment. It hears its leader all the time.
 #[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_moved_finds_a_leader_that_joined_in_its_absence() {
+    let (mut cluster, initial) = founder().await;
+    let absent = Guest::new(2);
+    let node = absent.start(&initial, true).await;
+    until("the guest votes", || voters(&node).contains(&2)).await;
+    cluster.nodes.push(node);
+    change(&cluster, MemberChange::Demote(NodeId(2))).await.unwrap();
+    cluster.nodes.remove(1).stop().await;
+    cluster.nodes.push(Guest::new(3).start(&initial, true).await);
+    until("the newcomer votes", || voters(&cluster.nodes[1]).contains(&3)).await;
+    change(&cluster, MemberChange::Demote(NodeId(1))).await.unwrap();
+
+    let moved = absent.start(&initial, false).await;
+    until("it follows the newcomer", || moved.consensus.leader().is_some_and(|leader| leader.leader_id == 3)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_running_member_corrects_the_addresses_in_the_membership() {
     let cluster = Cluster::start_with_learners(1, 1).await.formed().await;
     let leader = &cluster.leader().await.consensus;
