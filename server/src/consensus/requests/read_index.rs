@@ -250,8 +250,8 @@ impl Local {
         let state = self.state().await?;
         let (Some(index), Some(member)) = (state.read_index(), state.completes_quorum(asker)) else { return Ok(None) };
         // The lease would hide that any of these guards is missing.
-        let ignores_lease = without!("reader-quorum") || without!("reader-vote") || without!("own-term-commit");
-        let has_lease = ignores_lease || self.leadership.lease_is_valid();
+        let ignores_lease = [without!("reader-quorum"), without!("reader-vote"), without!("own-term-commit")];
+        let has_lease = ignores_lease.contains(&true) || self.leadership.lease_is_valid();
         let counts = has_lease && self.peers.is_at_its_address(asker.id, member, asker.process).await == Ok(true);
         Ok(counts.then_some(index))
     }
