@@ -402,7 +402,17 @@ impl Monitor {
         let mut all = self.raft.metrics();
         let mut promised = self.promises.0.subscribe();
         let mut last_tick = Instant::now();
-        while let Some(lease) = self.observe() {
+        loop {
+            // openraft announces a change before it publishes the metrics that `observe` reads.
+            let announced = changes.borrow_watched().clone();
+            let is_published = {
+                let metrics = all.borrow_watched();
+                (metrics.state, metrics.vote, metrics.membership_config.log_id())
+                    == (announced.state, announced.vote, announced.membership_config.log_id())
+            };
+            let Some(lease) = self.observe() else { break };
+            // Also notices at once when this node has caught up.
+            let awaits_metrics = !is_published || !self.leadership.has_caught_up();
             let lease_left = self.leadership.lease_left();
             // The lease ends by the clock, whatever this task does; the period only bounds how soon that is published
             // and how much of a renewed lease is used.
@@ -415,8 +425,7 @@ impl Monitor {
                 changed = self.applied.changed(), if self.leadership.info().is_none() => if changed.is_err() {
                     break;
                 },
-                // Notices at once when this node has caught up.
-                changed = WatchReceiver::changed(&mut all), if !self.leadership.has_caught_up() => if changed.is_err() {
+                changed = WatchReceiver::changed(&mut all), if awaits_metrics => if changed.is_err() {
                     break;
                 },
                 // A lease that was published may be longer than a member promises now.
