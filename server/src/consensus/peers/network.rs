@@ -167,6 +167,11 @@ impl Peers {
         known.map_or(&member.peer_address, |known| &known.address).clone()
     }
 
+    /// The address that the membership records for this node; empty if it records none.
+    fn own_address(&self) -> String {
+        self.known_addresses.lock().get(&self.local.node_id).map(|known| known.address.clone()).unwrap_or_default()
+    }
+
     /// Whether `process` is the one that answers at the address of a member. An error says why nobody does.
     pub(crate) async fn is_at_its_address(&self, id: u32, member: &Member, process: u64) -> Result<bool, String> {
         let address = self.address_of(id, member);
@@ -584,7 +589,7 @@ impl NetVote<Types> for Connection {
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let mut client = self.client(ConnectionClass::Control)?;
-        let call = client.vote(vote_request_to_wire(self.route(), &rpc));
+        let call = client.vote(vote_request_to_wire(self.route(), &rpc, &self.peers.own_address()));
         let response = within(option.soft_ttl(), call).await.map_err(unreachable)?.into_inner();
         vote_response_from_wire(response, self.peers.local.node_id)
     }
@@ -595,7 +600,7 @@ impl NetVote<Types> for Connection {
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let mut client = self.client(ConnectionClass::Control)?;
-        let call = client.pre_vote(vote_request_to_wire(self.route(), &rpc));
+        let call = client.pre_vote(vote_request_to_wire(self.route(), &rpc, &self.peers.own_address()));
         let response = within(option.soft_ttl(), call).await.map_err(unreachable)?.into_inner();
         vote_response_from_wire(response, self.peers.local.node_id)
     }

@@ -3,7 +3,8 @@
 use d_engine_proto::v1;
 use openraft::errors::{RPCError, Unreachable};
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteRequest, VoteResponse};
-use tonic::Status;
+use tonic::metadata::MetadataValue;
+use tonic::{Request, Status};
 
 use super::predecessor::without_name;
 use crate::consensus::types::{LogId, RaftVote, Types, entry, from_vote, to_position, to_vote};
@@ -95,13 +96,29 @@ pub(super) fn append_result_from_wire(
     })
 }
 
-pub(super) fn vote_request_to_wire(route: v1::Route, request: &VoteRequest<Types>) -> v1::VoteRequest {
-    v1::VoteRequest {
+/// The peer address that a candidate's own log records for it. It is gRPC metadata because `v1::VoteRequest` was released
+/// as `Copy`, and so cannot get a string.
+pub(crate) const CANDIDATE_ADDRESS: &str = "d-engine-candidate-address-bin";
+
+pub(super) fn vote_request_to_wire(
+    route: v1::Route,
+    request: &VoteRequest<Types>,
+    candidate_address: &str,
+) -> Request<v1::VoteRequest> {
+    let mut request = Request::new(v1::VoteRequest {
         route: Some(route),
         vote: Some(vote_to_wire(&request.vote)),
         last_log: request.last_log_id.as_ref().map(log_id_to_wire),
         leadership_transfer: request.leadership_transfer_from.is_some(),
-    }
+    });
+    request.metadata_mut().insert_bin(CANDIDATE_ADDRESS, MetadataValue::from_bytes(candidate_address.as_bytes()));
+    request
+}
+
+/// `None` if the candidate is of an earlier release.
+pub(crate) fn candidate_address_from_wire(request: &Request<v1::VoteRequest>) -> Option<String> {
+    let address = request.metadata().get_bin(CANDIDATE_ADDRESS)?.to_bytes().ok()?;
+    Some(String::from_utf8_lossy(&address).into_owned())
 }
 
 /// The message does not name the leader that asked for a transfer. A successor campaigns in the term after that

@@ -7,9 +7,11 @@ use d_engine_proto::v1::peer_client::PeerClient;
 use futures_util::{StreamExt, stream};
 use openraft::raft::AppendEntriesRequest;
 use prost::Message;
+use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 
 use super::*;
+use crate::consensus::peers::wire::CANDIDATE_ADDRESS;
 use crate::consensus::types::{Batch, Entry, LogId, Payload, RaftVote, Types};
 
 /// A node that is no member.
@@ -272,6 +274,33 @@ async fn a_process_with_a_copy_of_a_member_s_directory_gets_no_vote_and_the_memb
     assert!(!within(voter.vote(copy)).await.unwrap().into_inner().granted);
     assert!(!within(voter.pre_vote(copy)).await.unwrap().into_inner().granted);
     assert!(within(voter.vote(request)).await.unwrap().into_inner().granted);
+}
+
+/// A voter has no membership until the first leader reaches it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_voter_whose_log_lacks_the_candidate_elects_the_member_and_not_its_copy() {
+    let (cluster, _, request) = voter_and_candidate().await;
+    let route = request.route.unwrap();
+    let actual = cluster.nodes[route.from as usize - 1].address.to_string();
+    let former = cluster.nodes[route.to as usize - 1].address.to_string();
+    // The candidate is where its log says, or has moved to where the voter's configuration says.
+    for (recorded, is_configured) in [(actual, false), (former, true)] {
+        let (listener, log) = (listen().await, Arc::new(MemoryStorageEngine::new()));
+        let address = listener.local_addr().unwrap().to_string();
+        let mut members = cluster.members();
+        members.retain(|member| is_configured || member.id != route.from);
+        members.push(v1::InitialMember { id: STRANGER, address: address.clone(), ..Default::default() });
+        let _node = Node::start_with(STABLE, STRANGER, &members, log.clone(), listener).await;
+        let to_incarnation = log.state().unwrap().identity.unwrap().incarnation;
+        let mut voter = PeerClient::connect(format!("http://{address}")).await.unwrap();
+
+        for (from_process, is_member) in [(route.from_process ^ 1, false), (route.from_process, true)] {
+            let route = Some(v1::Route { to: STRANGER, to_incarnation, from_process, ..route });
+            let mut request = tonic::Request::new(v1::VoteRequest { route, ..request });
+            request.metadata_mut().insert_bin(CANDIDATE_ADDRESS, MetadataValue::from_bytes(recorded.as_bytes()));
+            assert_eq!(within(voter.vote(request)).await.unwrap().into_inner().granted, is_member);
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
