@@ -10,7 +10,7 @@ use d_engine_tests::wait;
 use futures_util::future::join_all;
 use prost::Message;
 
-use super::{Turn, unique};
+use super::{Turn, links, unique};
 use crate::cluster::Cluster;
 use crate::fault_model::FaultModel;
 use crate::machine::Machine;
@@ -113,6 +113,9 @@ pub(super) async fn clone(Turn { cluster, victim, end }: Turn) {
     let clone = add_clone(cluster, &victim);
     if one_in(3) {
         clone.downtime.extend(end);
+    } else if fastrand::bool() {
+        // A clone that reaches its original stops at once.
+        links::partition(Turn { cluster, victim: clone, end }).await;
     }
 }
 
