@@ -204,7 +204,7 @@ impl Bootstrap {
                 }
                 step @ (Step::Announce | Step::Retry) => {
                     if matches!(self.standing(&local_membership), Standing::Unrecorded) {
-                        self.announce_to_leader(&peers, &hellos).await;
+                        self.announce_to_leader(&peers, &local_membership, &hellos).await;
                     }
                     // A member that is down must not keep this node from asking the others again.
                     if step == Step::Announce || (period == HELLO_PERIOD_MAX && self.is_out_of_touch(&leadership)) {
@@ -225,9 +225,13 @@ impl Bootstrap {
         }
     }
 
-    /// Only the leader records a new address, and it may have joined or moved since this node's last entry.
-    async fn announce_to_leader(&self, peers: &Peers, hellos: &Hellos) {
-        let leaders = hellos.values().map(|hello| (hello.leader_id, &hello.leader_address));
+    /// Only the leader records a new address, and it may have joined or moved since this node's last entry. So may every
+    /// member that knows the leader.
+    async fn announce_to_leader(&self, peers: &Peers, local_membership: &LocalMembership, hellos: &Hellos) {
+        let newcomers = self.initial_cluster.iter().filter(|listed| !local_membership.members.contains_key(&listed.id));
+        let newcomers = join_all(newcomers.map(|listed| self.hello(peers, listed.id, &listed.address))).await;
+        let newcomers = newcomers.iter().flatten().filter(|hello| Some(hello.cluster_id) == self.local.cluster_id());
+        let leaders = hellos.values().chain(newcomers).map(|hello| (hello.leader_id, &hello.leader_address));
         let unasked: BTreeSet<_> =
             leaders.filter(|(id, _)| ![0, self.local.node_id].contains(id) && !hellos.contains_key(id)).collect();
         join_all(unasked.into_iter().map(|(id, address)| self.hello(peers, id, address))).await;

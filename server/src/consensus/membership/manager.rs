@@ -268,7 +268,9 @@ impl MembershipTask {
             match (view.members.get(&id), joins) {
                 (Some(member), _) if member.incarnation == incarnation && !is_at(member, &addresses) => {
                     let is_in_place = member.peer_address == addresses.peer;
-                    let may_decide = is_in_place || self.may_decide_move(&view.voters, id, &addresses.peer);
+                    let may_decide = is_in_place
+                        || !view.voters.contains(&id)
+                        || self.may_decide_move(&view.voters, id, &addresses.peer);
                     let member = with_addresses(member, addresses);
                     return Some(if may_decide {
                         Action::UpdateAddresses(id, member)

@@ -15,7 +15,7 @@
 //!   and if nobody answers as that member at the old one. This is how all members can move at once. The other one of
 //!   two voters needs no configuration: it is that majority.
 //! - A node votes only for a process that it finds at the candidate's address, and once in a term. If its log
-//!   lacks the candidate, it takes the address from the candidate's log, which a copy shares with its original.
+//!   lacks the address that the candidate's log records, it looks there, and where its own configuration says.
 //! - A process looks for another one with its directory: where its log and its configuration say that it is itself, and
 //!   where the other members know it (`bootstrap`). If it finds one, it stops. Until it has looked, it does not
 //!   campaign unless it is where its log says.

@@ -172,15 +172,14 @@ impl Peers {
         self.known_addresses.lock().get(&self.local.node_id).map(|known| known.address.clone()).unwrap_or_default()
     }
 
-    /// Whether `process` is the one that answers at the address of a member. An error says why nobody does.
-    pub(crate) async fn is_at_its_address(&self, id: u32, member: &Member, process: u64) -> Result<bool, String> {
-        let address = self.address_of(id, member);
+    /// Whether `process` is the one that answers as this member at `address`. An error says why nobody does.
+    pub(crate) async fn is_at(&self, address: &str, id: u32, incarnation: u64, process: u64) -> Result<bool, String> {
         let is_there = |known: &KnownAddress| known.address == address && known.process == process;
         if self.known_addresses.lock().get(&id).is_some_and(is_there) {
             return Ok(true);
         }
-        let hello = self.hello(id, &address, Vec::new(), None).await?;
-        if (hello.node_id, hello.incarnation) != (id, member.incarnation) {
+        let hello = self.hello(id, address, Vec::new(), None).await?;
+        if (hello.node_id, hello.incarnation) != (id, incarnation) {
             return Err(format!("node {} responds at that address with another data directory", hello.node_id));
         }
         if let Some(known) = self.known_addresses.lock().get_mut(&id).filter(|known| known.address == address) {
@@ -189,7 +188,7 @@ impl Peers {
         Ok(hello.process == process)
     }
 
-    /// Makes [`is_at_its_address`](Self::is_at_its_address) ask again, unless it last found `process`.
+    /// Makes [`is_at`](Self::is_at) ask again, unless it last found `process`.
     pub(super) fn forget_other_process(&self, id: u32, process: Option<u64>) {
         if let Some(known) = self.known_addresses.lock().get_mut(&id).filter(|known| Some(known.process) != process) {
             known.process = 0;

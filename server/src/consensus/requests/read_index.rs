@@ -252,7 +252,9 @@ impl Local {
         // The lease would hide that any of these guards is missing.
         let ignores_lease = [without!("reader-quorum"), without!("reader-vote"), without!("own-term-commit")];
         let has_lease = ignores_lease.contains(&true) || self.leadership.lease_is_valid();
-        let counts = has_lease && self.peers.is_at_its_address(asker.id, member, asker.process).await == Ok(true);
+        let address = self.peers.address_of(asker.id, member);
+        let counts =
+            has_lease && self.peers.is_at(&address, asker.id, member.incarnation, asker.process).await == Ok(true);
         Ok(counts.then_some(index))
     }
 

@@ -208,9 +208,18 @@ async fn a_member_that_moved_is_found_and_the_membership_says_where_it_is() {
     cluster.write(&Bytes::from_static(b"x")).await;
 }
 
-/// As when a copy of it ran elsewhere for a moment. It hears its leader all the time.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_moved_finds_a_leader_that_joined_in_its_absence() {
+    return_elsewhere_after(MemberChange::Demote(NodeId(1)), 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_moved_finds_the_cluster_through_a_listed_member_that_its_log_lacks() {
+    return_elsewhere_after(MemberChange::Remove(NodeId(1)), 3).await;
+}
+
+/// While member 2 is down, member 3 joins and the founder retires. Member 2 then moves, and lists only one other member.
+async fn return_elsewhere_after(retirement: MemberChange, listed: u32) {
     let (mut cluster, initial) = founder().await;
     let absent = Guest::new(2);
     let node = absent.start(&initial, true).await;
@@ -220,12 +229,17 @@ async fn a_member_that_moved_finds_a_leader_that_joined_in_its_absence() {
     cluster.nodes.remove(1).stop().await;
     cluster.nodes.push(Guest::new(3).start(&initial, true).await);
     until("the newcomer votes", || voters(&cluster.nodes[1]).contains(&3)).await;
-    change(&cluster, MemberChange::Demote(NodeId(1))).await.unwrap();
+    change(&cluster, retirement).await.unwrap();
+    if listed == 3 {
+        cluster.nodes.remove(0).stop().await;
+    }
 
-    let moved = absent.start(&initial, false).await;
+    let listed = v1::InitialMember { id: listed, address: peer_address(&cluster.nodes[0]), ..Default::default() };
+    let moved = absent.start(&[listed], false).await;
     until("it follows the newcomer", || moved.consensus.leader().is_some_and(|leader| leader.leader_id == 3)).await;
 }
 
+/// As when a copy of it ran elsewhere for a moment. It hears its leader all the time.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_running_member_corrects_the_addresses_in_the_membership() {
     let cluster = Cluster::start_with_learners(1, 1).await.formed().await;

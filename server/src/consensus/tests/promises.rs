@@ -276,6 +276,46 @@ async fn a_process_with_a_copy_of_a_member_s_directory_gets_no_vote_and_the_memb
     assert!(within(voter.vote(request)).await.unwrap().into_inner().granted);
 }
 
+/// The request of a candidate whose log records this address for it.
+fn recorded_at(address: &str, request: v1::VoteRequest) -> tonic::Request<v1::VoteRequest> {
+    let mut request = tonic::Request::new(request);
+    request.metadata_mut().insert_bin(CANDIDATE_ADDRESS, MetadataValue::from_bytes(address.as_bytes()));
+    request
+}
+
+/// The voter has missed the learner's promotion. The process at the new address is a copy, unless the newer log has that
+/// address.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_voter_elects_a_former_learner_only_at_the_address_in_the_newer_log() {
+    let mut cluster = Cluster::start_with(&[STABLE; 3], 2).await.formed().await;
+    let leader = cluster.leader().await.consensus.leader().unwrap();
+    let (mut members, listener) = (cluster.members(), listen().await);
+    let original = std::mem::replace(&mut members[2], member(3, &listener));
+    cluster.nodes.remove(2).stop().await;
+    // A crash, so that nobody leads and records the new address.
+    cluster.nodes[leader.leader_id as usize - 1].consensus.inner.raft.shutdown().await.unwrap();
+    let copy = Node::start_with(STABLE, 3, &members, cluster.engines[2].clone(), listener).await;
+    let voter = &cluster.nodes[2 - leader.leader_id as usize];
+    let (mut peer, route) = reach(&cluster, voter).await;
+    let local = &copy.consensus.inner.local;
+    let route = Some(v1::Route { from: 3, from_incarnation: local.incarnation, from_process: local.process, ..route });
+    let request = v1::VoteRequest {
+        route,
+        vote: Some(v1::Vote { term: leader.term + 1, node_id: 3, committed: false }),
+        last_log: Some(v1::LogId { term: leader.term, index: 1_000 }),
+        leadership_transfer: true,
+    };
+    let addresses = Some(v1::Addresses { peer: copy.address.clone(), ..Default::default() });
+    let hello = v1::HelloRequest { route, addresses, initial_cluster: members, protocol_version: 0 };
+    // The voter considers a new address in the background.
+    for _ in 0..20 {
+        within(peer.hello(hello.clone())).await.unwrap();
+        assert!(!within(peer.vote(recorded_at(&original.address, request))).await.unwrap().into_inner().granted);
+        poll_pause().await;
+    }
+    assert!(within(peer.vote(recorded_at(&copy.address, request))).await.unwrap().into_inner().granted);
+}
+
 /// A voter has no membership until the first leader reaches it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_whose_log_lacks_the_candidate_elects_the_member_and_not_its_copy() {
@@ -296,8 +336,7 @@ async fn a_voter_whose_log_lacks_the_candidate_elects_the_member_and_not_its_cop
 
         for (from_process, is_member) in [(route.from_process ^ 1, false), (route.from_process, true)] {
             let route = Some(v1::Route { to: STRANGER, to_incarnation, from_process, ..route });
-            let mut request = tonic::Request::new(v1::VoteRequest { route, ..request });
-            request.metadata_mut().insert_bin(CANDIDATE_ADDRESS, MetadataValue::from_bytes(recorded.as_bytes()));
+            let request = recorded_at(&recorded, v1::VoteRequest { route, ..request });
             assert_eq!(within(voter.vote(request)).await.unwrap().into_inner().granted, is_member);
         }
     }
