@@ -13,16 +13,6 @@ use crate::{setup, simulation};
 
 const DIRECTORY: &str = "tests/models";
 
-/// The models, and the code that they describe.
-pub const INPUTS: &[&str] = &[
-    DIRECTORY,
-    "xtask/src/models.rs",
-    "client-rust/src/calls",
-    "server/src/consensus",
-    "server/src/engine/lease",
-    "server/src/state_machine/kv",
-];
-
 /// Only assertions are checked, in at most 2 GiB. Partial order reduction gains nothing, as all state is shared.
 const VERIFIER_OPTIONS: [&str; 4] = ["-DSAFETY", "-DNOFAIR", "-DNOREDUCE", "-DMEMLIM=2048"];
 
