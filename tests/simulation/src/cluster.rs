@@ -153,7 +153,9 @@ impl Cluster {
 
     /// The machine with the data of this member. Of several copies, it is the one at the member's address.
     pub(crate) fn holder(&self, id: u32) -> Option<Rc<Machine>> {
-        let members = self.members();
+        // Until the first membership is committed, it may be in one log only.
+        let logged = self.machines().into_iter().map(|machine| machine.configuration().members.clone());
+        let members = [(*self.members()).clone()].into_iter().chain(logged).find(|it| !it.members.is_empty())?;
         let address = &members.get(NodeId(id))?.peer_address;
         let copies = self.machines().into_iter().filter(|machine| machine.id == id && machine.is_in(&members));
         copies.max_by_key(|machine| machine.peer_address() == *address)
@@ -196,7 +198,9 @@ impl Cluster {
         host.clock.set(ClockError { slow_ppm: fastrand::u32(..40_000), wall_seconds: 0 });
         let members = self.members();
         let known = |id| members.get(NodeId(id)).map(|member| member.peer_address.clone());
-        let address = |id| known(id).filter(|known| network::resolve(known).is_some()).unwrap_or(peer_address(id));
+        let moved = |id| self.machines().iter().find(|it| it.id == id).map(|it| it.peer_address());
+        let is_assigned = |address: &String| network::resolve(address).is_some();
+        let address = |id| known(id).filter(is_assigned).or_else(|| moved(id)).unwrap_or(peer_address(id));
         let peers = self.ids().map(|id| (id, address(id))).collect();
         let is_new = members.members.is_empty() || fastrand::bool();
         let state = if is_new { InitialClusterState::New } else { InitialClusterState::Existing };

@@ -22,7 +22,7 @@ use d_engine_server::storage::{LogPosition, Vote};
 use crate::cluster::Cluster;
 use crate::machine::Machine;
 use crate::replacement::REPLACEMENTS_MAX;
-use crate::settings::Joining;
+use crate::settings::{Joining, peer_address};
 use crate::{clock, trace};
 
 /// The faults of one cluster, from its bootstrap or restore on.
@@ -89,7 +89,9 @@ impl FaultModel {
     /// Whether the cluster must replace this member, which has lost its data, without an operator.
     pub(crate) fn promises_self_replacement(cluster: &Cluster, id: u32) -> bool {
         let replaced = cluster.invariants.borrow().replacements.count(id);
-        cluster.settings.has_self_replacement && replaced < REPLACEMENTS_MAX
+        let address = cluster.machine(id).peer_address();
+        let is_in_place = cluster.members().get(NodeId(id)).is_some_and(|member| member.peer_address == address);
+        cluster.settings.has_self_replacement && is_in_place && replaced < REPLACEMENTS_MAX
     }
 
     /// Whether an action may take the data or the address of this machine.
@@ -111,6 +113,13 @@ impl FaultModel {
     /// Clones of a quorum could run as a second cluster, so only one member of at least three has one.
     pub(crate) fn allows_clone(&self, cluster: &Cluster, machine: &Machine) -> bool {
         machine.configuration().voters() >= 3 && self.twins(&cluster.machines()).is_empty()
+    }
+
+    /// An operator moves only a member that no other machine claims to be.
+    pub(crate) fn allows_move(cluster: &Cluster, machine: &Rc<Machine>) -> bool {
+        machine.is_in(&cluster.members())
+            && machine.is_in(&machine.configuration().members)
+            && cluster.machines().iter().all(|other| other.id != machine.id || other == machine)
     }
 
     /// A clone at its original's address could complete a second quorum. That is only prevented while the original leads
@@ -181,6 +190,10 @@ impl FaultModel {
                 let knows_it =
                     !cluster.settings.has_self_replacement && machine.is_in(&machine.configuration().members);
                 !machine.is_in(&members) || !knows_it && members.voters().all(|voter| voter.get() != machine.id)
+            }
+            // A node that has moved, and finds another member twice, takes itself for part of a cloned cluster.
+            MembershipRefused::InUse { node_id, .. } if *node_id != machine.id => {
+                machine.peer_address() != peer_address(machine.id) && !self.cloned.is_empty()
             }
             MembershipRefused::InUse { .. } => machine.incarnation().is_some_and(|it| self.cloned.contains_key(&it)),
             MembershipRefused::DifferingLists { .. } => machine.cluster_id().is_none(),
@@ -290,11 +303,12 @@ impl FaultModel {
             |machine: &Rc<Machine>| self.rollbacks.iter().any(|it| it.machine == *machine && it.lost.0 > longest);
         let is_electable = |candidate: &Rc<Machine>| {
             let known = candidate.configuration();
-            // Without a leader, a member does not accept a clone at an address that its own log lacks.
+            // Without a leader, a member does not accept a clone at an address that the logs lack.
             let is_recorded = |copy: &Machine| {
                 let others = machines.iter().filter(|other| other.id != copy.id && other.is_in(&known.members));
                 others.map(|other| other.configuration()).all(|theirs| {
-                    theirs.member(copy.id).is_none_or(|member| member.peer_address == copy.peer_address())
+                    let recorded = theirs.member(copy.id).filter(|_| copy.is_in(&theirs.members));
+                    recorded.or(known.member(copy.id)).is_none_or(|member| member.peer_address == copy.peer_address())
                 })
             };
             known.has_quorum(|voter| {

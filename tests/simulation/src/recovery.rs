@@ -117,7 +117,12 @@ fn tidy_up(cluster: &Cluster, id: u32) {
     for other in cluster.machines().iter().filter(|other| other.id == id && **other != machine) {
         let known = other.configuration();
         let has_voted = other.is_in(&known.members) && known.will_vote(id);
-        if other.cluster_id().is_none() || !has_voted && problem(cluster, &machine).is_none() {
+        // A clone learns where its original has moved only from a member that it knows.
+        let cannot_find_original = other.incarnation() == machine.incarnation()
+            && known.member(id).is_some_and(|member| member.peer_address != machine.peer_address())
+            && cluster.ids().all(|peer| peer == id || !cluster.machine(peer).is_in(&known.members));
+        if other.cluster_id().is_none() || (!has_voted || cannot_find_original) && problem(cluster, &machine).is_none()
+        {
             cluster.destroy(other);
         }
     }

@@ -110,7 +110,11 @@ impl Contender {
         // The default value has the process ID, which would make a simulation differ from run to run.
         let lock = self.client.semaphore(&self.lock, self.permits).value(&self.name).ttl(TTL).timeout(PATIENCE);
         while Instant::now() < end {
-            let Ok(guard) = lock.clone().acquire().await else { continue };
+            let Ok(guard) = lock.clone().acquire().await else {
+                // A client that has met another cluster fails without waiting, and simulated time would stand still.
+                crate::wait::pass(Duration::from_millis(10)).await;
+                continue;
+            };
             let token = guard.token();
             let acquired = self.start.elapsed();
             let mut tenure = Tenure { holder: self.name.clone(), token, acquired, held: acquired };

@@ -178,6 +178,8 @@ async fn beat(
 async fn live(scene: Scene, client: Client, prefix: String, end: Duration, mut rng: Rng) -> Vec<Life> {
     let mut lives = Vec::new();
     while scene.now() + LAST_LIFE < end {
+        // Simulated time must pass even if every call fails at once.
+        wait::pass(Duration::from_millis(1)).await;
         let key = format!("{prefix}/{}", lives.len());
         let ttl = Duration::from_millis(rng.u64(400..2_000));
         let own = rng.u8(0..3) == 0;

@@ -6,6 +6,7 @@ mod data;
 mod etcd;
 pub(crate) mod leases;
 mod links;
+mod moves;
 mod neighbours;
 mod nodes;
 pub(crate) mod operator;
@@ -71,6 +72,8 @@ pub(crate) const FAULTS: &[Action] = actions! {
     "clone",              4, data::clone;
     "clone-in-place",     1, data::clone_in_place;
     "impostor",           3, data::impostor;
+    "move",               2, moves::move_one;
+    "move-all",           1, moves::move_all;
     "transfer",           8, operator::transfer;
     "add",                2, operator::add;
     "remove",             3, operator::remove;

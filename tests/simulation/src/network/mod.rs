@@ -95,6 +95,10 @@ pub(crate) fn assign(address: &str, host: u16) {
     STATE.lock().names.insert(address.to_owned(), host);
 }
 
+pub(crate) fn unassign(address: &str) {
+    STATE.lock().names.remove(address);
+}
+
 pub(crate) fn resolve(address: &str) -> Option<u16> {
     STATE.lock().names.get(address).copied()
 }
