@@ -198,7 +198,8 @@ impl Cluster {
         host.clock.set(ClockError { slow_ppm: fastrand::u32(..40_000), wall_seconds: 0 });
         let members = self.members();
         let known = |id| members.get(NodeId(id)).map(|member| member.peer_address.clone());
-        let moved = |id| self.machines().iter().find(|it| it.id == id).map(|it| it.peer_address());
+        let is_current = |it: &&Rc<Machine>| network::resolve(&client_address(it.id)) == Some(it.host.number);
+        let moved = |id| self.machines().iter().filter(is_current).find(|it| it.id == id).map(|it| it.peer_address());
         let is_assigned = |address: &String| network::resolve(address).is_some();
         let address = |id| known(id).filter(is_assigned).or_else(|| moved(id)).unwrap_or(peer_address(id));
         let peers = self.ids().map(|id| (id, address(id))).collect();

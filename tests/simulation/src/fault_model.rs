@@ -311,10 +311,11 @@ impl FaultModel {
                     recorded.or(known.member(copy.id)).is_none_or(|member| member.peer_address == copy.peer_address())
                 })
             };
-            known.has_quorum(|voter| {
-                let mut copies = machines.iter().filter(|it| it.incarnation() == Some(voter) && !waits(it));
-                copies.any(|copy| !self.cloned.contains_key(&voter) || is_recorded(copy))
-            })
+            let is_accepted =
+                |it: &Machine| it.incarnation().is_none_or(|own| !self.cloned.contains_key(&own)) || is_recorded(it);
+            let counts =
+                |voter| machines.iter().any(|it| it.incarnation() == Some(voter) && !waits(it) && is_accepted(it));
+            is_accepted(candidate) && known.has_quorum(counts)
         };
         self.cluster_id.is_none() || machines.iter().filter(|machine| machine.last_entry() == longest).any(is_electable)
     }
