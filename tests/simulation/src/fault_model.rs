@@ -308,7 +308,10 @@ impl FaultModel {
                 let others = machines.iter().filter(|other| other.id != copy.id && other.is_in(&known.members));
                 others.map(|other| other.configuration()).all(|theirs| {
                     let recorded = theirs.member(copy.id).filter(|_| copy.is_in(&theirs.members));
-                    recorded.or(known.member(copy.id)).is_none_or(|member| member.peer_address == copy.peer_address())
+                    recorded
+                        .into_iter()
+                        .chain(known.member(copy.id))
+                        .all(|member| member.peer_address == copy.peer_address())
                 })
             };
             let is_accepted =

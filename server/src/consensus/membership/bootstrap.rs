@@ -202,12 +202,14 @@ impl Bootstrap {
                     }
                     period = HELLO_PERIOD;
                 }
-                step @ (Step::Announce | Step::Retry) => {
-                    if matches!(self.standing(&local_membership), Standing::Unrecorded) {
-                        self.announce_to_leader(&peers, &local_membership, &hellos).await;
-                    }
+                Step::Announce => {
+                    self.announce_to_leader(&peers, &local_membership, &hellos).await;
+                    hellos.clear();
+                    period = (2 * period).min(HELLO_PERIOD_MAX);
+                }
+                Step::Retry => {
                     // A member that is down must not keep this node from asking the others again.
-                    if step == Step::Announce || (period == HELLO_PERIOD_MAX && self.is_out_of_touch(&leadership)) {
+                    if period == HELLO_PERIOD_MAX && self.is_out_of_touch(&leadership) {
                         hellos.clear();
                     }
                     period = (2 * period).min(HELLO_PERIOD_MAX);
@@ -321,7 +323,7 @@ impl Bootstrap {
         // A node without a port is nowhere.
         if let Some(own) = self.addresses().filter(|_| !self.client_address.is_empty()) {
             let recorded = local_membership.members.get(&self.local.node_id).map(|member| &member.peer_address);
-            let known = hellos.values().map(|hello| &hello.known_address).filter(|address| !address.is_empty());
+            let known = hellos.values().filter_map(|hello| local_membership.reported_address(hello));
             let addresses: BTreeSet<&String> = known.chain(recorded).chain([&own.peer]).collect();
             let calls = addresses.into_iter().map(async |address| {
                 let hello = self.hello(peers, self.local.node_id, address).await.ok()?;

@@ -30,6 +30,15 @@ pub(super) struct LocalMembership {
     pub(super) may_be_successor: bool,
 }
 
+impl LocalMembership {
+    /// Where the peer's log has this node, unless that log is outdated. The process at a former address is a copy, and no
+    /// reason for the member to stop.
+    pub(super) fn reported_address<'a>(&self, hello: &'a v1::HelloResponse) -> Option<&'a String> {
+        let is_current = hello.membership.map(log_id_from_wire) >= self.position;
+        Some(&hello.known_address).filter(|address| is_current && !address.is_empty())
+    }
+}
+
 /// How far this process has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
@@ -88,7 +97,7 @@ pub(super) enum Verdict {
 pub(super) enum Step {
     /// All members have responded, and the membership records this node's addresses.
     Confirm,
-    /// The leader was told the addresses, but may have been deposed before it recorded them: ask all members again.
+    /// Only a member that leads when it is told the addresses records them: ask all members again.
     Announce,
     /// Ask the members that have not responded again.
     Retry,
@@ -115,8 +124,8 @@ pub(super) enum Standing {
 pub(super) fn next_step(standing: Standing, hellos: &Hellos, missing: usize) -> Step {
     match (standing, missing) {
         (Standing::Recorded, 0) => Step::Confirm,
-        (Standing::Unrecorded, 0) => Step::Announce,
-        (Standing::Recorded | Standing::Unrecorded, _) => Step::Retry,
+        (Standing::Recorded, _) => Step::Retry,
+        (Standing::Unrecorded, _) => Step::Announce,
         (Standing::Founder, _)
             if guard!("all-respond", missing == 0) && guard!("empty-majority", are_all_empty(hellos)) =>
         {

@@ -93,10 +93,10 @@ impl MembershipTask {
     }
 
     /// Whether this node alone may believe that a member that no longer answers at its old address is at the new one:
-    /// see `identity`. A learner is no exception, since it may be a voter in a newer log.
+    /// see `identity`. A learner is no exception, on either side, since it may be a voter in a newer log.
     pub(super) fn may_decide_move(&self, voters: &BTreeSet<u32>, id: u32, address: &str) -> bool {
         let me = self.bootstrap.local.node_id;
-        self.bootstrap.is_configured(id, address) || voters.iter().all(|voter| [id, me].contains(voter))
+        self.bootstrap.is_configured(id, address) || *voters == BTreeSet::from([id, me])
     }
 }
 

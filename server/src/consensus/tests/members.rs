@@ -239,6 +239,22 @@ async fn return_elsewhere_after(retirement: MemberChange, listed: u32) {
     until("it follows the newcomer", || moved.consensus.leader().is_some_and(|leader| leader.leader_id == 3)).await;
 }
 
+/// The learner may have been promoted since, and would then elect a copy of that voter.
+#[tokio::test]
+async fn a_learner_does_not_decide_that_the_only_voter_has_moved() {
+    let (logged, _logging) = read_log();
+    let mut cluster = Cluster::start_with_learners(1, 1).await.formed().await;
+    let original = cluster.nodes.remove(0);
+    let incarnation = original.consensus.inner.local.incarnation;
+    original.stop().await;
+    // Without the log, the copy cannot lead and record its address.
+    let copy = Guest::new(1);
+    let identity = Identity { node_id: NodeId(1), incarnation, cluster_id: None };
+    copy.engine.write(&[StorageOperation::SaveIdentity(identity)], Durability::Fsync).unwrap();
+    let _copy = copy.start(&cluster.members(), false).await;
+    until("the learner doubts the move", || logged.borrow().contains("but it could be a copy")).await;
+}
+
 /// As when a copy of it ran elsewhere for a moment. It hears its leader all the time.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_running_member_corrects_the_addresses_in_the_membership() {

@@ -283,6 +283,16 @@ fn recorded_at(address: &str, request: v1::VoteRequest) -> tonic::Request<v1::Vo
     request
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_voter_that_has_missed_a_move_elects_no_process_at_the_old_address() {
+    let (cluster, mut voter, request) = voter_and_candidate().await;
+    let (cluster, route) = (cluster.formed().await, request.route.unwrap());
+    for (recorded, is_there) in [(route.to, false), (route.from, true)] {
+        let request = recorded_at(&cluster.nodes[recorded as usize - 1].address, request);
+        assert_eq!(within(voter.vote(request)).await.unwrap().into_inner().granted, is_there);
+    }
+}
+
 /// The voter has missed the learner's promotion. The process at the new address is a copy, unless the newer log has that
 /// address.
 #[tokio::test(flavor = "multi_thread")]

@@ -199,7 +199,7 @@ fn only_the_founder_forms_a_cluster_and_only_of_empty_nodes() {
         (Standing::Recorded, 7, 0, Step::Confirm),
         (Standing::Recorded, 7, 1, Step::Retry),
         (Standing::Unrecorded, 7, 0, Step::Announce),
-        (Standing::Unrecorded, 7, 1, Step::Retry),
+        (Standing::Unrecorded, 7, 1, Step::Announce),
     ] {
         let hellos = Hellos::from([(2, v1::HelloResponse { cluster_id, ..Default::default() })]);
         assert_eq!(next_step(standing, &hellos, missing), expected, "{standing:?} {cluster_id} {missing}");
@@ -223,4 +223,13 @@ fn only_a_new_node_stops_for_a_different_state_machine() {
             "Ok(Expected",
         ),
     ]);
+}
+
+#[test]
+fn a_member_looks_for_its_original_only_where_a_current_log_has_it() {
+    let local = Situation::new().local_membership;
+    for (index, looks) in [(4, false), (5, true), (6, true)] {
+        let hello = v1::HelloResponse { known_address: address(9), membership: position(index), ..Default::default() };
+        assert_eq!(local.reported_address(&hello).is_some(), looks, "{index}");
+    }
 }
