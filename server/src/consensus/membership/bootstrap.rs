@@ -170,12 +170,15 @@ impl Bootstrap {
                 // A new leader may have discarded the entry that records this node.
                 hellos.clear();
             }
+            let cluster_id = self.local.cluster_id();
             let asked = self.ask(&peers, &local_membership, &mut hellos, stage, rounds).await;
             if asked.is_err()
                 && !guard!("outdated-hellos", local_membership.is_member)
-                && self.local_membership(&raft).await.is_some_and(|now| now.is_member)
+                && (self.local.cluster_id() != cluster_id
+                    || self.local_membership(&raft).await.is_some_and(|now| now.is_member))
             {
-                // This node was added while it waited for a silent member, so the other responses are outdated.
+                // This node was added while it waited for a silent member, so the other responses are outdated. It
+                // joins at the leader's first message, before its log has it as a member.
                 hellos.clear();
                 continue;
             }

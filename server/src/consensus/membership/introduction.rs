@@ -44,7 +44,11 @@ impl MembershipTask {
         };
         let known = recorded.as_ref().filter(|member| member.incarnation == news.incarnation);
         let leads = self.raft.metrics().borrow_watched().state == ServerState::Leader;
-        let moved = known.filter(|member| !is_at(member, &news.addresses));
+        // This node may have accepted a move that no leader has recorded, and that is undone now.
+        let is_back = |member: &Member| {
+            member.peer_address == news.addresses.peer && self.peers.address_of(news.id, member) != member.peer_address
+        };
+        let moved = known.filter(|member| !is_at(member, &news.addresses) || is_back(member));
         let arrives = recorded.is_none() && leads && news.joins.is_some();
         let starts = leads && recorded.as_ref().is_some_and(|member| is_waiting_for(member, &news.addresses));
         if moved.is_none() && !arrives && !starts {
@@ -68,7 +72,7 @@ impl MembershipTask {
                     tracing::warn!(member = news.id, at = before, copy = address, "{COPY_FOUND}");
                     return None;
                 }
-                if self.may_decide_move(&voters, news.id, address) {
+                if is_back(member) || self.may_decide_move(&voters, news.id, address) {
                     self.peers.set_address(news.id, news.incarnation, address);
                 } else if !leads && self.leadership.leader_silent_for() > self.transfer.timings.liveness_timeout() {
                     reached!("membership/move-without-leader");

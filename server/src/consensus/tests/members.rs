@@ -274,6 +274,30 @@ async fn a_running_member_corrects_the_addresses_in_the_membership() {
     }
 }
 
+/// The founder's configuration does not name the guest, so only the guest's hello can correct the address.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_is_found_at_its_recorded_address_after_a_move_that_was_never_recorded() {
+    let (mut cluster, initial) = founder().await;
+    cluster.nodes.push(Guest::new(2).start(&initial, true).await);
+    until("the guest votes", || voters(&cluster.nodes[1]).contains(&2)).await;
+    let cluster = cluster.formed().await;
+    let founder = &cluster.nodes[0];
+    let (peers, guest) =
+        (&founder.consensus.inner.peers, founder.consensus.membership().get(NodeId(2)).cloned().unwrap());
+    peers.set_address(2, guest.incarnation, &founder.address);
+
+    let own = v1::InitialMember { id: 2, address: guest.peer_address.clone(), ..Default::default() };
+    let addresses = v1::Addresses {
+        peer: guest.peer_address.clone(),
+        client: guest.client_address.clone(),
+        application: guest.application_address.clone(),
+    };
+    within(cluster.nodes[1].consensus.inner.peers.hello(1, &founder.address, vec![own], Some(addresses)))
+        .await
+        .unwrap();
+    until("the founder uses the recorded address", || peers.address_of(2, &guest) == guest.peer_address).await;
+}
+
 /// The leader begins to send it to the member's old address.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_moved_gets_the_snapshot_that_it_needs() {
