@@ -189,7 +189,9 @@ impl FaultModel {
                 let members = cluster.members();
                 let knows_it =
                     !cluster.settings.has_self_replacement && machine.is_in(&machine.configuration().members);
-                !machine.is_in(&members) || !knows_it && members.voters().all(|voter| voter.get() != machine.id)
+                let votes = members.voters().any(|voter| voter.get() == machine.id)
+                    && cluster.holder(machine.id).as_ref() == Some(machine);
+                !machine.is_in(&members) || !knows_it && !votes
             }
             // A node that has moved, and finds another member twice, takes itself for part of a cloned cluster.
             MembershipRefused::InUse { node_id, .. } if *node_id != machine.id => {

@@ -44,6 +44,7 @@ pub(crate) struct Host {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Slowdown {
     pub(crate) tasks: Tasks,
+    pub(crate) except: &'static [&'static str],
     pub(crate) one_in: u32,
     pub(crate) delay_max: Duration,
     pub(crate) end: Duration,
@@ -92,7 +93,10 @@ impl Host {
     fn task_delay(&self, task: &str) -> Duration {
         let (mut slowdowns, now) = (self.slowdowns.borrow_mut(), clock::elapsed());
         slowdowns.retain(|slowdown| now < slowdown.end);
-        let slowdown = slowdowns.iter().find(|it| it.tasks.contain(task)).filter(|it| one_in(it.one_in));
+        let slowdown = slowdowns
+            .iter()
+            .find(|it| it.tasks.contain(task) && !it.except.contains(&task))
+            .filter(|it| one_in(it.one_in));
         slowdown.map_or(Duration::ZERO, |it| it.delay_max.mul_f64(fastrand::f64()).min(it.end - now))
     }
 

@@ -19,7 +19,7 @@ pub(crate) const LEASE_MAX: Duration = Duration::from_millis(600);
 
 /// How much the clients do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Load {
+pub(crate) enum Load {
     /// Only while nothing is written can a node that was cut off for a moment be elected.
     Quiet,
     /// Writes of several clients share log entries.
@@ -48,7 +48,7 @@ pub(crate) struct Settings {
     pub(crate) old_level: Option<u32>,
     /// How far time advances at once. A step takes CPU time even if nothing happens in it.
     pub(crate) step: Duration,
-    load: Load,
+    pub(crate) load: Load,
     /// Logs are synced later, so the power may not fail.
     pub(crate) syncs_later: bool,
     lease: Duration,
