@@ -181,8 +181,8 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// `FailedPrecondition` if the chosen node cannot lead, or no other node can; `Unavailable` if the successor did
-    /// not take over in time, in which case the leader keeps looking for a successor.
+    /// `FailedPrecondition` if the chosen node cannot lead or loses the election, or if no other node can lead;
+    /// `Unavailable` if no voter took over in time, in which case the leader keeps looking for a successor.
     pub fn transfer_leadership(&self) -> TransferLeadership {
         TransferLeadership::of(self, v1::TransferLeadershipRequest { to: 0 })
     }

@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use d_engine_client::{Client, Member, MemberRole, NodeId};
+use d_engine_proto::v1::TransferLeadershipRequest;
 use d_engine_tests::cluster::http;
 use d_engine_tests::cluster::network::{self, End, PrivateNetwork};
 use d_engine_tests::cluster::process::{Process, d_engine};
@@ -12,6 +13,7 @@ use d_engine_tests::cluster::transports::Transport;
 use d_engine_tests::cluster::{Cluster, LONG_LEASE, Node, Shape};
 use d_engine_tests::load::callers::Load;
 use d_engine_tests::wait;
+use tonic::Code;
 
 fn client(cluster: &Cluster, nodes: usize) -> Client {
     let endpoints = &cluster.addresses()[..nodes];
@@ -344,4 +346,17 @@ fn two_nodes_that_do_not_see_each_other_take_no_write_and_go_on_when_they_do() {
         client.put("key", "healed").await.unwrap();
         cluster.reign().await;
     });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transfer_to_a_paused_voter_fails_with_an_error_that_clients_do_not_retry() {
+    let mut cluster = Cluster::start_stable(3).await;
+    let leader = cluster.leader(&[]).await;
+    let paused = leader % 3 + 1;
+    cluster.node_mut(paused).process().pause();
+
+    let node = cluster.node(leader).direct(wait::PATIENCE);
+    let request = node.timed(TransferLeadershipRequest { to: paused });
+    let status = node.cluster().transfer_leadership(request).await.unwrap_err();
+    assert_eq!(status.code(), Code::FailedPrecondition, "{status}");
 }

@@ -116,7 +116,7 @@ enum Origin {
 }
 
 impl Transfer {
-    /// Transfers leadership to `to`, and waits, for a bounded time, until it is known to lead. Without `to`, chooses
+    /// Transfers leadership to `to`, and waits, for a bounded time, until any voter has won. Without `to`, chooses
     /// among the caught-up voters: by leader priority first, and then the most up-to-date.
     pub(crate) async fn run(&self, to: Option<u32>) -> Result<LeaderInfo, TransferError> {
         self.run_for(Origin::Node, to).await

@@ -56,8 +56,8 @@ impl Engine {
     /// Transfers leadership to another voter.
     ///
     /// # Errors
-    /// `NotLeader` on another node, `FailedPrecondition` if the requested node cannot become the leader,
-    /// `Unavailable` if it does not take over.
+    /// `NotLeader` on another node, `FailedPrecondition` if the requested node cannot become the leader or loses the
+    /// election, `Unavailable` if no voter takes over in time.
     pub async fn transfer_leadership(
         &self,
         request: v1::TransferLeadershipRequest,
@@ -69,6 +69,15 @@ impl Engine {
             Ok(transferred) => transferred.map_err(|error| self.explain_transfer(&error))?,
             Err(_) => return Err(undecided("the new leader to take over")),
         };
+        if let Some(to) = to.filter(|to| to.get() != info.leader_id) {
+            // Not `Unavailable`: clients retry that, and each attempt would cause another election.
+            let reason = format!(
+                "node {to} did not take over, and node {} is now the leader: check that node {to} and the other voters \
+                 can reach each other",
+                info.leader_id
+            );
+            return Err(EngineError::MembersForbid { reason });
+        }
         let header = self.header(self.revision());
         Ok(v1::TransferLeadershipResponse { header, leader: availability::hint_of(&self.inner.consensus, info) })
     }

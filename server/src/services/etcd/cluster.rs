@@ -168,12 +168,13 @@ impl Etcd {
         let Ok((to, ReportedMember { is_voter: true, .. })) = target else {
             return Err(status(BAD_TRANSFEREE));
         };
+        let term = engine.consensus().term();
         let transferred = engine.transfer_leadership(v1::TransferLeadershipRequest { to }, deadline).await;
         match engine.audit(CALL, transferred) {
-            Ok(v1::TransferLeadershipResponse { header: head, leader: Some(leader) }) if leader.node_id == to => {
-                Ok(etcd::MoveLeaderResponse { header: header(head) })
+            Ok(response) => Ok(etcd::MoveLeaderResponse { header: header(response.header) }),
+            Err(EngineError::MembersForbid { .. }) if engine.consensus().term() > term => {
+                Err(status((Code::Unavailable, "leader changed")))
             }
-            Ok(_) => Err(status((Code::Unavailable, "leader changed"))),
             Err(EngineError::NotLeader { .. }) => Err(status(NOT_LEADER)),
             Err(error) => Err(change_status(error)),
         }

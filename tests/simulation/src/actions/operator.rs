@@ -24,10 +24,19 @@ const FORMAT_FOR_ROLES: u32 = 5;
 /// Sometimes the leadership is transferred back at once, so work that a leader has begun ends in a later term.
 pub(super) async fn transfer(Turn { cluster, victim, .. }: Turn) {
     let (client, leader) = (cluster.client(), cluster.leader());
-    let request = client.transfer_leadership();
-    interruptible(if leader.as_ref() == Some(&victim) { request } else { request.to(NodeId(victim.id)) }).await;
+    let transfer_to = async |id: u32| {
+        let response = interruptible(client.transfer_leadership().to(NodeId(id))).await;
+        if let Some(winner) = response.and_then(|it| it.leader).filter(|winner| winner.id != NodeId(id)) {
+            cluster.report(format!("a transfer to member {id} was reported as done, but member {} leads", winner.id));
+        }
+    };
+    if leader.as_ref() == Some(&victim) {
+        interruptible(client.transfer_leadership()).await;
+    } else {
+        transfer_to(victim.id).await;
+    }
     if let Some(leader) = leader.filter(|_| one_in(3)) {
-        interruptible(client.transfer_leadership().to(NodeId(leader.id))).await;
+        transfer_to(leader.id).await;
     }
 }
 
