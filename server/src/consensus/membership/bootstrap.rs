@@ -78,12 +78,14 @@ pub(super) const COPY_FOUND: &str = "two processes use this member's data direct
                                      the member's known address remains the member; stop the copy";
 
 impl Bootstrap {
-    pub(crate) fn answer_hello(&self, raft: &Raft, route: &v1::Route) -> v1::HelloResponse {
+    pub(crate) fn answer_hello(&self, raft: &Raft, leadership: &Leadership, route: &v1::Route) -> v1::HelloResponse {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         let (effective, committed) = (&metrics.membership_config, &metrics.committed_membership_config);
         let of_sender = |member: &Member| member.incarnation == route.from_incarnation;
-        let leader = metrics.current_leader.and_then(|id| Some((id, effective.membership().get_node(&id)?)));
+        // A leader without a quorum may have been deposed, and a leader's response can stop the sender: see `handshake`.
+        let leader = metrics.current_leader.filter(|_| !leadership.has_lost_quorum());
+        let leader = leader.and_then(|id| Some((id, effective.membership().get_node(&id)?)));
         let level = FeatureLevel::advertised();
         v1::HelloResponse {
             protocol_version: PEER_PROTOCOL_VERSION,

@@ -232,7 +232,10 @@ impl Round<'_> {
             return Err(MembershipRefused::Removed { node_id, cluster_id });
         }
         // A peer that lags may still know this node by a directory that was lost and has been removed since.
-        if knows_other_incarnation && position >= self.newest_membership() && !without!("wiped-member") {
+        // If a leader has added this node, but its log does not show that yet, all peers that respond may lag.
+        let catches_up = self.cluster_id.is_some() && !self.local_membership.is_member;
+        let is_current = position >= self.newest_membership() && (!catches_up || hello.leader_id == hello.node_id);
+        if knows_other_incarnation && is_current && !without!("wiped-member") {
             reached!("handshake/lost-directory");
             let (known, ours) = (hello.known_incarnation, self.incarnation);
             return Err(MembershipRefused::LostDirectory { node_id, cluster_id, known, ours });

@@ -454,6 +454,17 @@ async fn an_id_serves_again_with_another_directory_once_the_member_was_removed()
     within(node.consensus.propose(Bytes::from_static(b"x"))).await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_without_a_quorum_reports_no_leader_in_hellos() {
+    let mut cluster = Cluster::start_stable(2).await;
+    let id = cluster.leader().await.consensus.node_id();
+    let follower = cluster.nodes.iter().position(|node| node.consensus.node_id() != id).unwrap();
+    cluster.nodes.swap_remove(follower).stop().await;
+    let (leader, address) = (&cluster.nodes[0].consensus.inner, &cluster.nodes[0].address);
+    until("it has lost its quorum", || leader.leadership.has_lost_quorum()).await;
+    assert_eq!(within(leader.peers.hello(id.get(), address, Vec::new(), None)).await.unwrap().leader_id, 0);
+}
+
 /// The list of a cluster that grows from node 1, and the listeners of its two members.
 async fn growing_cluster() -> ([v1::InitialMember; 2], [TcpListener; 2]) {
     let (first, second) = (listen().await, listen().await);

@@ -156,6 +156,18 @@ fn only_the_newest_membership_stops_a_removed_or_wiped_node() {
 }
 
 #[test]
+fn only_a_leader_stops_a_node_that_catches_up() {
+    fn catch_up(situation: &mut Situation, leader: u32) {
+        situation.empty(10, 5).hello().leader_id = leader;
+        situation.cluster_id = Some(7);
+    }
+    check(&[
+        ("a follower may have missed its addition", |s| catch_up(s, 3), "Ok(Expected"),
+        ("the leader has replaced it", |s| catch_up(s, 2), "Err(LostDirectory"),
+    ]);
+}
+
+#[test]
 fn a_possible_successor_keeps_running_unless_it_was_removed() {
     fn enable(situation: &mut Situation) {
         situation.local_membership.may_be_successor = true;
