@@ -156,9 +156,9 @@ impl Cluster {
         // Until the first membership is committed, it may be in one log only.
         let logged = self.machines().into_iter().map(|machine| machine.configuration().members.clone());
         let members = [(*self.members()).clone()].into_iter().chain(logged).find(|it| !it.members.is_empty())?;
-        let address = &members.get(NodeId(id))?.peer_address;
+        let member = members.get(NodeId(id))?;
         let copies = self.machines().into_iter().filter(|machine| machine.id == id && machine.is_in(&members));
-        copies.max_by_key(|machine| machine.peer_address() == *address)
+        copies.max_by_key(|machine| (machine.peer_address() == member.peer_address, machine.has_to_move(member)))
     }
 
     pub(crate) fn any(&self) -> Rc<Machine> {

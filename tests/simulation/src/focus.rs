@@ -16,6 +16,7 @@ pub(crate) enum Variant {
     Snapshots,
     SelfReplacement,
     Priorities,
+    Names,
     FiveNodes,
     MemFirst,
     Release,

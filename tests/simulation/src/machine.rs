@@ -10,7 +10,7 @@ use std::time::Duration;
 use std::{fmt, fs};
 
 use d_engine_client::NodeId;
-use d_engine_server::consensus::{Consensus, Membership};
+use d_engine_server::consensus::{Consensus, Member, Membership};
 use d_engine_server::node::{NodeBuilder, NodeError};
 use d_engine_server::storage::{Durability, LogPosition, MemoryStorageEngine, SegmentStorageEngine, StorageState};
 use d_engine_tests::cluster::direct::DirectNode;
@@ -189,6 +189,11 @@ impl Machine {
     /// Whether connections to its peer address reach it.
     pub(crate) fn has_its_address(&self) -> bool {
         network::resolve(&self.peer_address()) == Some(self.host.number)
+    }
+
+    /// Whether etcd's `MemberUpdate` has replaced this machine's address in the member's record.
+    pub(crate) fn has_to_move(&self, member: &Member) -> bool {
+        member.application_address.ends_with(&format!("moved-from={}", self.peer_address()))
     }
 
     /// What the log has stored as safely as it is configured to.

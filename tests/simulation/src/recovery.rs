@@ -9,6 +9,7 @@ use d_engine_client::{CheckFinding, NodeId};
 use d_engine_tests::wait;
 use futures_util::future::join_all;
 
+use crate::actions::moves;
 use crate::cluster::Cluster;
 use crate::fault_model::FaultModel;
 use crate::machine::Machine;
@@ -113,6 +114,7 @@ fn tidy_up(cluster: &Cluster, id: u32) {
     if let Some(holder) = cluster.holder(id).filter(|it| *it != cluster.machine(id) || !it.has_its_address()) {
         cluster.assign_addresses(&holder);
     }
+    moves::finish_update(cluster, id);
     let machine = cluster.machine(id);
     for other in cluster.machines().iter().filter(|other| other.id == id && **other != machine) {
         let known = other.configuration();

@@ -1,9 +1,9 @@
 //! The documented conditions of a self-replacement, checked whenever a leader appends a membership.
 //!
-//! Operators change the membership at the same time. Only a self-replacement demotes a voter that stays promotable and
-//! keeps its address, or gives a member another incarnation.
+//! Operators change the membership at the same time. Only a self-replacement gives a member another incarnation, and
+//! besides etcd's `MemberUpdate`, nothing else demotes a voter that stays promotable and keeps its address.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -28,6 +28,8 @@ pub(crate) struct Replacements {
     times: BTreeMap<u32, Vec<Duration>>,
     /// How often each member has replaced itself in all.
     counts: BTreeMap<u32, usize>,
+    /// The members for which a `MemberUpdate` was sent.
+    updated: BTreeSet<u32>,
 }
 
 impl Replacements {
@@ -37,6 +39,10 @@ impl Replacements {
 
     pub(crate) fn note_assignment(&mut self, machine: &Machine) {
         self.assignments.entry(machine.peer_address()).or_default().push(machine.host.number);
+    }
+
+    pub(crate) fn note_update(&mut self, id: u32) {
+        self.updated.insert(id);
     }
 
     pub(crate) fn note_running(&mut self, incarnation: u64) {
@@ -75,7 +81,7 @@ impl Replacements {
                 return Err(format!("an empty node has taken over the vote of member {id}"));
             }
             let is_demoted = before.will_vote(id) && !after.will_vote(id);
-            if is_demoted && new.promotable && new.peer_address == old.peer_address {
+            if is_demoted && new.promotable && new.peer_address == old.peer_address && !self.updated.contains(&id) {
                 let objection = self.objection(machines, leader, before, id, old);
                 objection.map_or(Ok(()), |reason| Err(format!("{leader} replaces member {id}, although {reason}")))?;
             }

@@ -56,6 +56,8 @@ pub(crate) struct Settings {
     has_snapshots: bool,
     /// `cluster.self_replacement`
     pub(crate) has_self_replacement: bool,
+    /// Members have a `cluster.name`, as with `d-engine etcd`.
+    pub(crate) has_names: bool,
     /// `cluster.leader_priority` of each node.
     priorities: [u32; 5],
 }
@@ -86,6 +88,7 @@ impl Settings {
             lease: Duration::from_millis(fastrand::u64(100..500)),
             has_snapshots: Variant::Snapshots.is_drawn(2),
             has_self_replacement: Variant::SelfReplacement.is_drawn(3),
+            has_names: Variant::Names.is_drawn(3),
             priorities: if Variant::Priorities.is_drawn(3) { [(); 5].map(|()| fastrand::u32(..3)) } else { [0; 5] },
         }
     }
@@ -129,6 +132,7 @@ impl Settings {
         config.cluster.initial_cluster = placement.peers.iter().map(member).collect();
         config.cluster.initial_cluster_state = placement.state;
         config.member.self_replacement = self.has_self_replacement;
+        config.member.name = self.has_names.then(|| format!("member-{id}"));
         config.leader_priority = self.priorities[id as usize - 1];
         // So few that they do not depend on how many files this process may open.
         config.network.connections_max = 500;

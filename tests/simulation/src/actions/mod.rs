@@ -6,7 +6,7 @@ mod data;
 mod etcd;
 pub(crate) mod leases;
 mod links;
-mod moves;
+pub(crate) mod moves;
 mod neighbours;
 mod nodes;
 pub(crate) mod operator;
@@ -74,6 +74,7 @@ pub(crate) const FAULTS: &[Action] = actions! {
     "impostor",           3, data::impostor;
     "move",               2, moves::move_one;
     "move-all",           1, moves::move_all;
+    "etcd-update",        3, moves::update;
     "transfer",           8, operator::transfer;
     "add",                2, operator::add;
     "remove",             3, operator::remove;

@@ -1,11 +1,15 @@
 //! An operator gives members new peer addresses, by `docs/operating/membership.md`.
 
+use d_engine_client::NodeId;
+use d_engine_proto::etcdserverpb::{MemberUpdateRequest, cluster_client::ClusterClient};
 use d_engine_tests::wait;
+use tonic::Request;
 
 use super::{Turn, unique};
 use crate::cluster::Cluster;
 use crate::fault_model::FaultModel;
 use crate::machine::Machine;
+use crate::settings::{PORT, time_between};
 use crate::{clock, network};
 
 /// The other members are configured with the new address later, and restart only if their logs lack it by then.
@@ -14,7 +18,7 @@ pub(super) async fn move_one(turn: Turn) {
     if !FaultModel::allows_move(cluster, victim) {
         return;
     }
-    change_address(cluster, victim);
+    change_address(cluster, victim, new_address());
     wait::pass(turn.remaining()).await;
     configure_others(cluster, &cluster.machine(victim.id));
 }
@@ -22,16 +26,48 @@ pub(super) async fn move_one(turn: Turn) {
 pub(super) async fn move_all(Turn { cluster, .. }: Turn) {
     for machine in cluster.machines() {
         if FaultModel::allows_move(cluster, &machine) {
-            change_address(cluster, &machine);
+            change_address(cluster, &machine, new_address());
             configure_others(cluster, &machine);
         }
     }
 }
 
-fn change_address(cluster: &Cluster, machine: &Machine) {
+/// etcd's procedure: the membership gets the address before the member does. Only members with names accept it.
+pub(super) async fn update(turn: Turn) {
+    let (cluster, id) = (turn.cluster, turn.victim.id);
+    if !cluster.settings.has_names {
+        return;
+    }
+    cluster.invariants.borrow_mut().replacements.note_update(id);
+    let peer_ur_ls = vec![format!("http://{}", new_address())];
+    let mut request = Request::new(MemberUpdateRequest { id: id.into(), peer_ur_ls });
+    request.set_timeout(time_between(50, 3200));
+    let _ = ClusterClient::new(cluster.any().direct.channel()).member_update(request).await;
+    wait::pass(turn.remaining()).await;
+    if FaultModel::allows_move(cluster, &cluster.machine(id)) {
+        finish_update(cluster, id);
+    }
+}
+
+/// Restarts a member at the address that an [`update`] has recorded. An interrupted update may take effect much later.
+pub(crate) fn finish_update(cluster: &Cluster, id: u32) {
+    let (members, machine) = (cluster.members(), cluster.machine(id));
+    if let Some(member) = members.get(NodeId(id)).filter(|_| machine.is_in(&members))
+        && machine.has_to_move(member)
+    {
+        change_address(cluster, &machine, member.peer_address.clone());
+        configure_others(cluster, &machine);
+    }
+}
+
+fn new_address() -> String {
+    format!("{}:{PORT}", unique("moved"))
+}
+
+fn change_address(cluster: &Cluster, machine: &Machine, address: String) {
     machine.kill(clock::elapsed());
     network::unassign(&machine.peer_address());
-    machine.placement.borrow_mut().peers.insert(machine.id, format!("{}:9081", unique("moved")));
+    machine.placement.borrow_mut().peers.insert(machine.id, address);
     cluster.assign_peer_address(machine);
 }
 
