@@ -359,4 +359,6 @@ async fn a_transfer_to_a_paused_voter_fails_with_an_error_that_clients_do_not_re
     let request = node.timed(TransferLeadershipRequest { to: paused });
     let status = node.cluster().transfer_leadership(request).await.unwrap_err();
     assert_eq!(status.code(), Code::FailedPrecondition, "{status}");
+    let failures = r#"d_engine_leadership_transfers_total{outcome="failed"}"#;
+    cluster.node(leader).until_metric(failures, |count| count >= 1.0).await;
 }

@@ -150,6 +150,7 @@ impl Transfer {
     async fn run_for(&self, origin: Origin, to: Option<u32>) -> Result<LeaderInfo, TransferError> {
         let result = self.hand_over(origin, to).await;
         match &result {
+            Ok(info) if to.is_some_and(|to| to != info.leader_id) => self.metrics.leadership_transfer(false),
             // Nothing was to be handed over.
             Err(TransferError::NotLeader) => {}
             Ok(info) if info.leader_id == *self.raft.node_id() => {}

@@ -83,8 +83,8 @@ impl Bootstrap {
         let metrics = metrics.borrow_watched();
         let (effective, committed) = (&metrics.membership_config, &metrics.committed_membership_config);
         let of_sender = |member: &Member| member.incarnation == route.from_incarnation;
-        // A leader without a quorum may have been deposed, and a leader's response can stop the sender: see `handshake`.
-        let leader = metrics.current_leader.filter(|_| !leadership.has_lost_quorum());
+        // A leader without a quorum may have been deposed, so it must not stop a node that has joined: see `handshake`.
+        let leader = metrics.current_leader.filter(|_| route.cluster_id == 0 || !leadership.has_lost_quorum());
         let leader = leader.and_then(|id| Some((id, effective.membership().get_node(&id)?)));
         let level = FeatureLevel::advertised();
         v1::HelloResponse {

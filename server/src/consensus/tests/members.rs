@@ -455,7 +455,7 @@ async fn an_id_serves_again_with_another_directory_once_the_member_was_removed()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_without_a_quorum_reports_no_leader_in_hellos() {
+async fn a_leader_without_a_quorum_names_itself_only_to_empty_nodes() {
     let mut cluster = Cluster::start_stable(2).await;
     let id = cluster.leader().await.consensus.node_id();
     let follower = cluster.nodes.iter().position(|node| node.consensus.node_id() != id).unwrap();
@@ -463,6 +463,10 @@ async fn a_leader_without_a_quorum_reports_no_leader_in_hellos() {
     let (leader, address) = (&cluster.nodes[0].consensus.inner, &cluster.nodes[0].address);
     until("it has lost its quorum", || leader.leadership.has_lost_quorum()).await;
     assert_eq!(within(leader.peers.hello(id.get(), address, Vec::new(), None)).await.unwrap().leader_id, 0);
+
+    let (mut peer, route) = reach(&cluster, &cluster.nodes[0]).await;
+    let empty = v1::HelloRequest { route: Some(v1::Route { cluster_id: 0, ..route }), ..Default::default() };
+    assert_eq!(within(peer.hello(empty)).await.unwrap().into_inner().leader_id, id.get());
 }
 
 /// The list of a cluster that grows from node 1, and the listeners of its two members.
