@@ -195,6 +195,37 @@ async fn nodes_that_move_are_followed_by_clients_and_peers() {
     assert_eq!(moved.get("after").await.unwrap().into_value().as_deref(), Some(&b"x"[..]));
 }
 
+/// The process at the former address could be a copy, so the leader must not accept it without the other voter.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_outdated_configuration_does_not_authorize_a_move_back() {
+    let mut cluster = Cluster::start_stable(3).await;
+    let (client, leader) = (client(&cluster, 3), cluster.leader(&[]).await);
+    let id = leader % 3 + 1;
+    let until_voter_at = async |address: String| {
+        wait::until("the member to vote at this address", wait::PATIENCE, || async {
+            let members = client.members().await.ok()?.members;
+            members.into_iter().find(|member| member.peer_address == address && member.role == MemberRole::Voter)
+        })
+        .await;
+    };
+    let node = cluster.node_mut(id);
+    let (first_address, first_config) = (node.address, std::fs::read(node.config()).unwrap());
+    node.stop().await;
+    node.move_by(20);
+    node.start();
+    until_voter_at(node.address.to_string()).await;
+
+    node.stop().await;
+    std::fs::write(node.config(), first_config).unwrap();
+    node.start();
+    until_voter_at(first_address.to_string()).await;
+    let demotion = format!("will vote again once it has caught up node={id} peer=\"{first_address}\"");
+    wait::until("the log to show a demotion", wait::PATIENCE, || async {
+        (1..=3).find(|id| cluster.node(*id).output().contains(&demotion))
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_voter_that_lost_its_disk_never_votes_until_it_is_replaced() {
     let mut cluster = Cluster::start(3).await;

@@ -100,7 +100,7 @@ impl MembershipTask {
     /// see `identity`. A learner is no exception, on either side, since it may be a voter in a newer log.
     pub(super) fn may_decide_move(&self, voters: &BTreeSet<u32>, id: u32, address: &str) -> bool {
         let me = self.bootstrap.local.node_id;
-        self.bootstrap.is_configured(id, address) || *voters == BTreeSet::from([id, me])
+        self.bootstrap.configured_move(id) == Some(address) || *voters == BTreeSet::from([id, me])
     }
 }
 

@@ -166,6 +166,7 @@ impl MembershipTask {
         let mut under_way: Option<tokio::task::JoinHandle<bool>> = None;
         let mut rest_until = Instant::now();
         loop {
+            self.bootstrap.note_recorded_addresses(&self.raft);
             let idle = under_way.is_none();
             let finished = async {
                 match &mut under_way {
