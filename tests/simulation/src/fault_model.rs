@@ -25,6 +25,9 @@ use crate::replacement::REPLACEMENTS_MAX;
 use crate::settings::{Joining, peer_address};
 use crate::{clock, trace};
 
+/// A node that has run for this long has compared its configuration with its log.
+const START_TIME: Duration = Duration::from_secs(1);
+
 /// The faults of one cluster, from its bootstrap or restore on.
 #[derive(Default)]
 pub(crate) struct FaultModel {
@@ -34,10 +37,15 @@ pub(crate) struct FaultModel {
     last_empty: BTreeMap<u32, Duration>,
     /// The incarnations that were cloned, with the last entry that any of their copies has stored.
     cloned: BTreeMap<u64, Option<LogPosition>>,
+    /// When each peer address was last in the committed membership, and how far its machine had come by then.
+    last_recorded: BTreeMap<String, (Duration, Progress)>,
     /// The members that have not caught up since a rollback.
     rollbacks: Vec<Rollback>,
     divergence: Option<Divergence>,
 }
+
+/// A machine's last entry and vote.
+type Progress = (Option<LogPosition>, Option<Vote>);
 
 struct Divergence {
     incarnation: Option<u64>,
@@ -49,8 +57,8 @@ struct Divergence {
 
 struct Rollback {
     machine: Rc<Machine>,
-    /// The last entry and the vote before the rollback.
-    lost: (Option<LogPosition>, Option<Vote>),
+    /// Its progress before the rollback.
+    lost: Progress,
     /// The vote in the image.
     old_vote: Option<Vote>,
     /// The vote after the previous step.
@@ -209,6 +217,7 @@ impl FaultModel {
         self.observe_rollbacks(machines)?;
         self.observe_divergence(cluster);
         self.observe_copies(machines);
+        self.observe_former_addresses(cluster, machines);
         if self.twins(machines).iter().any(|twin| twin.configuration().voters() == 1) {
             self.exceed("the only voter may have a clone");
         }
@@ -252,6 +261,27 @@ impl FaultModel {
             let is_outdated = |machine: &Machine| machine.last_entry() < *newest;
             if is_outdated(copy) && machines.iter().any(|it| it.id != copy.id && is_candidate(it) && is_outdated(it)) {
                 self.exceed("an outdated copy has voted for a candidate that lacks what the member had stored");
+            }
+        }
+    }
+
+    /// A node that starts with a member's former address in its configuration accepts a copy there. That matters once
+    /// the copy votes for that node, follows it, or leads.
+    fn observe_former_addresses(&mut self, cluster: &Cluster, machines: &[Rc<Machine>]) {
+        let members = cluster.members();
+        for copy in self.twins(machines) {
+            let (address, entry, vote) = (copy.peer_address(), copy.last_entry(), copy.stored().vote);
+            if members.get(NodeId(copy.id)).is_some_and(|member| member.peer_address == address) {
+                self.last_recorded.insert(address, (clock::elapsed(), (entry, vote)));
+            } else if let Some(&(until, progress)) = self.last_recorded.get(&address) {
+                let has_accepted = |other: &Rc<Machine>| {
+                    let is_partner = copy.leads() || vote.is_some_and(|vote| vote.node_id.get() == other.id);
+                    let is_configured = other.placement.borrow().peers[&copy.id] == address;
+                    other.id != copy.id && is_partner && is_configured && other.started_at.get() + START_TIME > until
+                };
+                if (entry, vote) != progress && machines.iter().any(has_accepted) {
+                    self.exceed("a node has started with a member's former address, where a copy takes part");
+                }
             }
         }
     }

@@ -116,7 +116,9 @@ pub(super) async fn list_members(Turn { cluster, victim, .. }: Turn) {
         return;
     };
     let listed: BTreeSet<_> = response.get_ref().members.iter().map(|member| NodeId(member.id)).collect();
-    let was_committed = cluster.invariants.borrow().memberships().iter().any(|it| it.members.keys().eq(&listed));
+    // As in `check_change`, a single voter may have committed memberships that were not seen.
+    let explains = |members: &Rc<Membership>| members.voters().count() == 1 || members.members.keys().eq(&listed);
+    let was_committed = cluster.invariants.borrow().memberships().iter().any(explains);
     if !listed.is_empty() && !was_committed && victim.leads() {
         cluster.report(format!("{victim} lists the members {listed:?}, which were never committed"));
     }
