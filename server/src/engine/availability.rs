@@ -2,7 +2,7 @@
 
 use d_engine_proto::{NodeId, limits, v1};
 
-use super::EngineError;
+use super::{CONFIRMATION, Deadline, EngineError, deadline_exceeded};
 use crate::consensus::{Consensus, LeaderInfo, ProposeError, ReadIndexError, Role};
 
 pub(super) fn leader_hint(consensus: &Consensus) -> Option<v1::LeaderHint> {
@@ -30,6 +30,18 @@ pub(super) fn not_leading(consensus: &Consensus) -> EngineError {
     match consensus.role() {
         Role::Leader => unavailable(consensus, "its leadership is not confirmed by a quorum"),
         _ => not_leader(consensus),
+    }
+}
+
+/// Returns once a quorum has confirmed this node as the leader: see [`Consensus::confirm_leadership`].
+pub(super) async fn confirm_leadership(consensus: &Consensus, deadline: Deadline) -> Result<(), EngineError> {
+    if consensus.role() != Role::Leader {
+        return Err(not_leader(consensus));
+    }
+    match tokio::time::timeout_at(deadline, consensus.confirm_leadership()).await {
+        Ok(Err(ReadIndexError::NoLeader)) => Err(not_leading(consensus)),
+        Ok(confirmed) => confirmed.map_err(|error| explain_read(consensus, error)),
+        Err(_) => Err(deadline_exceeded(CONFIRMATION)),
     }
 }
 

@@ -337,6 +337,9 @@ impl Engine {
             // They need no quorum.
             Request::Members(_) | Request::Status(_) => self.permit_other(&request).map(drop),
             Request::ChangeAccess(_) => self.permit_current_admin(deadline).await,
+            Request::ChangeMember(_) | Request::TransferLeadership(_) => {
+                self.recheck_denial(deadline, || self.permit_as_leader(deadline, || self.permit_admin())).await
+            }
             _ => self.recheck_denial(deadline, || ready(self.permit_other(&request).map(drop))).await,
         };
         let writes_own_line = matches!(request, Request::Login(_) | Request::ChangeAccess(_) | Request::Compact(_));

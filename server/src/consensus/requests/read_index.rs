@@ -123,10 +123,15 @@ impl ReadIndex {
         {
             self.local.with_store_time(index).await?
         } else {
-            self.as_leader.join().await??
+            self.as_leader().await?
         };
         self.local.announce(confirmation.index).await?;
         Ok(confirmation)
+    }
+
+    /// Confirms that this node leads.
+    pub(crate) async fn as_leader(&self) -> Confirmed {
+        self.as_leader.join().await?
     }
 
     /// Asks the current leader, which may be this node.

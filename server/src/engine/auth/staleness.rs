@@ -4,12 +4,15 @@
 //! would deny, or the leader has denied, it checks again itself once it has caught up. So the caller gets the leader's
 //! decision, in the same words and with the same audit line on every member, or is told that the member is unavailable.
 //!
+//! A leader without a valid lease may be behind too: it was just elected, or has been deposed.
+//!
 //! Requests that a member serves from its own state, without a quorum, do not come here: see `SECURITY.md`.
 
 use d_engine_common::{guard, without};
 use d_engine_proto::v1::Consistency;
 
 use super::audit::is_denial;
+use crate::engine::availability::confirm_leadership;
 use crate::engine::read::read_barrier;
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::state_machine::kv::{Author, Denied, KvError};
@@ -75,12 +78,30 @@ impl Engine {
         deadline: Deadline,
         check: impl Fn() -> Result<(), EngineError>,
     ) -> Result<(), EngineError> {
+        // Before the check, which must not be older than the lease.
+        let is_current = self.is_leader();
         match check() {
             Err(error) if !self.may_be_stale(&error) => return Err(error),
-            Ok(()) if guard!("current-permissions", self.is_leader()) => return Ok(()),
+            Ok(()) if guard!("current-permissions", is_current) => return Ok(()),
             _ => {}
         }
         self.catch_up(deadline).await?;
+        check()
+    }
+
+    /// Makes the last check of a request that only the leader serves, and that has no author in the log. A leader without
+    /// a valid lease checks again once a quorum has confirmed it. Other members permit nothing, because they may be
+    /// elected before the request is served.
+    pub(in crate::engine) async fn permit_as_leader(
+        &self,
+        deadline: Deadline,
+        check: impl Fn() -> Result<(), EngineError>,
+    ) -> Result<(), EngineError> {
+        if self.caller.is_some() && !guard!("leader-permissions", self.is_leader()) {
+            // A caller who is denied must not make the cluster work.
+            check()?;
+            Box::pin(confirm_leadership(self.consensus(), deadline)).await?;
+        }
         check()
     }
 

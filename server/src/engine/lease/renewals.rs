@@ -61,7 +61,7 @@ impl Engine {
         leases: Vec<u64>,
         deadline: Deadline,
     ) -> Result<Vec<v1::LeaseRenewResponse>, EngineError> {
-        self.leave_denial_to_leader(self.permit_renewal(&leases))?;
+        self.leave_denial_to_leader(self.permit_as_leader(deadline, || self.permit_renewal(&leases).map(drop)).await)?;
         self.inner.renewals.metrics.leases_renewed(leases.len());
         let mut ttls_ms = self.inner.lease_keeper.renew(&leases);
         let unconfirmed = leases.iter().zip(&mut ttls_ms).filter(|(_, ttl_ms)| **ttl_ms == 0);

@@ -1,13 +1,16 @@
 //! The answers of a member that has not applied what others have.
 
 use d_engine_proto::DetailedStatus;
+use d_engine_proto::v1::access_change::Change;
 use d_engine_proto::v1::answer::Reply;
+use d_engine_proto::v1::operation::Request;
 use d_engine_proto::v1::watch_client::WatchClient;
 use d_engine_proto::v1::watch_request::Action;
 
 use super::pipeline::{ask, get};
 use super::*;
 pub(super) use crate::cluster::{Held, Hold, hold_up};
+use crate::consensus::Role;
 use crate::engine::Pipeline;
 
 /// A leader that has written a key, and a learner.
@@ -17,6 +20,27 @@ async fn start(hold: &Hold) -> Cluster {
     within(leader.engine.consensus().reigning().wait_for(|reigning| *reigning)).await.unwrap();
     leader.put("k").await;
     cluster
+}
+
+async fn change(leader: &Node, change: Change) {
+    let change = Some(v1::AccessChange { change: Some(change) });
+    leader.engine.change_access(v1::ChangeAccessRequest { change }, soon()).await.unwrap();
+}
+
+/// Adds the administrators `root` and `alice`, whose passwords are their names.
+async fn enable_authentication(leader: &Node) {
+    for user in ["root", "alice"] {
+        let password = Some(v1::Password { form: Some(v1::password::Form::Text(user.to_owned())) });
+        change(leader, Change::AddUser(v1::UserPassword { user: user.to_owned(), password, keep_old: false })).await;
+        change(leader, Change::GiveRole(v1::UserRole { user: user.to_owned(), role: "root".to_owned() })).await;
+    }
+    change(leader, Change::SetMode(v1::AccessMode::On.into())).await;
+}
+
+async fn log_in(node: &Node, user: &str) -> Engine {
+    let login = v1::LoginRequest { user: user.to_owned(), password: user.to_owned() };
+    let token = node.engine.login(login, soon()).await.unwrap().token;
+    node.engine.on_behalf_of(crate::engine::Caller::new(None, None, Some(&token), None))
 }
 
 /// An eventual read of the key.
@@ -108,26 +132,50 @@ async fn a_watch_ends_on_a_member_that_hears_its_leader_and_applies_nothing_any_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_is_behind_catches_up_only_for_a_caller_with_credentials() {
-    use v1::access_change::Change;
     let hold = Hold::default();
     let cluster = start(&hold).await;
-    let change = async |change| {
-        let change = Some(v1::AccessChange { change: Some(change) });
-        cluster.0[0].engine.change_access(v1::ChangeAccessRequest { change }, soon()).await.unwrap();
-    };
-    let password = Some(v1::Password { form: Some(v1::password::Form::Text("password".to_owned())) });
-    change(Change::AddUser(v1::UserPassword { user: "root".to_owned(), password, keep_old: false })).await;
-    change(Change::GiveRole(v1::UserRole { user: "root".to_owned(), role: "root".to_owned() })).await;
-    change(Change::SetMode(v1::AccessMode::On.into())).await;
+    enable_authentication(&cluster.0[0]).await;
     within(cluster.0[1].engine.until_joined()).await;
     let anonymous = cluster.0[1].engine.on_behalf_of(crate::engine::Caller::new(None, None, None, None));
     until("authentication is enabled there", || anonymous.check_credentials().is_err()).await;
     let with_token = anonymous.on_behalf_of(crate::engine::Caller::new(None, None, Some("99.00"), None));
 
     let release = hold_up(&hold);
-    change(Change::SetMode(v1::AccessMode::Off.into())).await;
+    change(&cluster.0[0], Change::SetMode(v1::AccessMode::Off.into())).await;
     assert_eq!(code(anonymous.authenticate().await), Some(ErrorCode::Unauthenticated));
     // Polled in this order, so the check begins while the member is behind.
     let (authenticated, ()) = futures_util::future::join(with_token.authenticate(), async { drop(release) }).await;
     authenticated.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_leader_serves_nothing_by_permissions_that_its_predecessor_has_revoked() {
+    let hold = Hold::default();
+    let cluster = Cluster::start_beside(None, 3, &config(), Some((2, &hold))).await;
+    let transfer = |to| v1::TransferLeadershipRequest { to };
+    cluster.roles().await.0.engine.transfer_leadership(transfer(1), soon()).await.unwrap();
+    let (old, new) = (cluster.roles().await.0, &cluster.0[1]);
+    enable_authentication(old).await;
+    let lease = old.grant(LONG_MS).await.get();
+    old.engine.put(v1::PutRequest { lease, ..put("k") }, soon()).await.unwrap();
+    let (root, alice) = (log_in(new, "root").await, log_in(new, "alice").await);
+
+    let (release, engine) = (hold_up(&hold), old.engine.clone());
+    change(old, Change::TakeRole(v1::UserRole { user: "alice".to_owned(), role: "root".to_owned() })).await;
+    tokio::spawn(async move { engine.transfer_leadership(transfer(2), soon()).await });
+    until("the member that is behind leads", || new.engine.consensus().role() == Role::Leader).await;
+
+    let renewal = Request::LeaseRenew(v1::LeaseRenewRequest { lease });
+    let removal = Some(v1::change_member_request::Change::Remove(v1::RemoveMember { id: 3 }));
+    let removal = Request::ChangeMember(v1::ChangeMemberRequest { change: removal, force: false });
+    let requests = [renewal.clone(), removal, Request::TransferLeadership(transfer(2))];
+    let revoked = join_all(requests.map(|request| alice.run(request, soon())));
+    // Polled in this order, so the requests arrive while the leader is behind.
+    let (revoked, permitted, ()) =
+        futures_util::future::join3(revoked, root.run(renewal, soon()), async { drop(release) }).await;
+    // Until its lease is valid, a leader has the client retry a renewal that it would deny.
+    let is_rejected =
+        |error: &EngineError| error.detail().permission_denied || matches!(error, EngineError::Unavailable { .. });
+    assert!(revoked.iter().all(|result| result.as_ref().is_err_and(is_rejected)), "{revoked:?}");
+    permitted.unwrap();
 }

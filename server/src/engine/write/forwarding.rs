@@ -458,7 +458,7 @@ impl Engine {
             }
             Call::DiskReport(report) => Answer::FullDisks(self.inner.disks.take_report(report)),
             Call::Placement(placement) => {
-                self.leave_denial_to_leader(self.permit_admin())?;
+                self.leave_denial_to_leader(self.permit_as_leader(deadline, || self.permit_admin()).await)?;
                 self.place_member(placement, deadline).await?;
                 Answer::Answered(v1::Answer::default())
             }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use d_engine_client::{Client, Consistency, KeyRange};
 use d_engine_proto::etcdserverpb::{self as etcd, cluster_client::ClusterClient};
 use d_engine_proto::v1::{self, access_change::Change, access_client::AccessClient};
+use d_engine_proto::{DetailedStatus, ErrorCode};
 use d_engine_tests::cluster::direct::DirectNode;
 use d_engine_tests::wait;
 use futures_util::future::join_all;
@@ -24,6 +25,8 @@ pub(crate) const PASSWORD: &str = "simulated";
 const USER: &str = "user";
 /// Written before authentication is enabled, so a member that replays the log has it unprotected for a while.
 const SECRET: &str = "secret";
+/// No member has this ID, so a request about it changes nothing.
+const NO_MEMBER: u32 = 99;
 
 /// Enables authentication in a cluster without faults.
 pub(crate) async fn enable(cluster: &Cluster) -> Result<(), d_engine_client::Error> {
@@ -123,7 +126,7 @@ pub(super) async fn retry_revoked(Turn { cluster, .. }: Turn) {
     }
 }
 
-/// An administrator gets the role and loses it, and each time asks the victim to remove a member that does not exist.
+/// An administrator gets the role and loses it, and each time sends the victim a request about [`NO_MEMBER`].
 pub(super) async fn dismiss(Turn { cluster, victim, .. }: Turn) {
     let (root, user) = (cluster.client(), unique("administrator"));
     let role = v1::UserRole { user: user.clone(), role: ROOT.into() };
@@ -131,7 +134,7 @@ pub(super) async fn dismiss(Turn { cluster, victim, .. }: Turn) {
         root.change_access(add_user(&user)).await.ok()?;
         let token = Token::of(&user, &cluster.leader()?.direct).await?;
         let remove = async || {
-            let request = token.sign(etcd::MemberRemoveRequest { id: 99 });
+            let request = token.sign(etcd::MemberRemoveRequest { id: NO_MEMBER.into() });
             ClusterClient::new(victim.direct.channel()).member_remove(request).await.err()
         };
         root.change_access(Change::GiveRole(role.clone())).await.ok()?;
@@ -140,10 +143,32 @@ pub(super) async fn dismiss(Turn { cluster, victim, .. }: Turn) {
         }
         wait::pass(time_between(10, 2000)).await;
         root.change_access(Change::TakeRole(role)).await.ok()?;
-        remove().await
+        if fastrand::bool() {
+            return Some(remove().await?.code() == Code::NotFound);
+        }
+        Some(serves_as_leader(&victim.direct, &token).await)
     };
-    if timeout(OPERATOR_TIMEOUT, use_role).await.ok().flatten().is_some_and(|status| status.code() == Code::NotFound) {
+    if timeout(OPERATOR_TIMEOUT, use_role).await == Ok(Some(true)) {
         cluster.report(format!("{victim} has served {user} after the role was taken"));
+    }
+}
+
+/// Whether a node serves a request that needs the leader and an administrator. Asks until the node decides, because it may
+/// yet be elected.
+async fn serves_as_leader(node: &DirectNode, token: &Token) -> bool {
+    let removal = v1::change_member_request::Change::Remove(v1::RemoveMember { id: NO_MEMBER });
+    let removal = v1::ChangeMemberRequest { change: Some(removal), force: false };
+    loop {
+        let error = if fastrand::bool() {
+            node.cluster().change_member(token.sign(removal.clone())).await.err()
+        } else {
+            node.cluster().transfer_leadership(token.sign(v1::TransferLeadershipRequest { to: NO_MEMBER })).await.err()
+        };
+        match error.as_ref().and_then(DetailedStatus::from_status) {
+            Some(error) if error.detail.permission_denied => return false,
+            Some(error) if error.code() == Some(ErrorCode::FailedPrecondition) => return true,
+            _ => wait::pass(time_between(10, 500)).await,
+        }
     }
 }
 
@@ -173,7 +198,7 @@ pub(super) async fn share_lease(Turn { cluster, .. }: Turn) {
         responses.message().await.and(responses.message().await).err()
     };
     if let Ok(Some(status)) = timeout(OPERATOR_TIMEOUT, renew_both).await
-        && d_engine_proto::DetailedStatus::from_status(&status).is_some_and(|error| error.detail.permission_denied)
+        && DetailedStatus::from_status(&status).is_some_and(|error| error.detail.permission_denied)
     {
         cluster.report("the denial of one lease has ended the renewals of another".to_owned());
     }
