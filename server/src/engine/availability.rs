@@ -35,9 +35,6 @@ pub(super) fn not_leading(consensus: &Consensus) -> EngineError {
 
 /// Returns once a quorum has confirmed this node as the leader: see [`Consensus::confirm_leadership`].
 pub(super) async fn confirm_leadership(consensus: &Consensus, deadline: Deadline) -> Result<(), EngineError> {
-    if consensus.role() != Role::Leader {
-        return Err(not_leader(consensus));
-    }
     match tokio::time::timeout_at(deadline, consensus.confirm_leadership()).await {
         Ok(Err(ReadIndexError::NoLeader)) => Err(not_leading(consensus)),
         Ok(confirmed) => confirmed.map_err(|error| explain_read(consensus, error)),

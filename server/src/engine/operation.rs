@@ -337,7 +337,7 @@ impl Engine {
             // They need no quorum.
             Request::Members(_) | Request::Status(_) => self.permit_other(&request).map(drop),
             Request::ChangeAccess(_) => self.permit_current_admin(deadline).await,
-            Request::ChangeMember(_) | Request::TransferLeadership(_) => {
+            Request::ChangeMember(_) | Request::TransferLeadership(_) | Request::Compact(_) => {
                 self.recheck_denial(deadline, || self.permit_as_leader(deadline, || self.permit_admin())).await
             }
             _ => self.recheck_denial(deadline, || ready(self.permit_other(&request).map(drop))).await,

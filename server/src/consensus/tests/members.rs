@@ -454,19 +454,33 @@ async fn an_id_serves_again_with_another_directory_once_the_member_was_removed()
     within(node.consensus.propose(Bytes::from_static(b"x"))).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_leader_without_a_quorum_names_itself_only_to_empty_nodes() {
+async fn leader_without_quorum() -> Cluster {
     let mut cluster = Cluster::start_stable(2).await;
     let id = cluster.leader().await.consensus.node_id();
     let follower = cluster.nodes.iter().position(|node| node.consensus.node_id() != id).unwrap();
     cluster.nodes.swap_remove(follower).stop().await;
+    until("it has lost its quorum", || cluster.nodes[0].consensus.inner.leadership.has_lost_quorum()).await;
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_without_a_quorum_names_itself_only_to_empty_nodes() {
+    let cluster = leader_without_quorum().await;
+    let id = cluster.nodes[0].consensus.node_id();
     let (leader, address) = (&cluster.nodes[0].consensus.inner, &cluster.nodes[0].address);
-    until("it has lost its quorum", || leader.leadership.has_lost_quorum()).await;
     assert_eq!(within(leader.peers.hello(id.get(), address, Vec::new(), None)).await.unwrap().leader_id, 0);
 
     let (mut peer, route) = reach(&cluster, &cluster.nodes[0]).await;
     let empty = v1::HelloRequest { route: Some(v1::Route { cluster_id: 0, ..route }), ..Default::default() };
     assert_eq!(within(peer.hello(empty)).await.unwrap().into_inner().leader_id, id.get());
+}
+
+/// A client that renews a lease needs the time to find the next leader.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_without_a_quorum_does_not_wait_to_be_confirmed() {
+    let cluster = leader_without_quorum().await;
+    let confirmed = futures_util::FutureExt::now_or_never(cluster.nodes[0].consensus.confirm_leadership());
+    assert_eq!(confirmed, Some(Err(crate::consensus::ReadIndexError::NoLeader)));
 }
 
 /// The list of a cluster that grows from node 1, and the listeners of its two members.

@@ -89,15 +89,17 @@ impl Engine {
         check()
     }
 
-    /// Makes the last check of a request that only the leader serves, and that has no author in the log. A leader without
-    /// a valid lease checks again once a quorum has confirmed it. Other members permit nothing, because they may be
-    /// elected before the request is served.
+    /// Makes the last check of a request that only the leader serves, and that may leave no author in the log. A leader
+    /// without a valid lease checks again once a quorum has confirmed it. Other members permit nothing, because they may
+    /// be elected before the request is served.
     pub(in crate::engine) async fn permit_as_leader(
         &self,
         deadline: Deadline,
         check: impl Fn() -> Result<(), EngineError>,
     ) -> Result<(), EngineError> {
-        if self.caller.is_some() && !guard!("leader-permissions", self.is_leader()) {
+        // This check would hide that one of these guards is missing.
+        let is_skipped = [without!("renewal-lease"), without!("change-lease")].contains(&true);
+        if self.caller.is_some() && !guard!("leader-permissions", self.is_leader()) && !is_skipped {
             // A caller who is denied must not make the cluster work.
             check()?;
             Box::pin(confirm_leadership(self.consensus(), deadline)).await?;
