@@ -606,7 +606,11 @@ fn act_on(
     const OTHER_NODE: &str = "another node responds at this address";
     match round.decide(id, address, hello)? {
         Verdict::Expected => {}
-        Verdict::Moved => peers.set_address(id, hello.incarnation, address),
+        Verdict::Moved => {
+            if let Some(member) = round.local_membership.members.get(&id) {
+                peers.accept_move(id, member, address);
+            }
+        }
         Verdict::OtherIncarnation => return Ok(Some("it has a different data directory")),
         Verdict::Duplicate { original } => {
             reached!("clone/found-by-member");

@@ -73,7 +73,7 @@ impl MembershipTask {
                     return None;
                 }
                 if is_back(member) || self.may_decide_move(&voters, news.id, address) {
-                    self.peers.set_address(news.id, news.incarnation, address);
+                    self.peers.accept_move(news.id, member, address);
                 } else if !leads && self.leadership.leader_silent_for() > self.transfer.timings.liveness_timeout() {
                     reached!("membership/move-without-leader");
                     tracing::warn!(

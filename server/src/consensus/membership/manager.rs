@@ -128,7 +128,7 @@ impl MembershipTask {
             let is_member = own.is_some_and(|own| self.bootstrap.is_at(&own.peer_address) || *is_only_process.borrow());
             for (id, member) in &members {
                 if known.get(id) != Some(member) {
-                    self.peers.set_address(*id, member.incarnation, &member.peer_address);
+                    self.peers.record_address(*id, member);
                 }
             }
             if members != known {

@@ -21,7 +21,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
     VoteRequest, VoteResponse,
 };
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
@@ -63,6 +63,8 @@ const SNAPSHOT_FAILURES_MAX: usize = 8;
 struct KnownAddress {
     incarnation: u64,
     address: String,
+    /// The address in the membership, which differs until a leader records a move.
+    recorded: String,
     /// The process that last answered there; 0: not known.
     process: u64,
 }
@@ -135,12 +137,33 @@ impl Peers {
         }
     }
 
-    /// From now on, reaches a member at `address`, whatever the membership recorded before: the latest news counts.
-    pub(crate) fn set_address(&self, id: u32, incarnation: u64, address: &str) {
-        let mut known_addresses = self.known_addresses.lock();
+    /// From now on, reaches a member where the membership records it.
+    pub(crate) fn record_address(&self, id: u32, member: &Member) {
+        self.set_address(self.known_addresses.lock(), id, member, &member.peer_address);
+    }
+
+    /// Reaches a member at `address` until its record changes. `member` is the record by which the caller has decided
+    /// that. If the membership has moved the member since, nothing changes, because a copy may run at `address`.
+    pub(crate) fn accept_move(&self, id: u32, member: &Member, address: &str) {
+        let known_addresses = self.known_addresses.lock();
+        let is_current =
+            |known: &KnownAddress| known.incarnation == member.incarnation && known.recorded == member.peer_address;
+        if known_addresses.get(&id).is_none_or(is_current) {
+            self.set_address(known_addresses, id, member, address);
+        }
+    }
+
+    fn set_address(
+        &self,
+        mut known_addresses: MutexGuard<'_, HashMap<u32, KnownAddress>>,
+        id: u32,
+        member: &Member,
+        address: &str,
+    ) {
+        let (incarnation, recorded) = (member.incarnation, member.peer_address.clone());
         let is_the_same = |known: &&KnownAddress| known.incarnation == incarnation && known.address == address;
         let process = known_addresses.get(&id).filter(is_the_same).map_or(0, |known| known.process);
-        let known = KnownAddress { incarnation, address: address.to_owned(), process };
+        let known = KnownAddress { incarnation, address: address.to_owned(), recorded, process };
         let old = known_addresses.insert(id, known).filter(|old| old.address != address);
         drop(known_addresses);
         if let Some(old) = old {

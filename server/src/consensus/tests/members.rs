@@ -274,6 +274,19 @@ async fn a_running_member_corrects_the_addresses_in_the_membership() {
     }
 }
 
+/// A round of hellos can take longer than a move, and then finds the original where the member was.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_decision_from_before_a_recorded_move_does_not_undo_it() {
+    let cluster = Cluster::start_stable(1).await.formed().await;
+    let consensus = &cluster.leader().await.consensus;
+    let (peers, member) = (&consensus.inner.peers, consensus.membership().get(NodeId(1)).cloned().unwrap());
+    let mut outdated = member.clone();
+    outdated.peer_address = "former.invalid:9081".to_owned();
+    peers.record_address(1, &member);
+    peers.accept_move(1, &outdated, &outdated.peer_address);
+    assert_eq!(peers.address_of(1, &member), member.peer_address);
+}
+
 /// The founder's configuration does not name the guest, so only the guest's hello can correct the address.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_is_found_at_its_recorded_address_after_a_move_that_was_never_recorded() {
@@ -284,7 +297,7 @@ async fn a_member_is_found_at_its_recorded_address_after_a_move_that_was_never_r
     let founder = &cluster.nodes[0];
     let (peers, guest) =
         (&founder.consensus.inner.peers, founder.consensus.membership().get(NodeId(2)).cloned().unwrap());
-    peers.set_address(2, guest.incarnation, &founder.address);
+    peers.accept_move(2, &guest, &founder.address);
 
     let own = v1::InitialMember { id: 2, address: guest.peer_address.clone(), ..Default::default() };
     let addresses = v1::Addresses {
