@@ -104,7 +104,9 @@ impl Replacements {
         if !is_at_known && !was_taken(&leader.placement.borrow().peers[&id]) {
             return Some("no other node was at its address");
         }
-        if !is_at_known && leader.is_calm() && holder.is_some_and(|holder| holder.is_calm()) {
+        // The data of a release records addresses that no machine has.
+        let is_reachable = !is_at_known && self.assignments.contains_key(&member.peer_address);
+        if is_reachable && leader.is_calm() && holder.is_some_and(|holder| holder.is_calm()) {
             return Some("it still responds");
         }
         // The leader decides as soon as the successor and the other voters have responded.
