@@ -165,10 +165,10 @@ impl Round<'_> {
             reached!("handshake/other-incarnation");
             return Ok(Verdict::OtherIncarnation);
         };
+        let is_configured_move = !self.recorded_as_configured.contains(&id)
+            && self.initial_cluster.iter().any(|listed| listed.id == id && listed.address == address);
         match self.process_at_known_address(id) {
-            None if member.peer_address != address && self.recorded_as_configured.contains(&id) => {
-                Ok(Verdict::Expected)
-            }
+            None if member.peer_address != address && !is_configured_move => Ok(Verdict::Expected),
             None => Ok(Verdict::Moved),
             Some((process, _)) if process == hello.process => Ok(Verdict::Expected),
             // This node is not where its log says either, so it is one of the copies.

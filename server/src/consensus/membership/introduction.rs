@@ -10,7 +10,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use super::bootstrap::{COPY_FOUND, is_at};
 use super::manager::MembershipTask;
 use crate::config::Profile;
-use crate::consensus::types::Member;
+use crate::consensus::types::{Member, server_state};
 
 /// What a node says about itself in a hello.
 #[derive(Debug)]
@@ -36,12 +36,7 @@ impl MembershipTask {
     /// Returns what the membership has to record. Uses the new address of a member at once if this node may decide that
     /// it has moved: a leader may need it to reach a quorum.
     pub(super) async fn accept_introduction(&self, news: Introduction) -> Option<Introduction> {
-        let (recorded, voters) = {
-            let metrics = self.raft.metrics();
-            let metrics = metrics.borrow_watched();
-            let membership = metrics.membership_config.membership();
-            (membership.get_node(&news.id).cloned(), membership.voter_ids().collect::<BTreeSet<u32>>())
-        };
+        let recorded = self.raft.metrics().borrow_watched().membership_config.membership().get_node(&news.id).cloned();
         let known = recorded.as_ref().filter(|member| member.incarnation == news.incarnation);
         let leads = self.raft.metrics().borrow_watched().state == ServerState::Leader;
         // This node may have accepted a move that no leader has recorded, and that is undone now.
@@ -72,6 +67,12 @@ impl MembershipTask {
                     tracing::warn!(member = news.id, at = before, copy = address, "{COPY_FOUND}");
                     return None;
                 }
+                // Borrowed until the move is accepted, so that `follow_membership` sees any later change of the voters.
+                let state = server_state(&self.raft);
+                let state = state.borrow_watched();
+                // That state may lag behind the log.
+                let latest = self.raft.metrics().borrow_watched().membership_config.clone();
+                let voters = state.membership_config.voter_ids().chain(latest.voter_ids()).collect();
                 if is_back(member) || self.may_decide_move(&voters, news.id, address) {
                     self.peers.accept_move(news.id, member, address);
                 } else if !leads && self.leadership.leader_silent_for() > self.transfer.timings.liveness_timeout() {
@@ -94,6 +95,13 @@ impl MembershipTask {
             return None;
         }
         leads.then_some(news)
+    }
+
+    /// Whether this node reaches a member at an address that neither the log nor its configuration names. It has accepted
+    /// that move as one of two voters, and a third voter would not know of it.
+    pub(super) fn has_provisional_address(&self, id: u32, member: &Member) -> bool {
+        let address = self.peers.address_of(id, member);
+        address != member.peer_address && self.bootstrap.configured_move(id) != Some(&address)
     }
 
     /// Whether this node alone may believe that a member that no longer answers at its old address is at the new one:

@@ -287,6 +287,22 @@ async fn a_decision_from_before_a_recorded_move_does_not_undo_it() {
     assert_eq!(peers.address_of(1, &member), member.peer_address);
 }
 
+/// Otherwise the guest and a clone of the founder would be one quorum, and the founder and the third voter another.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_move_that_one_of_two_voters_has_accepted_ends_when_a_third_is_promoted() {
+    let (mut cluster, initial) = founder().await;
+    cluster.nodes.push(Guest::new(2).start(&initial, true).await);
+    until("the guest votes", || voters(&cluster.nodes[1]) == [1, 2]).await;
+    let cluster = cluster.formed().await;
+    let (guest, clone) = (&cluster.nodes[1].consensus, listen().await);
+    let (peers, founder) = (&guest.inner.peers, guest.membership().get(NodeId(1)).cloned().unwrap());
+    peers.accept_move(1, &founder, &member(1, &clone).address);
+
+    let _third = Guest::new(3).start(&initial, true).await;
+    until("the third member votes", || voters(&cluster.nodes[1]) == [1, 2, 3]).await;
+    until("the guest uses the recorded address", || peers.address_of(1, &founder) == founder.peer_address).await;
+}
+
 /// The founder's configuration does not name the guest, so only the guest's hello can correct the address.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_is_found_at_its_recorded_address_after_a_move_that_was_never_recorded() {
