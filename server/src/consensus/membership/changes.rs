@@ -150,13 +150,12 @@ impl MembershipTask {
         if !self.has_arrived(view, id).await {
             return Err(ChangeError::NotCaughtUp { id: NodeId(id), behind: None });
         }
-        // The promotion would make this node forget that address, and so cost it the quorum.
-        if view.members.iter().any(|(id, member)| view.voters.contains(id) && self.has_provisional_address(*id, member))
-        {
-            return Err(ChangeError::InProgress);
-        }
         let voters = view.voters.iter().copied().chain([id]).collect();
         view.check_quorum(&voters, force)?;
+        // The other voter's move must be recorded first, or this node would forget its address and lose the quorum.
+        if !view.members.iter().all(|(id, member)| self.may_keep_address(std::slice::from_ref(&voters), *id, member)) {
+            return Err(ChangeError::InProgress);
+        }
         tracing::info!(node = id, "promoting a learner");
         self.commit(ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await
     }

@@ -72,8 +72,10 @@ impl MembershipTask {
                 let state = state.borrow_watched();
                 // That state may lag behind the log.
                 let latest = self.raft.metrics().borrow_watched().membership_config.clone();
-                let voters = state.membership_config.voter_ids().chain(latest.voter_ids()).collect();
-                if is_back(member) || self.may_decide_move(&voters, news.id, address) {
+                let may_decide = [&state.membership_config, &latest]
+                    .iter()
+                    .all(|membership| self.may_decide_move(membership.get_joint_config(), news.id, address));
+                if is_back(member) || may_decide {
                     self.peers.accept_move(news.id, member, address);
                 } else if !leads && self.leadership.leader_silent_for() > self.transfer.timings.liveness_timeout() {
                     reached!("membership/move-without-leader");
@@ -97,19 +99,24 @@ impl MembershipTask {
         leads.then_some(news)
     }
 
-    /// Whether this node reaches a member at an address that neither the log nor its configuration names. It has accepted
-    /// that move as one of two voters, and a third voter would not know of it.
-    pub(super) fn has_provisional_address(&self, id: u32, member: &Member) -> bool {
+    /// Whether this node may go on using a member's known address under these sets of voters.
+    pub(super) fn may_keep_address(&self, voter_sets: &[BTreeSet<u32>], id: u32, member: &Member) -> bool {
         let address = self.peers.address_of(id, member);
-        address != member.peer_address && self.bootstrap.configured_move(id) != Some(&address)
+        address == member.peer_address || self.may_decide_move(voter_sets, id, &address)
     }
 
     /// Whether this node alone may believe that a member that no longer answers at its old address is at the new one:
     /// see `identity`. A learner is no exception, on either side, since it may be a voter in a newer log.
-    pub(super) fn may_decide_move(&self, voters: &BTreeSet<u32>, id: u32, address: &str) -> bool {
-        let me = self.bootstrap.local.node_id;
-        self.bootstrap.configured_move(id) == Some(address) || *voters == BTreeSet::from([id, me])
+    pub(super) fn may_decide_move(&self, voter_sets: &[BTreeSet<u32>], id: u32, address: &str) -> bool {
+        self.bootstrap.configured_move(id) == Some(address) || is_pair(voter_sets, self.bootstrap.local.node_id, id)
     }
+}
+
+/// Whether these are the only two voters, and `other` can commit nothing without `me`. In joint consensus, `other` may
+/// already have gone on to the last set.
+fn is_pair(voter_sets: &[BTreeSet<u32>], me: u32, other: u32) -> bool {
+    let voters: BTreeSet<u32> = voter_sets.iter().flatten().copied().collect();
+    voters == BTreeSet::from([me, other]) && voter_sets.last().is_some_and(|last| last.contains(&me))
 }
 
 /// Whether the member was added before it started, at this peer address: see `placement`.
@@ -131,5 +138,20 @@ pub(super) fn with_addresses(member: &Member, addresses: v1::Addresses) -> Membe
         client_address: addresses.client,
         application_address: addresses.application,
         ..member.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_of_two_voters_decides_a_move_only_while_every_quorum_needs_it() {
+        assert!(is_pair(&[[1, 2].into()], 2, 1));
+        assert!(is_pair(&[[1].into(), [1, 2].into()], 2, 1));
+        assert!(is_pair(&[[1, 2].into(), [2].into()], 2, 1));
+        assert!(!is_pair(&[[1, 2].into(), [1].into()], 2, 1));
+        assert!(!is_pair(&[[1, 2].into(), [1, 2, 3].into()], 2, 1));
+        assert!(!is_pair(&[[1, 2, 3].into(), [1, 2].into()], 2, 1));
     }
 }

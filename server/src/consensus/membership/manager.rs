@@ -115,24 +115,21 @@ impl MembershipTask {
     /// Follows the membership: where members are reached, and whether this node may campaign.
     async fn follow_membership(self, vote_withholding: VoteWithholding) {
         let mut metrics = server_state(&self.raft);
-        let (mut known, mut known_voters) = (BTreeMap::new(), BTreeSet::new());
+        let mut known = BTreeMap::new();
         let local = &self.bootstrap.local;
         let mut is_only_process = self.bootstrap.is_only_process.subscribe();
         let mut set_back = self.set_back.follow();
         loop {
             let membership = metrics.borrow_watched().membership_config.clone();
             let members: BTreeMap<u32, Member> = membership.nodes().map(|(id, member)| (*id, member.clone())).collect();
-            let voters: BTreeSet<u32> = membership.voter_ids().collect();
+            let voter_sets = membership.get_joint_config();
             let own = members.get(&local.node_id).filter(|member| member.incarnation == local.incarnation);
             let is_member = own.is_some_and(|own| self.bootstrap.is_at(&own.peer_address) || *is_only_process.borrow());
             for (id, member) in &members {
-                if known.get(id) != Some(member)
-                    || (voters != known_voters && self.has_provisional_address(*id, member))
-                {
+                if known.get(id) != Some(member) || !self.may_keep_address(voter_sets, *id, member) {
                     self.peers.record_address(*id, member);
                 }
             }
-            known_voters = voters;
             if members != known {
                 self.peers.keep_only(&members);
                 known = members;
@@ -273,7 +270,7 @@ impl MembershipTask {
                     let is_in_place = member.peer_address == addresses.peer;
                     let may_decide = is_in_place
                         || !view.voters.contains(&id)
-                        || self.may_decide_move(&view.voters, id, &addresses.peer);
+                        || self.may_decide_move(std::slice::from_ref(&view.voters), id, &addresses.peer);
                     let member = with_addresses(member, addresses);
                     return Some(if may_decide {
                         Action::UpdateAddresses(id, member)
