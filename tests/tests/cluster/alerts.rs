@@ -172,15 +172,7 @@ async fn a_leader_that_outlives_its_majority_is_no_leader_and_neither_is_nobody(
     assert_eq!((&left["role"], &left["leader_id"]), (&"follower".into(), &serde_json::Value::Null));
 
     recording.scrape_outage(&cluster).await;
-    // The node is asked directly, since clients look for a leader. It would hand over, but cannot.
-    let left = cluster.node(leader).direct(wait::PATIENCE);
-    let transfer = async || left.cluster().transfer_leadership(left.timed(TransferLeadershipRequest { to: 0 })).await;
-    for result in futures_util::future::join_all((0..4).map(|_| transfer())).await {
-        result.unwrap_err();
-    }
-    recording.scrape_outage(&cluster).await;
-    let alerts = ["DEngineNoLeader", "DEngineNodeDown", "DEngineNodeNotReady", "DEngineTransfersFail"];
-    recording.fires(&rules(), A_WHILE, &[], &alerts);
+    recording.fires(&rules(), A_WHILE, &[], &["DEngineNoLeader", "DEngineNodeDown", "DEngineNodeNotReady"]);
 
     let mut recording = Recording::every(OFTEN);
     recording.scrape_outage(&cluster).await;
@@ -215,7 +207,7 @@ async fn a_backup_that_was_restored_on_every_machine_is_seen() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_lags_is_seen() {
+async fn a_member_that_lags_and_failed_transfers_to_it_are_seen() {
     let mut cluster = Cluster::start_stable(3).await;
     let mut recording = Recording::every(OFTEN);
     recording.scrape(&cluster).await;
@@ -227,8 +219,15 @@ async fn a_member_that_lags_is_seen() {
     for _ in 0..1100 {
         client.put("key", "value").await.unwrap();
     }
+    // Without a client, which would retry each request.
+    let direct = cluster.node(leader).direct(wait::PATIENCE);
+    let request = TransferLeadershipRequest { to: lagging };
+    let transfer = async || direct.cluster().transfer_leadership(direct.timed(request)).await;
+    for result in futures_util::future::join_all((0..4).map(|_| transfer())).await {
+        result.unwrap_err();
+    }
     recording.scrape(&cluster).await;
-    recording.fires(&rules(), A_WHILE, &[], &["DEngineMemberLags", "DEngineNodeDown"]);
+    recording.fires(&rules(), A_WHILE, &[], &["DEngineMemberLags", "DEngineNodeDown", "DEngineTransfersFail"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
