@@ -1,5 +1,5 @@
 /* A member moves to another peer address, while a clone of its data directory may run (consensus/peers/identity.rs,
- * consensus/membership/).
+ * consensus/peers/addresses.rs, consensus/membership/).
  *
  * Process 0 is member 0 at its first address. Process 3 starts at any time at another address, with a copy of the data of
  * process 0, and an address is the number of the process there. Both keep running and never find each other. "The member
@@ -7,8 +7,7 @@
  *
  * Invariants: those of raft.pml.
  *
- * The only voter is never cloned. A node's known addresses follow its log at once, although a separate task updates them in
- * the code. Restarts are left out, because a node may forget an accepted move at any time.
+ * The only voter is never cloned. Restarts are left out, and so are leases, rollbacks and the moves of other members.
  *
  * Settings: those of raft.pml. FIRST_VOTERS is a set of IDs as bits: 7 is all members, and 3 leaves member 2 a learner.
  * CHANGING is the set of members that a leader may promote or demote, and CHANGES counts membership entries. With
@@ -62,7 +61,7 @@ hidden byte before;
 #define RUNS(p) (p != CLONE || has_clone)
 #define OTHER(address) (CLONE - address)
 
-/* `may_decide_move` and `may_keep_address`, under an old and a new set of voters. */
+/* `may_decide_move` and `keeps_moves`, under an old and a new set of voters. */
 #define IS_PAIR(p, old, new) ((old | new) == (ONLY(0) | ONLY(p)) && HAS(new, p))
 #define MAY_DECIDE(p, old, new, address) (IS_PAIR(p, old, new) || (p == 1 && address == CONFIGURED) || WITHOUT(move_quorum))
 #define MAY_KEEP(p, old, new) (known[p] == recorded[p] || MAY_DECIDE(p, old, new, known[p]))
@@ -73,7 +72,7 @@ inline update_streams() {
     skip
 }
 
-/* Reads the log of p after it has changed, and updates the known address as `follow_membership` does. */
+/* Reads the log of p after it has changed, and updates the known address as `KnownAddresses::update` does. */
 inline follow_membership(p) {
     before = recorded[p];
     old_voters[p] = FIRST_VOTERS; voters[p] = FIRST_VOTERS; recorded[p] = ORIGINAL; membership_index[p] = 0;

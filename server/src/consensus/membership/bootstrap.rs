@@ -55,8 +55,6 @@ pub(crate) struct Bootstrap {
     pub(crate) local: Arc<LocalIdentity>,
     /// Sorted by id, this node included.
     pub(crate) initial_cluster: Vec<v1::InitialMember>,
-    /// The members whose address in `initial_cluster` this process has seen in a committed membership.
-    pub(crate) recorded_as_configured: Mutex<BTreeSet<u32>>,
     /// If set, the cluster exists, and a new one is formed only once this file is there.
     pub(crate) new_cluster_file: Option<PathBuf>,
     pub(crate) file_access: FileAccess,
@@ -437,7 +435,6 @@ impl Bootstrap {
             cluster_id: self.local.cluster_id(),
             state_machine: self.local.state_machine,
             initial_cluster: &self.initial_cluster,
-            recorded_as_configured: self.recorded_as_configured.lock().clone(),
             local_membership,
             known_addresses: members.map(|(id, member)| (*id, peers.address_of(*id, member))).collect(),
             stage,
@@ -522,19 +519,6 @@ impl Bootstrap {
 
     pub(super) fn is_configured(&self, id: u32, address: &str) -> bool {
         self.initial_cluster.iter().any(|member| member.id == id && member.address == *address)
-    }
-
-    /// The address to which the operator has moved a member, if the configuration can mean that. Once the log has recorded
-    /// a configured address, only the log counts: after the member's next move, a copy may run there.
-    pub(crate) fn configured_move(&self, id: u32) -> Option<&str> {
-        let member = self.initial_cluster.iter().find(|member| member.id == id)?;
-        (!self.recorded_as_configured.lock().contains(&id)).then_some(member.address.as_str())
-    }
-
-    pub(super) fn note_recorded_addresses(&self, raft: &Raft) {
-        let committed = raft.metrics().borrow_watched().committed_membership_config.clone();
-        let as_configured = committed.nodes().filter(|(id, member)| self.is_configured(**id, &member.peer_address));
-        self.recorded_as_configured.lock().extend(as_configured.map(|(id, _)| *id));
     }
 
     fn is_joining(&self, id: u32) -> bool {

@@ -153,7 +153,7 @@ impl MembershipTask {
         let voters = view.voters.iter().copied().chain([id]).collect();
         view.check_quorum(&voters, force)?;
         // The other voter's move must be recorded first, or this node would forget its address and lose the quorum.
-        if !view.members.iter().all(|(id, member)| self.may_keep_address(std::slice::from_ref(&voters), *id, member)) {
+        if !self.peers.addresses.current().keeps_moves(std::slice::from_ref(&voters)) {
             return Err(ChangeError::InProgress);
         }
         tracing::info!(node = id, "promoting a learner");

@@ -1,7 +1,7 @@
 //! Decides what a round of hellos means for this node: which responses count, whether it must stop, and what it does
 //! next. Pure: `bootstrap` sends the hellos and acts on the decisions.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use d_engine_common::{guard, reached, without};
 use d_engine_proto::{PEER_PROTOCOL_VERSION, v1};
@@ -64,8 +64,6 @@ pub(super) struct Round<'a> {
     pub(super) cluster_id: Option<u64>,
     pub(super) state_machine: &'a str,
     pub(super) initial_cluster: &'a [v1::InitialMember],
-    /// The members for which `initial_cluster` authorizes no move: see `Bootstrap::configured_move`.
-    pub(super) recorded_as_configured: BTreeSet<u32>,
     pub(super) local_membership: &'a LocalMembership,
     /// Where each member of `local_membership` was last known to be.
     pub(super) known_addresses: BTreeMap<u32, String>,
@@ -82,7 +80,7 @@ pub(super) struct Round<'a> {
 pub(super) enum Verdict {
     /// The expected node responds.
     Expected,
-    /// The expected member responds here and not at its known address, so it is reached here from now on.
+    /// The expected member responds here and not at its known address. `Peers::accept_move` decides where to reach it.
     Moved,
     /// The node has the member's ID, but another data directory.
     OtherIncarnation,
@@ -160,15 +158,11 @@ impl Round<'_> {
         if !self.local_membership.is_member {
             return Ok(Verdict::Expected);
         }
-        let member = self.local_membership.members.get(&id).filter(|member| member.incarnation == hello.incarnation);
-        let Some(member) = member else {
+        if self.local_membership.members.get(&id).is_none_or(|member| member.incarnation != hello.incarnation) {
             reached!("handshake/other-incarnation");
             return Ok(Verdict::OtherIncarnation);
-        };
-        let is_configured_move = !self.recorded_as_configured.contains(&id)
-            && self.initial_cluster.iter().any(|listed| listed.id == id && listed.address == address);
+        }
         match self.process_at_known_address(id) {
-            None if member.peer_address != address && !is_configured_move => Ok(Verdict::Expected),
             None => Ok(Verdict::Moved),
             Some((process, _)) if process == hello.process => Ok(Verdict::Expected),
             // This node is not where its log says either, so it is one of the copies.

@@ -1,7 +1,5 @@
 //! Verifies what a node says about itself in a hello: that it has moved, or that it asks to join.
 
-use std::collections::BTreeSet;
-
 use d_engine_common::reached;
 use d_engine_proto::v1;
 use openraft::ServerState;
@@ -10,7 +8,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use super::bootstrap::{COPY_FOUND, is_at};
 use super::manager::MembershipTask;
 use crate::config::Profile;
-use crate::consensus::types::{Member, server_state};
+use crate::consensus::types::Member;
 
 /// What a node says about itself in a hello.
 #[derive(Debug)]
@@ -67,17 +65,10 @@ impl MembershipTask {
                     tracing::warn!(member = news.id, at = before, copy = address, "{COPY_FOUND}");
                     return None;
                 }
-                // Borrowed until the move is accepted, so that `follow_membership` sees any later change of the voters.
-                let state = server_state(&self.raft);
-                let state = state.borrow_watched();
-                // That state may lag behind the log.
-                let latest = self.raft.metrics().borrow_watched().membership_config.clone();
-                let may_decide = [&state.membership_config, &latest]
-                    .iter()
-                    .all(|membership| self.may_decide_move(membership.get_joint_config(), news.id, address));
-                if is_back(member) || may_decide {
-                    self.peers.accept_move(news.id, member, address);
-                } else if !leads && self.leadership.leader_silent_for() > self.transfer.timings.liveness_timeout() {
+                let is_accepted = self.peers.accept_move(news.id, member, address);
+                let is_leaderless =
+                    !leads && self.leadership.leader_silent_for() > self.transfer.timings.liveness_timeout();
+                if !is_accepted && is_leaderless {
                     reached!("membership/move-without-leader");
                     tracing::warn!(
                         member = news.id,
@@ -98,25 +89,6 @@ impl MembershipTask {
         }
         leads.then_some(news)
     }
-
-    /// Whether this node may go on using a member's known address under these sets of voters.
-    pub(super) fn may_keep_address(&self, voter_sets: &[BTreeSet<u32>], id: u32, member: &Member) -> bool {
-        let address = self.peers.address_of(id, member);
-        address == member.peer_address || self.may_decide_move(voter_sets, id, &address)
-    }
-
-    /// Whether this node alone may believe that a member that no longer answers at its old address is at the new one:
-    /// see `identity`. A learner is no exception, on either side, since it may be a voter in a newer log.
-    pub(super) fn may_decide_move(&self, voter_sets: &[BTreeSet<u32>], id: u32, address: &str) -> bool {
-        self.bootstrap.configured_move(id) == Some(address) || is_pair(voter_sets, self.bootstrap.local.node_id, id)
-    }
-}
-
-/// Whether these are the only two voters, and `other` can commit nothing without `me`. In joint consensus, `other` may
-/// already have gone on to the last set.
-fn is_pair(voter_sets: &[BTreeSet<u32>], me: u32, other: u32) -> bool {
-    let voters: BTreeSet<u32> = voter_sets.iter().flatten().copied().collect();
-    voters == BTreeSet::from([me, other]) && voter_sets.last().is_some_and(|last| last.contains(&me))
 }
 
 /// Whether the member was added before it started, at this peer address: see `placement`.
@@ -138,20 +110,5 @@ pub(super) fn with_addresses(member: &Member, addresses: v1::Addresses) -> Membe
         client_address: addresses.client,
         application_address: addresses.application,
         ..member.clone()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn one_of_two_voters_decides_a_move_only_while_every_quorum_needs_it() {
-        assert!(is_pair(&[[1, 2].into()], 2, 1));
-        assert!(is_pair(&[[1].into(), [1, 2].into()], 2, 1));
-        assert!(is_pair(&[[1, 2].into(), [2].into()], 2, 1));
-        assert!(!is_pair(&[[1, 2].into(), [1].into()], 2, 1));
-        assert!(!is_pair(&[[1, 2].into(), [1, 2, 3].into()], 2, 1));
-        assert!(!is_pair(&[[1, 2, 3].into(), [1, 2].into()], 2, 1));
     }
 }

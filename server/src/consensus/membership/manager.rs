@@ -18,6 +18,7 @@
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::slice::from_ref;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -112,7 +113,7 @@ impl MembershipTask {
         MembershipManager { changes, introductions }
     }
 
-    /// Follows the membership: where members are reached, and whether this node may campaign.
+    /// Follows the membership: which peers to forget, and whether this node may campaign.
     async fn follow_membership(self, vote_withholding: VoteWithholding) {
         let mut metrics = server_state(&self.raft);
         let mut known = BTreeMap::new();
@@ -122,14 +123,8 @@ impl MembershipTask {
         loop {
             let membership = metrics.borrow_watched().membership_config.clone();
             let members: BTreeMap<u32, Member> = membership.nodes().map(|(id, member)| (*id, member.clone())).collect();
-            let voter_sets = membership.get_joint_config();
             let own = members.get(&local.node_id).filter(|member| member.incarnation == local.incarnation);
             let is_member = own.is_some_and(|own| self.bootstrap.is_at(&own.peer_address) || *is_only_process.borrow());
-            for (id, member) in &members {
-                if known.get(id) != Some(member) || !self.may_keep_address(voter_sets, *id, member) {
-                    self.peers.record_address(*id, member);
-                }
-            }
             if members != known {
                 self.peers.keep_only(&members);
                 known = members;
@@ -165,7 +160,6 @@ impl MembershipTask {
         let mut under_way: Option<tokio::task::JoinHandle<bool>> = None;
         let mut rest_until = Instant::now();
         loop {
-            self.bootstrap.note_recorded_addresses(&self.raft);
             let idle = under_way.is_none();
             let finished = async {
                 match &mut under_way {
@@ -255,14 +249,12 @@ impl MembershipTask {
             reached!("membership/leader-without-vote");
             return Some(Action::StepDown);
         }
-        if view.joint {
+        if view.joint && view.may_change_voters() {
             reached!("membership/inherited-joint");
             return Some(Action::LeaveJoint);
         }
-        if let (Some(member), Some(addresses)) = (view.members.get(&me), self.bootstrap.addresses())
-            && !is_at(member, &addresses)
-        {
-            return Some(Action::UpdateAddresses(me, with_addresses(member, addresses)));
+        if let Some(member) = view.own_update.clone() {
+            return Some(Action::UpdateAddresses(me, member));
         }
         while let Some(Introduction { id, incarnation, addresses, joins }) = arrivals.pop_front() {
             match (view.members.get(&id), joins) {
@@ -270,7 +262,7 @@ impl MembershipTask {
                     let is_in_place = member.peer_address == addresses.peer;
                     let may_decide = is_in_place
                         || !view.voters.contains(&id)
-                        || self.may_decide_move(std::slice::from_ref(&view.voters), id, &addresses.peer);
+                        || self.peers.addresses.current().may_decide_move(from_ref(&view.voters), id, &addresses.peer);
                     let member = with_addresses(member, addresses);
                     return Some(if may_decide {
                         Action::UpdateAddresses(id, member)

@@ -46,8 +46,8 @@ impl MembershipTask {
     }
 
     /// Whether a member runs at its recorded address, and has the entry that records it. openraft's progress proves
-    /// neither: after an update, the streams to the old address may go on for a while, and after a self-replacement, the
-    /// progress is that of the lost data directory until the successor has rejected an append.
+    /// neither: after an update, it is that of the process at the old address for a while, and after a self-replacement,
+    /// it is that of the lost data directory until the successor has rejected an append.
     pub(super) async fn has_arrived(&self, view: &View, id: u32) -> bool {
         let is_in_doubt = |member: &&Member| is_moving(member) || self.bootstrap.self_replacement.is_enabled;
         let Some(member) = view.members.get(&id).filter(is_in_doubt) else { return true };

@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use d_engine_common::reached;
+use d_engine_common::{guard, reached};
 use d_engine_proto::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
 
+use super::bootstrap::is_at;
+use super::introduction::with_addresses;
 use super::manager::MembershipTask;
 use super::request::ChangeError;
 use crate::consensus::election::responsive_members;
@@ -21,6 +23,9 @@ pub(super) struct View {
     pub(super) voters: BTreeSet<u32>,
     pub(super) joint: bool,
     pub(super) committed: bool,
+    /// The record that the leader has to commit for itself, if it has moved. Until then it must not change the voters: the
+    /// new voters could commit with this process, and elect a leader with a copy at the recorded address.
+    pub(super) own_update: Option<Member>,
     /// Members that answer, with how many log entries they lack.
     pub(super) live: BTreeMap<u32, u64>,
 }
@@ -36,9 +41,15 @@ impl View {
         Err(ChangeError::QuorumAtRisk { voters: voters.len(), live, needed })
     }
 
-    /// Fails while the latest change may still be lost, or the cluster still needs a quorum of the previous voters.
+    /// Fails while the latest change may still be lost, the cluster still needs a quorum of the previous voters, or the
+    /// leader's own move is not recorded.
     pub(super) fn check_complete(&self) -> Result<(), ChangeError> {
-        if self.joint || !self.committed { Err(ChangeError::InProgress) } else { Ok(()) }
+        let is_complete = !self.joint && self.committed && self.may_change_voters();
+        if is_complete { Ok(()) } else { Err(ChangeError::InProgress) }
+    }
+
+    pub(super) fn may_change_voters(&self) -> bool {
+        guard!("own-address", self.own_update.is_none())
     }
 
     pub(super) fn caught_up(&self, id: u32) -> Result<(), ChangeError> {
@@ -67,12 +78,15 @@ impl MembershipTask {
         let live = responsive_members(&metrics, self.transfer.timings.liveness_timeout())?;
         let members: BTreeMap<u32, Member> = effective.nodes().map(|(id, member)| (*id, member.clone())).collect();
         let configs = effective.membership().get_joint_config();
+        let own = members.get(&self.bootstrap.local.node_id).zip(self.bootstrap.addresses());
+        let moved = own.filter(|(member, addresses)| !is_at(member, addresses));
         Some(View {
             vote,
             position: *effective.log_id(),
             voters: configs.last().cloned().unwrap_or_default(),
             joint: configs.len() > 1,
             committed,
+            own_update: moved.map(|(member, addresses)| with_addresses(member, addresses)),
             members,
             live,
         })
@@ -83,14 +97,22 @@ impl MembershipTask {
 mod tests {
     use super::*;
 
+    fn complete() -> View {
+        let (members, voters, live) = Default::default();
+        let vote = RaftVote::new_committed(1, 1);
+        View { vote, position: None, members, voters, joint: false, committed: true, own_update: None, live }
+    }
+
     #[test]
     fn a_change_is_complete_only_once_its_final_configuration_is_committed() {
-        let is_complete = |(joint, committed)| {
-            let (members, voters, live) = Default::default();
-            let vote = RaftVote::new_committed(1, 1);
-            View { vote, position: None, members, voters, joint, committed, live }.check_complete().is_ok()
-        };
+        let is_complete = |(joint, committed)| View { joint, committed, ..complete() }.check_complete().is_ok();
         let steps = [(true, false), (true, true), (false, false), (false, true)];
         assert_eq!(steps.map(is_complete), [false, false, false, true]);
+    }
+
+    #[test]
+    fn a_leader_whose_move_is_not_recorded_makes_no_other_change() {
+        let moved = View { own_update: Some(Member::default()), ..complete() };
+        assert_eq!(moved.check_complete(), Err(ChangeError::InProgress));
     }
 }

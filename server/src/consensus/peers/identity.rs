@@ -14,7 +14,9 @@
 //! - While there is no leader to write that, a node believes in a new address only if its own configuration names it,
 //!   and if nobody answers as that member at the old one. This is how all members can move at once. The other one of
 //!   two voters needs no configuration: it is that majority, until the voters change. A configured address no longer
-//!   counts once this process has seen it committed.
+//!   counts once this process has seen it committed or replaced.
+//! - A leader that has moved records its address before it changes the voters. No leader sends further entries or
+//!   heartbeats to a former address, not even on an open stream.
 //! - A node votes only for a process that it finds at the candidate's address, and once in a term. If its log
 //!   lacks the address that the candidate's log records, it looks there, and where its own configuration says.
 //! - A process looks for another one with its directory: where its log and its configuration say that it is itself, and

@@ -3,6 +3,7 @@
 
 mod acknowledged;
 mod address_book;
+mod addresses;
 mod appends;
 mod exited;
 mod forwarder;
@@ -22,6 +23,7 @@ mod state_hash;
 pub(crate) mod wire;
 
 pub(crate) use address_book::AddressBook;
+pub(crate) use addresses::Addresses;
 pub(crate) use exited::until_quorum_has_exited;
 pub use forwarder::ForwardError;
 pub(crate) use forwarder::Forwarder;

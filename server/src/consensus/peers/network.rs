@@ -3,10 +3,12 @@
 //! Every call begins with a [`v1::Route`]: who sends it, and for which incarnation it is meant, see `peer_service`.
 
 use std::collections::{BTreeMap, HashMap};
+use std::future::ready;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use d_engine_common::guard;
 use d_engine_proto::v1::peer_client::PeerClient;
 use d_engine_proto::{LogIndex, v1};
 use futures_util::future::BoxFuture;
@@ -21,13 +23,14 @@ use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
     VoteRequest, VoteResponse,
 };
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status, Streaming};
 
 use super::acknowledged::{Acknowledged, Follower};
+use super::addresses::Addresses;
 use super::appends::{AnnouncedCommit, Appends, PeerStream, RecentRequesters, entry_bytes};
 use super::forwarder::{ForwardError, Forwarder};
 use super::identity::LocalIdentity;
@@ -59,16 +62,6 @@ const LARGE_PACKET_BYTES: usize = 512;
 /// How many reasons for failed snapshot transfers are remembered, so that they are not logged again.
 const SNAPSHOT_FAILURES_MAX: usize = 8;
 
-/// The last known address of a member. The incarnation of the node that answers there is still checked.
-struct KnownAddress {
-    incarnation: u64,
-    address: String,
-    /// The address in the membership, which differs until a leader records a move.
-    recorded: String,
-    /// The process that last answered there; 0: not known.
-    process: u64,
-}
-
 /// What a quorum has confirmed to the current leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Confirmation {
@@ -84,7 +77,9 @@ pub(crate) struct Peers {
     pub(super) local: Arc<LocalIdentity>,
     pub(super) links: Arc<Links>,
     leadership: Arc<Leadership>,
-    known_addresses: Arc<Mutex<HashMap<u32, KnownAddress>>>,
+    pub(crate) addresses: Arc<Addresses>,
+    /// Where each member was last looked for, and the process that responded there.
+    processes: Arc<Mutex<HashMap<u32, (String, u64)>>>,
     /// Why each member could not be reached the last time that a call to it failed.
     failures: Arc<Mutex<HashMap<u32, String>>>,
     /// Each member's last response to the regular hello, and when it arrived. It tells the member's version and clock
@@ -111,6 +106,7 @@ impl Peers {
     pub(crate) fn new(
         local: Arc<LocalIdentity>,
         appended: watch::Receiver<Option<LogPosition>>,
+        addresses: Addresses,
         links: Links,
         leadership: Arc<Leadership>,
         metrics: Arc<Metrics>,
@@ -121,7 +117,8 @@ impl Peers {
             stall: links.stall,
             links: Arc::new(links),
             leadership,
-            known_addresses: Arc::default(),
+            addresses: Arc::new(addresses),
+            processes: Arc::default(),
             last_hellos: Arc::default(),
             failures: Arc::default(),
             announced_commit: Arc::default(),
@@ -137,91 +134,65 @@ impl Peers {
         }
     }
 
-    /// From now on, reaches a member where the membership records it.
-    pub(crate) fn record_address(&self, id: u32, member: &Member) {
-        self.set_address(self.known_addresses.lock(), id, member, &member.peer_address);
-    }
-
-    /// Reaches a member at `address` until its record changes. `member` is the record by which the caller has decided
-    /// that. If the membership has moved the member since, nothing changes, because a copy may run at `address`.
-    pub(crate) fn accept_move(&self, id: u32, member: &Member, address: &str) {
-        let known_addresses = self.known_addresses.lock();
-        let is_current =
-            |known: &KnownAddress| known.incarnation == member.incarnation && known.recorded == member.peer_address;
-        if known_addresses.get(&id).is_none_or(is_current) {
-            self.set_address(known_addresses, id, member, address);
+    /// Accepts a member's move, if [this node may](super::addresses::KnownAddresses::accept_move).
+    pub(crate) fn accept_move(&self, id: u32, member: &Member, address: &str) -> bool {
+        let before = self.address_of(id, member);
+        let is_accepted = self.addresses.current().accept_move(id, member, address);
+        if is_accepted && before != address {
+            tracing::debug!(peer = id, from = before, to = address, "a peer has a new address");
+            self.links.retain(|used| used != before);
         }
+        is_accepted
     }
 
-    fn set_address(
-        &self,
-        mut known_addresses: MutexGuard<'_, HashMap<u32, KnownAddress>>,
-        id: u32,
-        member: &Member,
-        address: &str,
-    ) {
-        let (incarnation, recorded) = (member.incarnation, member.peer_address.clone());
-        let is_the_same = |known: &&KnownAddress| known.incarnation == incarnation && known.address == address;
-        let process = known_addresses.get(&id).filter(is_the_same).map_or(0, |known| known.process);
-        let known = KnownAddress { incarnation, address: address.to_owned(), recorded, process };
-        let old = known_addresses.insert(id, known).filter(|old| old.address != address);
-        drop(known_addresses);
-        if let Some(old) = old {
-            tracing::debug!(peer = id, from = old.address, to = address, "a peer has a new address");
-            self.links.retain(|used| used != old.address);
-        }
-    }
-
-    /// Forgets the addresses of nodes that are not among these members.
+    /// Forgets the nodes that are not among these members, and the connections to former addresses.
     pub(crate) fn keep_only(&self, members: &BTreeMap<u32, Member>) {
-        let mut known_addresses = self.known_addresses.lock();
-        known_addresses.retain(|id, _| members.contains_key(id));
-        let used: Vec<String> = known_addresses.values().map(|known| known.address.clone()).collect();
-        drop(known_addresses);
+        let used: Vec<String> = members.iter().map(|(id, member)| self.address_of(*id, member)).collect();
         self.links.retain(|address| used.iter().any(|used| used == address));
+        self.processes.lock().retain(|id, (address, _)| members.contains_key(id) && used.contains(address));
         self.failures.lock().retain(|id, _| members.contains_key(id));
         self.priorities.keep_only(self.local.node_id, |id| members.contains_key(&id));
     }
 
-    /// The current address of a member; `member` is outdated until the membership records that it has moved.
+    /// The current address of a member, even if `member` is an outdated record.
     pub(crate) fn address_of(&self, id: u32, member: &Member) -> String {
-        let known_addresses = self.known_addresses.lock();
-        let known = known_addresses.get(&id).filter(|known| known.incarnation == member.incarnation);
-        known.map_or(&member.peer_address, |known| &known.address).clone()
+        self.addresses.current().of(id, member).to_owned()
     }
 
     /// The address that the membership records for this node; empty if it records none.
     fn own_address(&self) -> String {
-        self.known_addresses.lock().get(&self.local.node_id).map(|known| known.address.clone()).unwrap_or_default()
+        self.addresses.current().record(self.local.node_id).map(|own| own.peer_address.clone()).unwrap_or_default()
     }
 
     /// Whether `process` is the one that answers as this member at `address`. An error says why nobody does.
     pub(crate) async fn is_at(&self, address: &str, id: u32, incarnation: u64, process: u64) -> Result<bool, String> {
-        let is_there = |known: &KnownAddress| known.address == address && known.process == process;
-        if self.known_addresses.lock().get(&id).is_some_and(is_there) {
+        if self.processes.lock().get(&id).is_some_and(|(at, found)| at == address && *found == process) {
             return Ok(true);
         }
         let hello = self.hello(id, address, Vec::new(), None).await?;
         if (hello.node_id, hello.incarnation) != (id, incarnation) {
             return Err(format!("node {} responds at that address with another data directory", hello.node_id));
         }
-        if let Some(known) = self.known_addresses.lock().get_mut(&id).filter(|known| known.address == address) {
-            known.process = hello.process;
+        // Only the members' own addresses are checked regularly: see `standing`.
+        if self.address_of_id(id).is_some_and(|known| known == address) {
+            self.processes.lock().insert(id, (address.to_owned(), hello.process));
         }
         Ok(hello.process == process)
     }
 
     /// Makes [`is_at`](Self::is_at) ask again, unless it last found `process`.
     pub(super) fn forget_other_process(&self, id: u32, process: Option<u64>) {
-        if let Some(known) = self.known_addresses.lock().get_mut(&id).filter(|known| Some(known.process) != process) {
-            known.process = 0;
-        }
+        self.processes.lock().retain(|member, (_, found)| *member != id || Some(*found) == process);
+    }
+
+    fn address_of_id(&self, id: u32) -> Option<String> {
+        let addresses = self.addresses.current();
+        addresses.record(id).map(|member| addresses.of(id, member).to_owned())
     }
 
     /// Why a member could not be reached the last time that a call to it failed.
     pub(crate) fn last_failure(&self, id: u32) -> Option<String> {
-        let address = self.known_addresses.lock().get(&id).map(|known| known.address.clone());
-        let link = address.and_then(|address| self.links.get(&address, ConnectionClass::Control).ok());
+        let link = self.address_of_id(id).and_then(|address| self.links.get(&address, ConnectionClass::Control).ok());
         let lookup = link.as_ref().and_then(Link::unresolved);
         lookup.or_else(|| self.failures.lock().get(&id).cloned())
     }
@@ -246,13 +217,27 @@ impl Peers {
         }
     }
 
-    /// Makes each request of this leader say, at the moment it is sent, whether the leader has lost its quorum.
-    fn outgoing<S>(&self, requests: S) -> impl Stream<Item = v1::AppendRequest> + use<S>
+    /// Prepares a stream of this leader's requests to a member. Each request says, at the moment it is sent, whether the
+    /// leader has lost its quorum. The stream ends once the member has another address, because the process at the former
+    /// one is a copy, whose acknowledgements must not count.
+    fn stream_to<S>(
+        &self,
+        id: u32,
+        member: &Member,
+        class: ConnectionClass,
+        requests: S,
+    ) -> Result<(PeerClient<Channel>, impl Stream<Item = v1::AppendRequest> + use<S>), Status>
     where
         S: Stream<Item = v1::AppendRequest>,
     {
-        let leadership = Arc::clone(&self.leadership);
-        requests.map(move |request| v1::AppendRequest { has_lost_quorum: leadership.has_lost_quorum(), ..request })
+        let address = self.address_of(id, member);
+        let client = self.client(&address, class)?;
+        let (addresses, leadership, member) =
+            (Arc::clone(&self.addresses), Arc::clone(&self.leadership), member.clone());
+        let requests = requests
+            .take_while(move |_| ready(guard!("stream-address", addresses.current().of(id, &member) == address)))
+            .map(move |request| v1::AppendRequest { has_lost_quorum: leadership.has_lost_quorum(), ..request });
+        Ok((client, requests))
     }
 
     /// Says hello to the node at `address`, which is expected to be `to`; 0: any node.
@@ -318,8 +303,9 @@ impl Peers {
             let empty = AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
             append_to_wire(Some(route), empty)
         };
-        let mut client = self.client(&self.address_of(to, member), ConnectionClass::Control)?;
-        Ok(client.heartbeat(self.outgoing(ReceiverStream::new(beats).map(heartbeat))).await?.into_inner())
+        let requests = ReceiverStream::new(beats).map(heartbeat);
+        let (mut client, requests) = self.stream_to(to, member, ConnectionClass::Control, requests)?;
+        Ok(client.heartbeat(requests).await?.into_inner())
     }
 
     /// Opens the stream on which calls are forwarded to a leader.
@@ -423,8 +409,9 @@ impl Connection {
         }
     }
 
-    fn client(&self, class: ConnectionClass) -> Result<PeerClient<Channel>, RPCError<Types>> {
-        self.peers.client(&self.peers.address_of(self.target, &self.member), class).map_err(unreachable)
+    fn control_client(&self) -> Result<PeerClient<Channel>, RPCError<Types>> {
+        let address = self.peers.address_of(self.target, &self.member);
+        self.peers.client(&address, ConnectionClass::Control).map_err(unreachable)
     }
 
     fn route(&self) -> v1::Route {
@@ -476,10 +463,10 @@ impl Connection {
     }
 
     async fn open_heartbeats(&self) -> Result<HeartbeatStream, Status> {
-        let mut client =
-            self.peers.client(&self.peers.address_of(self.target, &self.member), ConnectionClass::Control)?;
         let (requests, outgoing) = mpsc::channel(1);
-        let answers = client.heartbeat(self.peers.outgoing(ReceiverStream::new(outgoing))).await?.into_inner();
+        let (mut client, outgoing) =
+            self.peers.stream_to(self.target, &self.member, self.class, ReceiverStream::new(outgoing))?;
+        let answers = client.heartbeat(outgoing).await?.into_inner();
         Ok(HeartbeatStream { requests, answers })
     }
 
@@ -518,8 +505,9 @@ impl Connection {
     /// Asks whether the member has an entry on its disk, by appending nothing after it.
     async fn ask_for_entry(&mut self, vote: RaftVote, entry: LogId) -> Result<AppendResult<Types>, RPCError<Types>> {
         let empty = AppendEntriesRequest { vote, prev_log_id: Some(entry), entries: Vec::new(), leader_commit: None };
-        let requests = self.peers.outgoing(stream::iter([append_to_wire(Some(self.route()), empty)]));
-        let mut client = self.client(self.class)?;
+        let requests = stream::iter([append_to_wire(Some(self.route()), empty)]);
+        let (mut client, requests) =
+            self.peers.stream_to(self.target, &self.member, self.class, requests).map_err(unreachable)?;
         let answered = within(self.peers.stall, async move {
             let answer = client.append(requests).await?.into_inner().message().await?;
             answer.ok_or_else(|| Status::unavailable("the peer closed the append stream"))
@@ -563,8 +551,10 @@ impl NetStreamAppend<Types> for Connection {
                 return Ok(stream::iter([Ok(answer)]).boxed());
             }
             let (requests, outgoing) = mpsc::channel(APPENDS_IN_FLIGHT_MAX);
-            let outgoing = self.peers.outgoing(ReceiverStream::new(outgoing));
-            let mut client = self.client(self.class)?;
+            let (mut client, outgoing) = self
+                .peers
+                .stream_to(peer, &self.member, self.class, ReceiverStream::new(outgoing))
+                .map_err(unreachable)?;
             // Opened by whoever asks for the first answer, so that the first request travels along: a new leader opens
             // one stream after the other until it has found where its log and the peer's part.
             let opened = async move { client.append(outgoing).await.map(Response::into_inner) };
@@ -610,7 +600,7 @@ impl NetVote<Types> for Connection {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let mut client = self.client(ConnectionClass::Control)?;
+        let mut client = self.control_client()?;
         let call = client.vote(vote_request_to_wire(self.route(), &rpc, &self.peers.own_address()));
         let response = within(option.soft_ttl(), call).await.map_err(unreachable)?.into_inner();
         vote_response_from_wire(response, self.peers.local.node_id)
@@ -621,7 +611,7 @@ impl NetVote<Types> for Connection {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let mut client = self.client(ConnectionClass::Control)?;
+        let mut client = self.control_client()?;
         let call = client.pre_vote(vote_request_to_wire(self.route(), &rpc, &self.peers.own_address()));
         let response = within(option.soft_ttl(), call).await.map_err(unreachable)?.into_inner();
         vote_response_from_wire(response, self.peers.local.node_id)
@@ -641,7 +631,7 @@ impl NetTransferLeader<Types> for Connection {
             last_log: req.last_log_id().map(log_id_to_wire),
             is_manual: self.peers.priorities.is_manual_transfer(req.from_leader().leader_id().term, *req.to_node_id()),
         };
-        let mut client = self.client(ConnectionClass::Control)?;
+        let mut client = self.control_client()?;
         within(option.soft_ttl(), client.transfer_leader(request)).await.map_err(unreachable)?;
         Ok(Ok(()))
     }

@@ -2,9 +2,11 @@
 //! not campaign.
 
 use d_engine_proto::v1::peer_client::PeerClient;
+use openraft::async_runtime::watch::WatchReceiver;
 
 use super::promises::reach;
 use super::*;
+use crate::consensus::peers::Heartbeats;
 use crate::consensus::types::{Entry, LogId, Payload, RaftMembership, change_membership, entry};
 use crate::storage::Identity;
 
@@ -274,19 +276,6 @@ async fn a_running_member_corrects_the_addresses_in_the_membership() {
     }
 }
 
-/// A round of hellos can take longer than a move, and then finds the original where the member was.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_decision_from_before_a_recorded_move_does_not_undo_it() {
-    let cluster = Cluster::start_stable(1).await.formed().await;
-    let consensus = &cluster.leader().await.consensus;
-    let (peers, member) = (&consensus.inner.peers, consensus.membership().get(NodeId(1)).cloned().unwrap());
-    let mut outdated = member.clone();
-    outdated.peer_address = "former.invalid:9081".to_owned();
-    peers.record_address(1, &member);
-    peers.accept_move(1, &outdated, &outdated.peer_address);
-    assert_eq!(peers.address_of(1, &member), member.peer_address);
-}
-
 /// Otherwise the guest and a clone of the founder would be one quorum, and the founder and the third voter another.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_move_that_one_of_two_voters_has_accepted_ends_when_a_third_is_promoted() {
@@ -301,6 +290,22 @@ async fn a_move_that_one_of_two_voters_has_accepted_ends_when_a_third_is_promote
     let _third = Guest::new(3).start(&initial, true).await;
     until("the third member votes", || voters(&cluster.nodes[1]) == [1, 2, 3]).await;
     until("the guest uses the recorded address", || peers.address_of(1, &founder) == founder.peer_address).await;
+}
+
+/// The process at the former address is a copy, and could complete a second quorum.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_open_stream_is_not_used_after_the_member_has_moved() {
+    let cluster = Cluster::start_stable(2).await;
+    let leader = &cluster.leader().await.consensus.inner;
+    let (id, vote) = (3 - leader.local.node_id, leader.raft.metrics().borrow_watched().vote);
+    let follower = leader.membership.borrow().get(NodeId(id)).cloned().unwrap();
+    let heartbeats = Heartbeats::start(&leader.peers, vote, [(id, follower.clone())].into_iter(), &leader.poison);
+    assert_eq!(within(heartbeats.send().recv()).await, Some(id));
+
+    // The leader rejects requests that are meant for the follower.
+    let elsewhere = &cluster.leader().await.address;
+    assert!(leader.peers.accept_move(id, &follower, elsewhere));
+    assert_eq!(within(heartbeats.send().recv()).await, None);
 }
 
 /// The founder's configuration does not name the guest, so only the guest's hello can correct the address.

@@ -10,6 +10,7 @@ use prost::Message;
 use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 
+use super::unfinished_changes::{configuration, log_of};
 use super::*;
 use crate::consensus::peers::wire::CANDIDATE_ADDRESS;
 use crate::consensus::types::{Batch, Entry, LogId, Payload, RaftVote, Types};
@@ -290,6 +291,31 @@ async fn a_voter_that_has_missed_a_move_elects_no_process_at_the_old_address() {
     for (recorded, is_there) in [(route.to, false), (route.from, true)] {
         let request = recorded_at(&cluster.nodes[recorded as usize - 1].address, request);
         assert_eq!(within(voter.vote(request)).await.unwrap().into_inner().granted, is_there);
+    }
+}
+
+/// The voter's configuration and its last, uncommitted entry have the candidate's actual address. The candidate's log may
+/// lack that entry, or have a later move.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_voter_elects_no_process_at_an_uncommitted_address_that_a_newer_log_has_replaced() {
+    let (first, moved, second, third) = (listen().await, listen().await, listen().await, listen().await);
+    let before = [member(1, &first), member(2, &second), member(3, &third)];
+    let after = [member(1, &moved), before[1].clone(), before[2].clone()];
+    drop((first, second));
+    let log = [configuration(&before, &[&[1, 2, 3]]), configuration(&after, &[&[1, 2, 3]])];
+    let candidate = Node::start_with(LONG, 1, &after, Arc::new(log_of(1, &log)), moved).await;
+    let node = Node::start_with(LONG, 3, &after, Arc::new(log_of(3, &log)), third).await;
+    let mut voter = PeerClient::connect(format!("http://{}", node.address)).await.unwrap();
+
+    let from_process = candidate.consensus.inner.local.process;
+    let request = v1::VoteRequest {
+        route: Some(v1::Route { cluster_id: 7, from: 1, from_incarnation: 1, to: 3, to_incarnation: 3, from_process }),
+        vote: Some(v1::Vote { term: 2, node_id: 1, committed: false }),
+        last_log: Some(v1::LogId { term: 1, index: 1_000 }),
+        leadership_transfer: true,
+    };
+    for (recorded, is_member) in [(&before[1].address, false), (&before[0].address, true)] {
+        assert_eq!(within(voter.vote(recorded_at(recorded, request))).await.unwrap().into_inner().granted, is_member);
     }
 }
 

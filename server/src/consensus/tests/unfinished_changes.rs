@@ -31,7 +31,7 @@ impl StorageEngine for FailingAfterVote {
 }
 
 /// The log of member `id`, with these entries, of which the first is committed.
-fn log_of(id: u32, payloads: &[Payload]) -> MemoryStorageEngine {
+pub(super) fn log_of(id: u32, payloads: &[Payload]) -> MemoryStorageEngine {
     let mut operations = vec![
         StorageOperation::SaveIdentity(Identity { node_id: NodeId(id), incarnation: id.into(), cluster_id: Some(7) }),
         StorageOperation::SaveVote(Vote { term: Term(1), node_id: NodeId(2), committed: true }),
@@ -46,7 +46,7 @@ fn log_of(id: u32, payloads: &[Payload]) -> MemoryStorageEngine {
 }
 
 /// A log entry with these sets of voters.
-fn configuration(members: &[v1::InitialMember], voters: &[&[u32]]) -> Payload {
+pub(super) fn configuration(members: &[v1::InitialMember], voters: &[&[u32]]) -> Payload {
     let recorded = members.iter().map(|member| {
         let (address, incarnation) = (member.address.clone(), member.id.into());
         (member.id, Member { peer_address: address.clone(), client_address: address, incarnation, ..Member::default() })
@@ -85,6 +85,29 @@ async fn a_repeated_change_is_not_reported_as_made_before_it_is_complete() {
         };
         assert!(matches!(repeated, Err(ChangeError::InProgress)), "{case}: {repeated:?}");
     }
+}
+
+/// Node 1 may be a clone. If it completed the promotion first, it could commit with node 3, and its original with node 2.
+#[tokio::test]
+async fn a_leader_that_has_moved_records_its_address_before_it_leaves_joint_consensus() {
+    let (former, moved, second, third) = (listen().await, listen().await, listen().await, listen().await);
+    let recorded = [member(1, &former), member(2, &second), member(3, &third)];
+    let configured = [member(1, &moved), recorded[1].clone(), recorded[2].clone()];
+    drop((former, third));
+    let log = [configuration(&recorded, &[&[1, 2]]), configuration(&recorded, &[&[1, 2], &[1, 2, 3]])];
+    let disk = Arc::new(log_of(1, &log));
+    let leader = Node::start(1, &configured, disk.clone(), moved).await;
+    let _follower = Node::start(2, &configured, Arc::new(log_of(2, &log[..1])), second).await;
+
+    let completed = until_some("the promotion is complete", || {
+        let end = disk.state().unwrap().last?.index.get() + 1;
+        let records = disk.read(LogIndex(2), LogIndex(end), usize::MAX).unwrap();
+        records.into_iter().find_map(|record| match entry::decode(record).unwrap().payload {
+            Payload::Membership(membership) if membership.get_joint_config().len() == 1 => Some(membership),
+            _ => None,
+        })
+    });
+    assert_eq!(completed.await.get_node(&1).unwrap().peer_address, leader.address);
 }
 
 #[tokio::test]

@@ -5,7 +5,6 @@ use super::*;
 struct Situation {
     cluster_id: Option<u64>,
     initial_cluster: Vec<v1::InitialMember>,
-    recorded_as_configured: BTreeSet<u32>,
     local_membership: LocalMembership,
     stage: Stage,
     number: u32,
@@ -47,15 +46,7 @@ impl Situation {
         let probes = (2..=3).map(|id| Probe { id, address: address(id), response: Ok(hello(id)) }).collect();
         let (members, position) = ((1..=3).map(member).collect(), position(5).map(log_id_from_wire));
         let local_membership = LocalMembership { members, position, is_member: true, may_be_successor: false };
-        Self {
-            cluster_id: Some(7),
-            initial_cluster,
-            recorded_as_configured: BTreeSet::new(),
-            local_membership,
-            stage: Stage::Starting,
-            number: 0,
-            probes,
-        }
+        Self { cluster_id: Some(7), initial_cluster, local_membership, stage: Stage::Starting, number: 0, probes }
     }
 
     fn hello(&mut self) -> &mut v1::HelloResponse {
@@ -104,7 +95,6 @@ impl Situation {
             cluster_id: self.cluster_id,
             state_machine: "queue",
             initial_cluster: &self.initial_cluster,
-            recorded_as_configured: self.recorded_as_configured.clone(),
             local_membership: &self.local_membership,
             known_addresses: members.map(|(id, member)| (*id, member.peer_address.clone())).collect(),
             stage: self.stage,
@@ -133,11 +123,6 @@ fn a_member_is_the_process_at_its_known_address() {
         ("it has lost its data", |s| s.hello().incarnation = 99, "Ok(OtherIncarnation"),
         ("one process has two addresses", |s| _ = s.second_address(2), "Ok(Expected"),
         ("its old address is silent", |s| s.second_address(9).probes[1].response = Err(String::new()), "Ok(Moved"),
-        (
-            "the log has replaced the configured address",
-            |s| (s.second_address(9).probes[1].response, s.recorded_as_configured) = (Err(String::new()), [2].into()),
-            "Ok(Expected",
-        ),
         ("the original still runs", |s| _ = s.second_address(9), r#"Ok(Duplicate { original: "n2:9081""#),
         ("this node is a copy too", |s| s.second_address(9).initial_cluster[0].address = address(8), "Err(InUse"),
     ]);

@@ -34,6 +34,7 @@ impl Situation {
             voters: [].into(),
             joint: false,
             committed: true,
+            own_update: None,
             live: [].into(),
         };
         let mut situation = Self {

@@ -1,0 +1,219 @@
+//! Where this node reaches each member: at the address in its log, unless it has accepted a move that the log does not
+//! record yet. `identity` says when it may accept one.
+//!
+//! Every lookup first reads the latest membership. If a task kept the addresses up to date, a node could count a copy of a
+//! member towards a quorum for as long as that task is paused.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
+
+use d_engine_common::{guard, without};
+use d_engine_proto::v1;
+use openraft::alias::WatchReceiverOf;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::metrics::RaftServerMetrics;
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::consensus::log::Raft;
+use crate::consensus::types::{LogId, Member, StoredMembership, Types, server_state};
+
+/// The peer addresses of the members, for one node.
+pub(crate) struct Addresses {
+    /// No caller borrows this channel, so a lookup cannot deadlock with the metrics that its caller holds.
+    source: OnceLock<WatchReceiverOf<Types, RaftServerMetrics<Types>>>,
+    known: Mutex<KnownAddresses>,
+}
+
+impl Addresses {
+    pub(crate) fn new(node_id: u32, initial_cluster: &[v1::InitialMember]) -> Self {
+        let configured = initial_cluster.iter().map(|member| (member.id, member.address.clone())).collect();
+        let known = KnownAddresses { node_id, configured, ..KnownAddresses::default() };
+        Self { source: OnceLock::new(), known: Mutex::new(known) }
+    }
+
+    /// Follows the log of this node, which needs its network before it exists. Must end before a leader can reach the node.
+    pub(crate) async fn follow(&self, raft: &Raft) {
+        let memberships = raft.with_raft_state(|state| {
+            (state.membership_state.effective().clone(), state.membership_state.committed().clone())
+        });
+        // If openraft has stopped, the node fails with its error.
+        if let Ok((latest, committed)) = memberships.await {
+            self.known.lock().update(&latest, &committed);
+        }
+        // With a source that is not late, streams rarely lead to a former address, which would hide the missing guard.
+        #[expect(clippy::disallowed_methods, reason = "`server_state` lags behind by a task")]
+        self.source.get_or_init(|| if without!("stream-address") { server_state(raft) } else { raft.server_metrics() });
+    }
+
+    /// The addresses under the latest membership. Blocks all other lookups until it is dropped.
+    pub(crate) fn current(&self) -> MutexGuard<'_, KnownAddresses> {
+        let mut known = self.known.lock();
+        if let Some(source) = self.source.get() {
+            let state = source.borrow_watched();
+            known.update(&state.membership_config, &state.committed_membership_config);
+        }
+        known
+    }
+}
+
+/// The addresses under one membership.
+#[derive(Default)]
+pub(crate) struct KnownAddresses {
+    node_id: u32,
+    /// The last one in the log, committed or not.
+    membership: Arc<StoredMembership>,
+    committed: Option<LogId>,
+    /// The addresses in `initial_cluster` that this process has not seen committed, or replaced by a later entry.
+    configured: BTreeMap<u32, String>,
+    /// The new address of each member whose move this node has accepted.
+    moves: BTreeMap<u32, String>,
+}
+
+impl KnownAddresses {
+    /// Where a member is reached. `member` may be an outdated record, which counts only if the log has no such member.
+    pub(crate) fn of<'a>(&'a self, id: u32, member: &'a Member) -> &'a str {
+        let latest = self.record(id).filter(|latest| latest.incarnation == member.incarnation);
+        latest.map_or(&member.peer_address, |latest| self.moves.get(&id).unwrap_or(&latest.peer_address))
+    }
+
+    /// The member with this ID in the latest membership.
+    pub(super) fn record(&self, id: u32) -> Option<&Member> {
+        self.membership.membership().get_node(&id)
+    }
+
+    /// The address to which the operator has moved a member, if the configuration can mean that. Once the log has recorded
+    /// a configured address, only the log counts: after the member's next move, a copy may run there.
+    pub(crate) fn configured_move(&self, id: u32) -> Option<&str> {
+        self.configured.get(&id).map(String::as_str)
+    }
+
+    /// Reaches a member at `address` until its record changes, if that is its recorded address or this node may decide the
+    /// move. Returns whether it does. The caller has found that the member does not respond at its known address, by the
+    /// record `member`. If the log has moved the member since, a copy may run at `address`.
+    pub(super) fn accept_move(&mut self, id: u32, member: &Member, address: &str) -> bool {
+        let is_same =
+            |latest: &Member| latest.incarnation == member.incarnation && latest.peer_address == member.peer_address;
+        if !self.record(id).is_some_and(is_same) {
+            return false;
+        }
+        if address == member.peer_address {
+            self.moves.remove(&id);
+            return true;
+        }
+        let may_decide = self.may_decide_move(self.membership.get_joint_config(), id, address);
+        if may_decide {
+            self.moves.insert(id, address.to_owned());
+        }
+        may_decide
+    }
+
+    /// Whether this node alone may believe that a member that no longer answers at its old address is at the new one. A
+    /// learner is no exception, on either side, since it may be a voter in a newer log.
+    pub(crate) fn may_decide_move(&self, voter_sets: &[BTreeSet<u32>], id: u32, address: &str) -> bool {
+        guard!("move-quorum", self.configured_move(id) == Some(address) || is_pair(voter_sets, self.node_id, id))
+    }
+
+    /// Whether every accepted move would stay in force under these sets of voters.
+    pub(crate) fn keeps_moves(&self, voter_sets: &[BTreeSet<u32>]) -> bool {
+        self.moves.iter().all(|(id, address)| self.may_decide_move(voter_sets, *id, address))
+    }
+
+    fn update(&mut self, latest: &Arc<StoredMembership>, committed: &StoredMembership) {
+        if latest.log_id() == self.membership.log_id() && *committed.log_id() == self.committed {
+            return;
+        }
+        self.committed = *committed.log_id();
+        // A node that catches up may pass a membership without seeing it committed.
+        let passed = Some(&*self.membership).filter(|before| before.log_id() < latest.log_id());
+        for (id, member) in passed.into_iter().chain([committed]).flat_map(StoredMembership::nodes) {
+            self.configured.retain(|configured, address| (configured, &*address) != (id, &member.peer_address));
+        }
+        let mut moves = std::mem::take(&mut self.moves);
+        moves.retain(|id, address| {
+            latest.membership().get_node(id) == self.record(*id)
+                && self.may_decide_move(latest.get_joint_config(), *id, address)
+        });
+        (self.membership, self.moves) = (Arc::clone(latest), moves);
+    }
+}
+
+/// Whether these are the only two voters, and `other` can commit nothing without `me`. In joint consensus, `other` may
+/// already have gone on to the last set.
+fn is_pair(voter_sets: &[BTreeSet<u32>], me: u32, other: u32) -> bool {
+    let voters: BTreeSet<u32> = voter_sets.iter().flatten().copied().collect();
+    voters == BTreeSet::from([me, other]) && voter_sets.last().is_some_and(|last| last.contains(&me))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::consensus::types::RaftMembership;
+
+    fn at(address: &str) -> Member {
+        Member { peer_address: address.to_owned(), ..Member::default() }
+    }
+
+    /// The addresses of node 2, whose configuration has member 1 at "configured".
+    fn known() -> KnownAddresses {
+        KnownAddresses { node_id: 2, configured: [(1, "configured".to_owned())].into(), ..KnownAddresses::default() }
+    }
+
+    /// A membership with these voters among members 1 to 3, and with member 1 at `address`.
+    fn entry(index: u64, voters: &[u32], address: &str) -> Arc<StoredMembership> {
+        let members = BTreeMap::from([(1, at(address)), (2, at("second")), (3, at("third"))]);
+        let membership = RaftMembership::new(vec![voters.iter().copied().collect()], members).unwrap();
+        Arc::new(StoredMembership::new(Some(LogId::new_term_index(1, index)), membership))
+    }
+
+    fn commit(known: &mut KnownAddresses, voters: &[u32], address: &str) {
+        let next = entry(known.committed.map_or(0, |last| last.index() + 1), voters, address);
+        known.update(&next, &next);
+    }
+
+    #[test]
+    fn a_recorded_move_overrules_an_outdated_record_and_a_decision_by_it() {
+        let mut known = known();
+        commit(&mut known, &[1, 2], "first");
+        assert!(known.accept_move(1, &at("first"), "accepted"));
+        commit(&mut known, &[1, 2], "recorded");
+        assert!(!known.accept_move(1, &at("first"), "first"));
+        assert!(!known.accept_move(1, &at("first"), "accepted"));
+        assert_eq!(known.of(1, &at("first")), "recorded");
+    }
+
+    #[test]
+    fn a_configured_address_authorizes_a_move_until_it_has_been_committed() {
+        let mut known = known();
+        commit(&mut known, &[1, 2, 3], "first");
+        assert!(!known.accept_move(1, &at("first"), "elsewhere"));
+        assert!(known.accept_move(1, &at("first"), "configured"));
+        assert_eq!(known.of(1, &at("first")), "configured");
+
+        commit(&mut known, &[1, 2, 3], "configured");
+        commit(&mut known, &[1, 2, 3], "elsewhere");
+        assert!(!known.accept_move(1, &at("elsewhere"), "configured"));
+        assert_eq!(known.of(1, &at("elsewhere")), "elsewhere");
+    }
+
+    #[test]
+    fn an_uncommitted_record_ends_a_configured_move_unless_it_is_truncated() {
+        let [first, configured, later] = [(0, "first"), (1, "configured"), (9, "elsewhere")]
+            .map(|(index, address)| entry(index, &[1, 2, 3], address));
+        for (next, expected) in [(&later, None), (&first, Some("configured"))] {
+            let mut known = known();
+            known.update(&configured, &first);
+            known.update(next, next);
+            assert_eq!(known.configured_move(1), expected);
+        }
+    }
+
+    #[test]
+    fn one_of_two_voters_decides_a_move_only_while_every_quorum_needs_it() {
+        assert!(is_pair(&[[1, 2].into()], 2, 1));
+        assert!(is_pair(&[[1].into(), [1, 2].into()], 2, 1));
+        assert!(is_pair(&[[1, 2].into(), [2].into()], 2, 1));
+        assert!(!is_pair(&[[1, 2].into(), [1].into()], 2, 1));
+        assert!(!is_pair(&[[1, 2].into(), [1, 2, 3].into()], 2, 1));
+        assert!(!is_pair(&[[1, 2, 3].into(), [1, 2].into()], 2, 1));
+    }
+}
