@@ -10,7 +10,7 @@ use std::time::Duration;
 use d_engine_client::{Client, NodeId};
 use d_engine_common::simulation;
 use d_engine_server::config::InitialClusterState;
-use d_engine_server::consensus::{Membership, StartError};
+use d_engine_server::consensus::{Membership, MembershipRefused, StartError};
 use d_engine_server::node::NodeError;
 use d_engine_server::storage::StorageError;
 use d_engine_tests::cluster::endpoints::{Endpoints, NodeEndpoint};
@@ -123,6 +123,12 @@ impl Cluster {
             && let StorageError::LostByOthers { .. } = **error
         {
             machine.has_log_conflict.set(true);
+        }
+        if let NodeError::Consensus(StartError::Refused(MembershipRefused::InUse { node_id, here, there })) = error
+            && *node_id != machine.id
+        {
+            let is_named = |other: &&Rc<Machine>| [here, there].contains(&&other.peer_address());
+            self.machines().iter().filter(is_named).for_each(|twin| twin.is_reported_as_copy.set(true));
         }
         if matches!(error, NodeError::Consensus(StartError::Refused(_))) {
             machine.is_refused.set(true);

@@ -11,6 +11,7 @@ use d_engine_server::storage::LogPosition;
 
 use crate::cluster::Cluster;
 use crate::configuration::Configuration;
+use crate::copies::{self, Copies};
 use crate::deposed::Deposed;
 use crate::machine::Machine;
 use crate::replacement::Replacements;
@@ -28,8 +29,7 @@ pub(crate) struct Invariants {
     /// Every committed membership, and the position of the last.
     memberships: Vec<Rc<Membership>>,
     membership_position: Option<LogPosition>,
-    /// For each data directory, by its incarnation: the last entry that it has ever stored.
-    stored: BTreeMap<u64, Option<LogPosition>>,
+    copies: Copies,
     /// For each process, by its host and start: the last entry in its log that it knew to be committed.
     held: BTreeMap<(u16, Duration), Option<LogPosition>>,
     /// By how many nanoseconds store time was behind the time of the run, when a leader last had its lease.
@@ -72,12 +72,10 @@ impl Invariants {
 
     fn check_safety(&mut self, cluster: &Cluster, machines: &[Rc<Machine>]) -> Result<(), String> {
         for machine in machines {
-            let state = machine.stored();
-            let Some(identity) = state.identity else { continue };
-            let stored = self.stored.entry(identity.incarnation).or_default();
-            *stored = state.last.max(state.purged).max(*stored);
+            let Some(incarnation) = machine.incarnation() else { continue };
+            self.copies.note_stored(incarnation, machine);
             if machine.is_running() && !machine.is_paused() {
-                self.replacements.note_running(identity.incarnation);
+                self.replacements.note_running(incarnation);
             }
         }
         let mut known = self.known;
@@ -96,6 +94,9 @@ impl Invariants {
                 continue;
             }
             self.replacements.check(machines, machine, &before)?;
+            copies::check_change(machine, &before)?;
+            let last = LogPosition { term: progress.term, index: progress.last_log };
+            self.copies.check_streams(machines, machine, &before, last)?;
             if progress.committed > self.known {
                 // No other node has told it, as may happen in the step of its election. So the entry is of its own term.
                 let entry = LogPosition { term: progress.term, index: progress.committed };
@@ -190,7 +191,7 @@ impl Invariants {
 
     /// Durability. The members may have changed in the same step, after the entry was committed.
     fn a_quorum_has(&self, entry: LogPosition, leader: &Machine, before: &Configuration) -> Result<(), String> {
-        let has_entry = |incarnation| self.stored.get(&incarnation) >= Some(&Some(entry));
+        let has_entry = |incarnation| self.copies.any_has(incarnation, entry);
         let after = leader.configuration();
         // A leader that becomes the only voter commits that, and can begin the next change, within one step.
         let was_alone = Some(entry) < after.position && after.voter_sets[0].iter().eq([&leader.id]);
@@ -198,7 +199,7 @@ impl Invariants {
         if !is_stored_alone && !before.has_quorum(has_entry) && !after.has_quorum(has_entry) {
             return Err(format!("{leader} has committed {entry:?}, which no quorum has on disk"));
         }
-        Ok(())
+        if before.position == after.position { self.copies.check_commit(leader, entry) } else { Ok(()) }
     }
 }
 

@@ -51,6 +51,8 @@ pub(crate) struct Machine {
     pub(crate) started_at: Cell<Duration>,
     /// Whether its node has ever stopped because the cluster refused it.
     pub(crate) is_refused: Cell<bool>,
+    /// Whether another node has stopped because it found both this machine and its copy.
+    pub(crate) is_reported_as_copy: Cell<bool>,
     /// Whether its node has stopped because other members have lost entries that it has committed.
     pub(crate) has_log_conflict: Cell<bool>,
     /// As last seen, also while the node is down.
@@ -87,6 +89,7 @@ impl Machine {
             disturbance: Until::default(),
             started_at: Cell::new(clock::elapsed()),
             is_refused: Cell::new(false),
+            is_reported_as_copy: Cell::new(false),
             has_log_conflict: Cell::new(false),
             configuration: RefCell::default(),
             starts,

@@ -8,6 +8,7 @@
 //! fault_model                 what a run may demand after its faults
 //! invariants                  what must hold at every step
 //! replacement  deposed        the same for self-replacements, and for former leaders
+//! copies                      the same for the copies of a member
 //! ledger  configuration       what clients were told, and which members a node knows
 //! cluster  machine            all machines, and one of them
 //! process  host  network      what nodes and clients run on
@@ -20,6 +21,7 @@ mod arguments;
 mod clock;
 mod cluster;
 mod configuration;
+mod copies;
 mod deposed;
 mod disk;
 mod fault_model;

@@ -109,7 +109,7 @@ async fn wait_until_complete(cluster: &Cluster) -> Result<bool, String> {
 }
 
 /// Gives the member's addresses to the machine that has its data, and removes the machines that cannot know that they
-/// are not needed. A predecessor or a clone has to stop by itself.
+/// are not needed. A predecessor or a clone has to stop by itself, unless a node's error asks the operator to stop it.
 fn tidy_up(cluster: &Cluster, id: u32) {
     if let Some(holder) = cluster.holder(id).filter(|it| *it != cluster.machine(id) || !it.has_its_address()) {
         cluster.assign_addresses(&holder);
@@ -123,7 +123,10 @@ fn tidy_up(cluster: &Cluster, id: u32) {
         let cannot_find_original = other.incarnation() == machine.incarnation()
             && known.member(id).is_some_and(|member| member.peer_address != machine.peer_address())
             && cluster.ids().all(|peer| peer == id || !cluster.machine(peer).is_in(&known.members));
-        if other.cluster_id().is_none() || (!has_voted || cannot_find_original) && problem(cluster, &machine).is_none()
+        let is_reported = other.is_reported_as_copy.get() && machine.is_reported_as_copy.get();
+        if other.cluster_id().is_none()
+            || is_reported
+            || (!has_voted || cannot_find_original) && problem(cluster, &machine).is_none()
         {
             cluster.destroy(other);
         }
