@@ -190,6 +190,7 @@ impl FaultModel {
         let NodeError::Consensus(StartError::Refused(refusal)) = error else {
             return machine.disk.was_faulty_since(machine.started_at.get());
         };
+        let was_cloned = machine.incarnation().is_some_and(|it| self.cloned.contains_key(&it));
         match refusal {
             MembershipRefused::Removed { .. } => cluster.invariants.borrow().was_removed(machine),
             // The entry that gives a learner's ID to a successor need not be committed yet.
@@ -203,9 +204,11 @@ impl FaultModel {
             }
             // A node that has moved, and finds another member twice, takes itself for part of a cloned cluster.
             MembershipRefused::InUse { node_id, .. } if *node_id != machine.id => {
-                machine.peer_address() != peer_address(machine.id) && !self.cloned.is_empty()
+                // By its log, it has also moved if its clone's address was recorded meanwhile.
+                let has_moved = machine.peer_address() != peer_address(machine.id) || was_cloned;
+                has_moved && !self.cloned.is_empty()
             }
-            MembershipRefused::InUse { .. } => machine.incarnation().is_some_and(|it| self.cloned.contains_key(&it)),
+            MembershipRefused::InUse { .. } => was_cloned,
             MembershipRefused::DifferingLists { .. } => machine.cluster_id().is_none(),
             _ => false,
         }
