@@ -1,8 +1,4 @@
-//! Fails a build for an Apple system in which RocksDB would not make its writes durable.
-//!
-//! There, `fsync` leaves data in the drive's cache. RocksDB empties that cache only if it is compiled with
-//! `HAVE_FULLFSYNC`, which its crate does not define. That crate is built before this one, so only the environment can
-//! supply the flag. Emptying the cache from here would not be enough: RocksDB also relies on the order of its own syncs.
+//! Keeps two hazards out of a shipped server: fault points, and a RocksDB whose writes are not durable.
 
 use std::env;
 
@@ -10,6 +6,23 @@ const FLAG: &str = "-DHAVE_FULLFSYNC";
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
+    enable_fault_points();
+    require_full_fsync();
+}
+
+/// The feature alone does not decide, because cargo unifies features: with `--all-targets` or `--all-features`, the
+/// server gets those of the tests. PROFILE is `release` for every profile that inherits from that one.
+fn enable_fault_points() {
+    println!("cargo::rustc-check-cfg=cfg(fault_points)");
+    if env::var_os("CARGO_FEATURE_FAULT_POINTS").is_some() && env::var("PROFILE").as_deref() == Ok("debug") {
+        println!("cargo::rustc-cfg=fault_points");
+    }
+}
+
+/// On Apple's systems, `fsync` leaves data in the drive's cache. RocksDB empties that cache only if it is compiled with
+/// `HAVE_FULLFSYNC`, which its crate does not define. That crate is built before this one, so only the environment can
+/// supply the flag. Emptying the cache from here would not be enough: RocksDB also relies on the order of its own syncs.
+fn require_full_fsync() {
     if variable("CARGO_CFG_TARGET_VENDOR") == "apple" && !links_a_prebuilt_rocksdb() && !has_flag() {
         println!(
             "cargo::error=RocksDB would be compiled without {FLAG}, so a power cut could lose acknowledged writes. Add \

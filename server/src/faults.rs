@@ -122,8 +122,11 @@ pub(crate) fn is_prepared() -> bool {
 /// Applies `action` to the next `times` calls that reach `point` (such as `before-reply/Get`); 0 disarms it.
 ///
 /// # Errors
-/// When there is no such point or action.
+/// When there is no such point or action. A release build has no points.
 pub fn arm(point: &str, times: u32, action: &str) -> Result<(), String> {
+    if !crate::HAS_FAULT_POINTS {
+        return Err("a release build has no fault points: run this test without --release".to_owned());
+    }
     if !point.split_once('/').is_some_and(|(place, _)| POINTS.contains(&place) || STEPS.contains(&place)) {
         return Err(format!("no point: {point:?}"));
     }

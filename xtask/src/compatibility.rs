@@ -36,7 +36,7 @@ fn go_jobs(x: &Checkout) -> String {
 
 /// Builds the server, and returns a shell that has it on the PATH.
 fn with_server_on_path(x: &Checkout) -> Result<Checkout> {
-    rust::build_binaries(x, "dev", &["d-engine"])?;
+    rust::build_binaries(x, &["d-engine"])?;
     x.with_path(x.debug())
 }
 
@@ -91,7 +91,7 @@ pub fn upgrade(x: &Checkout, commit: &str) -> Result<()> {
         cmd!(x, "cargo build --locked --release --package d-engine-cli {profile...}").run()?;
         x.install(x.release().join("d-engine"), &released, 0o755)?;
     }
-    rust::build_binaries(x, "dev", &["d-engine"])?;
+    rust::build_binaries(x, &["d-engine"])?;
     let x = cargo::prepare(x, Rocksdb::Prebuilt)?.with("RELEASED_D_ENGINE", released);
     Ok(cmd!(x, "cargo test --workspace --test released upgrade -- --ignored").run()?)
 }

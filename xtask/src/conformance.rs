@@ -19,7 +19,7 @@ pub fn command<'a>(x: &'a Checkout, args: &[String]) -> Result<Cmd<'a>> {
     // `setup` does not install the compiler for Swift.
     let with_swift = named.contains(&"swift") || (named.is_empty() && !is_built && swift::is_installed(x));
     if !is_built {
-        rust::build_binaries(x, "dev", &["d-engine-faulty", "d-engine-conformance", "d-engine-driver-rust"])?;
+        rust::build_binaries(x, &["d-engine-faulty", "d-engine-conformance", "d-engine-driver-rust"])?;
         languages::build_test_libraries(x)?;
         go::prepare_tests(x)?;
         python::prepare_tests(x)?;

@@ -23,7 +23,7 @@ pub fn soak(x: &Checkout, args: &[String]) -> Result<()> {
 pub fn command<'a>(x: &'a Checkout, args: &[String]) -> Result<Cmd<'a>> {
     let is_built = args.first().is_some_and(|first| first == "--built");
     if !is_built {
-        rust::build_binaries(x, "dev", &["d-engine", "d-engine-faults", "d-engine-faulty"])?;
+        rust::build_binaries(x, &["d-engine", "d-engine-faults", "d-engine-faulty"])?;
     }
     go::build_checker(x, &x.debug())?;
     Ok(x.cmd(x.debug().join("d-engine-faults")).args(&args[usize::from(is_built)..]))

@@ -316,9 +316,9 @@ operations! {
 impl Engine {
     /// Does an operation, whatever it is, if the caller may do it.
     pub(crate) async fn run(&self, request: Request, deadline: Deadline) -> Result<Reply, EngineError> {
-        #[cfg(feature = "fault-points")]
+        #[cfg(fault_points)]
         let method = method_of(&request);
-        #[cfg(feature = "fault-points")]
+        #[cfg(fault_points)]
         crate::faults::reached(crate::faults::RECEIVED, method).await?;
         let reply = match Work::of(request) {
             Work::Command(command) => self.write(command, OnFollower::Redirect, deadline).await,
@@ -326,7 +326,7 @@ impl Engine {
             // Boxed, so that frequent calls take no memory for what only these need.
             Work::Other(request) => Box::pin(self.permit_and_run(request, deadline)).await,
         };
-        #[cfg(feature = "fault-points")]
+        #[cfg(fault_points)]
         crate::faults::reached(crate::faults::BEFORE_REPLY, method).await?;
         reply
     }

@@ -10,13 +10,13 @@ use super::StorageError;
 ///
 /// # Errors
 /// Only in tests.
-#[cfg_attr(not(any(test, feature = "fault-points")), expect(clippy::unnecessary_wraps, reason = "tests have it fail"))]
+#[cfg_attr(not(any(test, fault_points)), expect(clippy::unnecessary_wraps, reason = "tests have it fail"))]
 pub(crate) fn reach(point: &'static str) -> Result<(), StorageError> {
-    #[cfg(feature = "fault-points")]
+    #[cfg(fault_points)]
     crate::faults::die_at(point);
     #[cfg(test)]
     tests::pass(point)?;
-    #[cfg(not(any(test, feature = "fault-points")))]
+    #[cfg(not(any(test, fault_points)))]
     let _ = point;
     Ok(())
 }

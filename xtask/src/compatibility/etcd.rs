@@ -52,7 +52,7 @@ enum Outcome {
 pub fn run(x: &Checkout, suites: &[Suite]) -> Result<()> {
     let server = match x.setting("D_ENGINE_PROGRAM") {
         Some(server) => x.caller.join(server),
-        None => rust::build_binaries(x, "dev", &["d-engine"]).map(|_| x.debug().join("d-engine"))?,
+        None => rust::build_binaries(x, &["d-engine"]).map(|_| x.debug().join("d-engine"))?,
     };
     let (directory, jobs) = (x.create_dir(cached(x, "ETCD_TESTS", "etcd-tests"))?, go_jobs(x));
     // With one member, and with three and TLS.

@@ -30,10 +30,10 @@ pub fn build(x: &Checkout) -> Result<()> {
 
 /// Builds binaries. They are selected from the whole workspace, so that their dependencies have the features of every
 /// other such build, and are not compiled again.
-pub fn build_binaries(x: &Checkout, profile: &str, binaries: &[&str]) -> Result<()> {
+pub fn build_binaries(x: &Checkout, binaries: &[&str]) -> Result<()> {
     let x = cargo::prepare(x, Rocksdb::Prebuilt)?;
     let binaries = binaries.iter().flat_map(|binary| ["--bin", binary]);
-    Ok(cmd!(x, "cargo build --profile {profile} --workspace {binaries...}").run()?)
+    Ok(cmd!(x, "cargo build --workspace --features d-engine-tests/fault-points {binaries...}").run()?)
 }
 
 /// Builds as for shipping or measuring.
@@ -146,14 +146,14 @@ pub fn arm64(x: &Checkout, args: &[String]) -> Result<()> {
 }
 
 pub fn demo(x: &Checkout) -> Result<()> {
-    build_binaries(x, "demo", &["d-engine", "d-engine-demo", "d-engine-puppet"])?;
-    x.cmd(x.target.join("demo/d-engine-demo")).exec()
+    build_binaries(x, &["d-engine", "d-engine-demo", "d-engine-puppet"])?;
+    x.cmd(x.debug().join("d-engine-demo")).exec()
 }
 
 pub fn example(x: &Checkout, name: &str, args: &[String]) -> Result<()> {
-    let cargo = cargo::prepare(x, Rocksdb::Prebuilt)?;
-    cmd!(cargo, "cargo build --profile demo --package d-engine-example-{name}").run()?;
-    x.at(format!("examples/{name}")).cmd(x.target.join(format!("demo/d-engine-example-{name}"))).args(args).exec()
+    let binary = format!("d-engine-example-{name}");
+    build_binaries(x, &[&binary])?;
+    x.at(format!("examples/{name}")).cmd(x.debug().join(binary)).args(args).exec()
 }
 
 /// Builds and installs `d-engine`. It is as fast as the binary in the packages, but links the prebuilt RocksDB, which

@@ -122,9 +122,9 @@ impl Drop for ThreadGuard {
     }
 }
 
-#[cfg_attr(not(feature = "fault-points"), expect(unused_variables, reason = "only a test has it panic"))]
+#[cfg_attr(not(fault_points), expect(unused_variables, reason = "only a test has it panic"))]
 fn fault_point(task: &'static str) {
-    #[cfg(feature = "fault-points")]
+    #[cfg(fault_points)]
     crate::faults::in_task(task);
 }
 

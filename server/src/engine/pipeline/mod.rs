@@ -18,9 +18,9 @@
 /// `fault-points`, only the closure's body remains.
 macro_rules! pass {
     ($pipeline:expr, $point:ident, $id:expr, $from:expr, |$this:ident, $origin:ident| $resume:expr) => {{
-        #[cfg(feature = "fault-points")]
+        #[cfg(fault_points)]
         $pipeline.pass(crate::faults::$point, $id, $from, move |$this, $origin| $resume);
-        #[cfg(not(feature = "fault-points"))]
+        #[cfg(not(fault_points))]
         {
             let ($origin, $this) = ($from, &mut *$pipeline);
             $resume;
@@ -30,7 +30,7 @@ macro_rules! pass {
 
 mod answers;
 mod calls;
-#[cfg(feature = "fault-points")]
+#[cfg(fault_points)]
 mod fault_points;
 mod reads;
 mod table;
@@ -105,7 +105,7 @@ pub(crate) struct Pipeline {
     calls_max: usize,
     timer: Timer,
     answers: Answers,
-    #[cfg(feature = "fault-points")]
+    #[cfg(fault_points)]
     paused: fault_points::Paused,
 }
 
@@ -129,7 +129,7 @@ impl Pipeline {
             calls_max: PIPELINE_CALLS_MAX,
             timer: Timer::new(now),
             answers: Answers::default(),
-            #[cfg(feature = "fault-points")]
+            #[cfg(fault_points)]
             paused: fault_points::Paused::new(),
         }
     }
@@ -304,7 +304,7 @@ impl Pipeline {
             self.reads.poll_behind(context);
             self.read();
             self.poll_calls(context);
-            #[cfg(feature = "fault-points")]
+            #[cfg(fault_points)]
             if self.poll_paused(context) {
                 continue;
             }

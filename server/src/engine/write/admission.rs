@@ -35,7 +35,7 @@ pub(in crate::engine) struct Admitted {
     pub(super) encoded: Bytes,
     pub(super) level: FeatureLevel,
     pub(super) is_plan: bool,
-    #[cfg(feature = "fault-points")]
+    #[cfg(fault_points)]
     pub(super) method: &'static str,
 }
 
@@ -73,7 +73,7 @@ impl Engine {
         Ok(Admitted {
             level: level_of(command),
             is_plan: matches!(command, Command::Plan(_)),
-            #[cfg(feature = "fault-points")]
+            #[cfg(fault_points)]
             method: crate::engine::operation::method_of_command(command),
             encoded: match source {
                 Source::Caller { trace, buffer, .. } => sessions::encode(v1::Command { trace, ..write }, buffer),

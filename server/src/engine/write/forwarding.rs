@@ -95,9 +95,9 @@ impl Engine {
     ) -> Result<Bytes, EngineError> {
         let write = v1::Command::decode(encoded.clone())
             .map_err(|error| KvError::Undecodable { message: error.to_string() })?;
-        #[cfg(feature = "fault-points")]
+        #[cfg(fault_points)]
         let method = write.command.as_ref().map_or("", crate::engine::operation::method_of_command);
-        #[cfg(feature = "fault-points")]
+        #[cfg(fault_points)]
         crate::faults::reached(crate::faults::RECEIVED, method).await?;
         self.check_roles_apply(Author::from(&write), names_caller, deadline).await?;
         let reply = match self.wait_and_admit(write, Source::Member { encoded }, deadline).await {
@@ -108,7 +108,7 @@ impl Engine {
             }
             admitted => self.commit(flow, &admitted?, deadline).await?,
         };
-        #[cfg(feature = "fault-points")]
+        #[cfg(fault_points)]
         crate::faults::reached(crate::faults::BEFORE_REPLY, method).await?;
         Ok(reply)
     }

@@ -19,13 +19,13 @@ impl Engine {
         let propose = |first_place| {
             self.consensus().propose_with(flow, write.encoded.clone(), EntryNeeds { level: write.level, first_place })
         };
-        #[cfg(feature = "fault-points")]
+        #[cfg(fault_points)]
         crate::faults::reached(crate::faults::BEFORE_PROPOSE, write.method).await?;
         let mut reply = self.commit_by(propose(false), deadline).await?;
         if write.is_plan && lacked_budget(&reply) {
             reply = self.commit_by(propose(true), deadline).await?;
         }
-        #[cfg(feature = "fault-points")]
+        #[cfg(fault_points)]
         crate::faults::reached(crate::faults::AFTER_COMMIT, write.method).await?;
         Ok(reply)
     }
