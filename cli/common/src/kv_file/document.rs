@@ -45,7 +45,7 @@ pub struct Document {
     pub prefixes: Vec<Vec<u8>>,
     /// Why keys may be missing from the file; `None` if it is known to be complete.
     pub incomplete: Option<String>,
-    /// What the import leaves out, for the user.
+    /// What the import leaves out or may have misread, for the user.
     pub warnings: Vec<String>,
 }
 

@@ -7,6 +7,7 @@
 use d_engine_common::text::{look_alike, trim};
 
 use super::document::{Document, Place};
+use super::dotenv::DotenvLines;
 use super::json::bracket;
 use crate::encoding::Encoding;
 
@@ -76,6 +77,7 @@ pub(super) fn parse(text: &str) -> Result<Document, String> {
     let mut open_export: Option<usize> = None;
     let mut has_end = false;
     let mut bad_line = None;
+    let mut dotenv = DotenvLines::default();
     let lines = text.lines().flat_map(|line| line.trim_end_matches('\r').split('\r'));
     for (number, line) in (1..).zip(lines.map(trim)) {
         // Text that is copied from a web page or a chat may have no-break spaces.
@@ -102,6 +104,10 @@ pub(super) fn parse(text: &str) -> Result<Document, String> {
             *count += 1;
             value.extend(unescape(rest.strip_prefix([' ', '\u{a0}']).unwrap_or(rest)));
         } else if let Some((key, value)) = line.split_once('=') {
+            // In an export, quotes and `#` come from the stored value.
+            if open_export.is_none() {
+                dotenv.check(number, trim(key), trim(value));
+            }
             let (key, value) = (unescape(trim(key)), unescape(trim(value)));
             let next = Pending { line: number, key, continued: value.is_empty().then_some(0), value };
             if let Some(done) = pending.replace(next) {
@@ -123,6 +129,7 @@ pub(super) fn parse(text: &str) -> Result<Document, String> {
         }
         document.incomplete = Some(format!("it has no line `{END}`. If it is complete, add that line"));
     }
+    document.warnings.extend(dotenv.into_warnings());
     Ok(document)
 }
 

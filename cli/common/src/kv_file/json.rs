@@ -1,7 +1,8 @@
 //! The JSON that `kv import` reads: that of etcdctl, of Consul, and of d-engine itself.
 //!
 //! All three have the fields `key` and `value`, and differ in which of them are base64. The content cannot tell, because
-//! text such as `prod/release` or `true` is valid base64. So only other fields, or the user, determine the format.
+//! text such as `prod/release` or `true` is valid base64. So other fields, or the user, determine the format.
+//! The exception is a bare list in Consul's encoding, which scripts written for 0.4.0 rely on.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -77,10 +78,16 @@ pub(super) fn bracket(text: &str) -> Option<char> {
 /// `jq` can decode keys and values and leave the other fields.
 pub(super) fn parse(text: &str, stated: Option<JsonFormat>, include_leased: bool) -> Result<Document, String> {
     let response = Response::parse(text)?;
-    let shown = response.format();
-    let format = |entry: &JsonEntry| stated.or(entry.format()).or(shown);
     let mut document = Document::default();
     let listed = response.kvs.as_deref().unwrap_or_default();
+    let mut fallback = response.format();
+    if stated.is_none() && bracket(text) == Some('[') && looks_like_consul(listed) {
+        fallback = Some(JsonFormat::Consul);
+        let warning = "its fields do not show the encoding, so the keys are read as text and the values as base64. \
+                       Pass `--json-format consul` to confirm that, or `--json-format plain` to keep the values as written";
+        document.warnings.push(warning.to_owned());
+    }
+    let format = |entry: &JsonEntry| stated.or(entry.format()).or(fallback);
     let is_consul = |entry: &JsonEntry| format(entry) == Some(JsonFormat::Consul);
     if response.more || response.count.is_some_and(|count| count > listed.len()) {
         let problem = "it has fewer keys than the range that was read, as after --limit";
@@ -113,6 +120,24 @@ pub(super) fn parse(text: &str, stated: Option<JsonFormat>, include_leased: bool
     }
     document.warnings.extend(unknown.iter().map(|name| format!("the unknown field `{name}` is not imported")));
     Ok(document)
+}
+
+/// Whether some entries show no format, and text keys with base64 values are the only likely reading of them.
+fn looks_like_consul(entries: &[JsonEntry]) -> bool {
+    let mut unmarked = entries.iter().filter(|entry| entry.format().is_none()).peekable();
+    let mut keys = entries.iter().filter_map(|entry| entry.key.as_deref());
+    // Many words, such as `host`, are base64 by chance, but they have no padding and rarely decode to text.
+    let keys_look_encoded =
+        keys.clone().all(|key| from_base64(key).is_ok()) && keys.any(|key| key.ends_with('=') || decodes_to_text(key));
+    !keys_look_encoded
+        && !entries.iter().any(JsonEntry::is_from_range)
+        && unmarked.peek().is_some()
+        && unmarked.all(|entry| entry.value.as_deref().is_none_or(decodes_to_text))
+}
+
+fn decodes_to_text(encoded: &str) -> bool {
+    let text = from_base64(encoded).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+    text.is_some_and(|text| text.chars().all(|character| !character.is_control() || character.is_ascii_whitespace()))
 }
 
 impl Response {
@@ -149,6 +174,13 @@ impl JsonEntry {
             return Some(JsonFormat::Plain);
         }
         self.flags.map(|_| JsonFormat::Consul)
+    }
+
+    /// Whether it has a field of etcd's or d-engine's entries, which are never in Consul's encoding.
+    fn is_from_range(&self) -> bool {
+        self.format() == Some(JsonFormat::Plain)
+            || self.lease.is_some()
+            || self.others.keys().any(|name| name == "create_revision" || name == "mod_revision")
     }
 
     fn has_value(&self) -> bool {

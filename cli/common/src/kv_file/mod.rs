@@ -1,6 +1,7 @@
 //! The files of `kv export` and `kv import`. Their parsers are in this library so that a fuzz target can link them.
 
 mod document;
+mod dotenv;
 pub mod format;
 mod json;
 

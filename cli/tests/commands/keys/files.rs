@@ -16,6 +16,13 @@ fn assert_rejected(server: &Server, options: &[&str], file: &str, cause: &str) {
     assert_eq!(server.content(), before);
 }
 
+/// What a successful import prints to standard error.
+fn warnings(server: &Server, options: &[&str], file: &str) -> String {
+    let (code, message) = code_and_message(server.import(options, file));
+    assert_eq!(code, 0, "{message}");
+    message
+}
+
 #[test]
 fn a_prefix_goes_through_an_editor_into_another_cluster_in_two_commands() {
     let (source, target) = (Server::with("app/host = old\nother = 1"), Server::with("app/stale = 1\nkept = 1"));
@@ -117,8 +124,54 @@ fn an_edit_of_json_is_never_ignored() {
 }
 
 #[test]
-fn the_encoding_of_a_list_is_never_guessed() {
+fn a_list_of_text_keys_and_base64_text_is_imported_with_a_warning() {
+    let server = Server::with("app/stale = 1");
+    let list =
+        r#"[{"key":"app/a","value":"w6kKMg=="},{"key":"app/b","value":null},{"key":"app/c","flags":0,"value":"/w=="}]"#;
+    let warning = warnings(&server, &["--prune", "--prefix=app/"], list);
+    assert!(warning.contains("the values as base64. Pass `--json-format consul`"), "{warning}");
+    assert_eq!(server.content(), "app/a =\n  | é\n  | 2\napp/b =\napp/c = \\xff\n");
+    assert_eq!(warnings(&server, &["--json-format=consul"], list), "");
+    assert_eq!(warnings(&server, &[], r#"[{"key":"a","flags":0,"value":"MQ=="}]"#), "");
+    // This key is valid base64 by chance.
+    server.imported(&[], r#"[{"key":"host","value":"ZGIx"}]"#);
+    assert_eq!(server.value("host"), "db1");
+}
+
+#[test]
+fn dotenv_syntax_is_imported_literally_with_a_warning() {
     let server = Server::start();
+    let file = "A=\"secret\"\nB='secret' # why\nC= # unset\nexport D=1\nE = #fff\nF=a#b\nG=\\x22a\" \\x23\nH=it's\nI=\n| \"a\" # b";
+    let printed = warnings(&server, &[], file);
+    for (lines, problem) in [("lines 1, 2", "quotes"), ("lines 2, 3", "a trailing comment"), ("line 4", "`export`")] {
+        assert!(printed.contains(&format!("{lines}: unlike in a .env file, {problem}")), "{printed}");
+    }
+    assert!(!printed.contains("secret"), "{printed}");
+    assert_eq!(["A", "B", "export D"].map(|key| server.value(key)), ["\"secret\"", "'secret' # why", "1"]);
+    assert_eq!(warnings(&server, &[], &server.text(&["kv", "export"])), "");
+    let many = warnings(&server, &["--dry-run"], &numbered("k", 25, "'v'"));
+    assert!(many.contains("9, 10 and 15 more: ") && many.lines().count() == 1, "{many}");
+}
+
+#[test]
+fn an_ambiguous_list_needs_its_format_stated() {
+    let server = Server::start();
+    for list in [
+        // A value is not base64 of text.
+        r#"[{"key":"a","value":"MQ=="},{"key":"b","value":"true"}]"#,
+        r#"[{"key":"a","value":"AAAA"}]"#,
+        r#"[{"key":"a","value":"1"}]"#,
+        // The keys may be base64 too.
+        r#"[{"key":"YXBw","value":"MQ=="},{"key":"////","value":"MQ=="}]"#,
+        r#"[{"key":"/w==","value":"MQ=="}]"#,
+        // The entries come from a range read.
+        r#"[{"key":"a","mod_revision":3,"value":"MQ=="}]"#,
+        r#"[{"key":"a","lease":3,"value":"MQ=="}]"#,
+        r#"[{"key":"a","value":"MQ=="},{"key":"b","value_base64":"MQ=="}]"#,
+        r#"{"kvs":[{"key":"a","value":"MQ=="}]}"#,
+    ] {
+        assert_rejected(&server, &[], list, "entry 1: its fields do not show");
+    }
     let list = r#"[{"key":"YXBw","create_revision":3,"mod_revision":3,"version":1,"value":"MQ=="}]"#;
     assert_rejected(&server, &[], list, "entry 1: its fields do not show");
     assert_rejected(&server, &["--json-format=etcd", "--prune", "--prefix=a"], list, "needs a complete file");
