@@ -34,11 +34,10 @@ fn accepts(path: &Path) -> Result<(), String> {
 }
 
 #[test]
-fn the_changelog_begins_with_this_version() {
+fn the_newest_release_in_the_changelog_is_this_version() {
     let (changelog, version) = (read("CHANGELOG.md"), env!("CARGO_PKG_VERSION"));
-    let newest = changelog.split("\n## ").nth(1).expect("it has a release");
-    let begins = [format!("{version}\n"), format!("Unreleased\n\nThis will be {version}.\n")];
-    assert!(begins.iter().any(|begin| newest.starts_with(begin)), "{newest}");
+    let mut headings = changelog.lines().filter_map(|line| line.strip_prefix("## "));
+    assert_eq!(headings.find(|heading| *heading != "Unreleased"), Some(version));
 }
 
 #[test]
