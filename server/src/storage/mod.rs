@@ -8,6 +8,7 @@
 //! entries in memory and telling openraft about completions is done once, for every engine, in `consensus`.
 
 pub(crate) mod crash_points;
+pub(crate) mod descriptors;
 mod directory;
 mod file_access;
 pub(crate) mod file_checksum;

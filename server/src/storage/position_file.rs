@@ -6,7 +6,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::PathBuf;
 
-use super::{LogPosition, StorageError, io_error};
+use super::{LogPosition, StorageError, descriptors, io_error};
 
 /// A file with `N` positions, whether or not it exists.
 #[derive(Debug)]
@@ -45,7 +45,9 @@ impl<const N: usize> PositionFile<N> {
     pub(crate) fn save(&mut self, positions: Option<[LogPosition; N]>) -> Result<(), StorageError> {
         match positions {
             _ if positions == self.positions => {}
-            Some(positions) => self.write(positions).map_err(|error| io_error("write", &self.path, &error))?,
+            Some(positions) => {
+                descriptors::retry(|| self.write(positions)).map_err(|error| io_error("write", &self.path, &error))?
+            }
             None => fs::remove_file(&self.path).map_err(|error| io_error("remove", &self.path, &error))?,
         }
         self.positions = positions;

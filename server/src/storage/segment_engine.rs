@@ -50,7 +50,9 @@ use parking_lot::{Mutex, RwLock};
 
 use super::directory::{Directory, DirectoryFormat, io_error};
 use super::log_state::LogState;
-use super::{Durability, LogPosition, LogRecord, StorageEngine, StorageError, StorageOperation, StorageState};
+use super::{
+    Durability, LogPosition, LogRecord, StorageEngine, StorageError, StorageOperation, StorageState, descriptors,
+};
 use disk::{PAGE_BYTES, SegmentFile};
 use frame::{FIRST_FRAME, Found, SegmentHeader};
 use recovery::Recovered;
@@ -263,7 +265,7 @@ impl SegmentStorageEngine {
             Some(Ok(Ok(filled))) => filled,
             // If the thread has failed, perhaps because the disk was full, this reports the error unless the cause is
             // gone.
-            _ => SegmentFile::create(&recovery::unfinished(self.path(), header.number))?,
+            _ => descriptors::retry(|| SegmentFile::create(&recovery::unfinished(self.path(), header.number)))?,
         };
         let segment = create_segment(&self.directory, file, &header)?;
         self.contents.write().segments.insert(header.number, segment.clone());

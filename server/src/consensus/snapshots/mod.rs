@@ -40,7 +40,7 @@ use crate::clock::Moment;
 use crate::limits::SNAPSHOT_TRANSFER_PAUSE_MAX;
 use crate::state_machine::StateMachine;
 use crate::storage::crash_points;
-use crate::storage::{FileAccess, LogPosition, StorageError, create_durably, io_error};
+use crate::storage::{FileAccess, LogPosition, StorageError, create_durably, descriptors, io_error};
 
 const WHOLE: &str = "snapshot-";
 const BUILDING: &str = "building";
@@ -85,9 +85,9 @@ impl Snapshot {
 
     /// Switches the state to this snapshot. Purge the log next, and then [end](Self::end_installation) it. Blocks.
     pub(crate) fn restore_into(&self, state_machine: &dyn StateMachine) -> Result<(), StorageError> {
-        let marked =
-            File::create(self.directory.join(INSTALLING)).and_then(|_| File::open(&self.directory)?.sync_all());
-        marked.map_err(|error| io_error("write to", &self.directory, &error))?;
+        let mark =
+            || File::create(self.directory.join(INSTALLING)).and_then(|_| File::open(&self.directory)?.sync_all());
+        descriptors::retry(mark).map_err(|error| io_error("write to", &self.directory, &error))?;
         state_machine.restore(&self.state())
     }
 

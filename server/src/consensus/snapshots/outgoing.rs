@@ -11,7 +11,7 @@ use d_engine_proto::v1;
 use super::Snapshot;
 use super::manifest::corrupt;
 use crate::limits::SNAPSHOT_CHUNK_BYTES;
-use crate::storage::{StorageError, io_error};
+use crate::storage::{StorageError, descriptors, io_error};
 
 /// A snapshot that is being sent. Its files stay until this is dropped.
 pub(crate) struct Outgoing {
@@ -59,7 +59,7 @@ impl Outgoing {
             (self.file, self.offset, self.crc32c) = (self.file + 1, 0, Some(0));
         };
         // Opened for each chunk: a transfer that waits for its receiver may outlive the node.
-        let open = File::open(&path).map_err(|error| io_error("read", &path, &error))?;
+        let open = descriptors::retry(|| File::open(&path)).map_err(|error| io_error("read", &path, &error))?;
         let left = usize::try_from(file.bytes - self.offset).unwrap_or(usize::MAX);
         let mut data = vec![0; left.min(SNAPSHOT_CHUNK_BYTES)];
         open.read_exact_at(&mut data, self.offset).map_err(|error| corrupt(&path, error.to_string()))?;

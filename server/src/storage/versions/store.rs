@@ -17,7 +17,7 @@ use super::history::{self, ChangesQuery};
 use super::write_behind::{Bounds, WriteBehind};
 use super::{Change, Cursor, KeyVersion, RecordKey, ScanOrder, StoreState, Submission, generations, loader};
 use crate::storage::space::HistoryUsage;
-use crate::storage::{LogPosition, StorageError};
+use crate::storage::{LogPosition, StorageError, descriptors};
 
 /// The versions on disk. Dropping it without [`flush`](Self::flush) loses what was not written, as a crash would.
 pub struct VersionStore {
@@ -84,7 +84,8 @@ impl VersionStore {
     /// # Errors
     /// As [`open`](Self::open).
     pub fn install(path: &Path, from: &Path) -> Result<Self, StorageError> {
-        Self::open(&generations::install(path, from)?)
+        let installed = descriptors::retry(|| generations::install(path, from))?;
+        descriptors::retry(|| Self::open(&installed))
     }
 
     /// Removes the directory once this store is dropped: another one has replaced it.
