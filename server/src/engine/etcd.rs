@@ -18,6 +18,7 @@ use crate::config::Profile;
 use crate::consensus::Member;
 use crate::limits::{ACCEPT_PLANS_PAUSE, CALL_TIMEOUT_DEFAULT, REQUEST_BYTES_MAX};
 use crate::state_machine::kv::{self, KvError, Need, Picked, ReadPoint, Room};
+use crate::work::{cooperate, deliver};
 
 /// Bytes that a range at a past revision holds before it leaves further values on disk until they are sent.
 const DEFER_AFTER_BYTES: usize = 16 << 20;
@@ -32,6 +33,7 @@ impl Engine {
     /// # Errors
     /// As [`plan`](Self::plan).
     pub async fn have_revision(&self, deadline: Deadline) -> Result<(), EngineError> {
+        cooperate().await;
         if self.revision() > Revision(0) {
             return Ok(());
         }
@@ -53,6 +55,7 @@ impl Engine {
     /// # Errors
     /// As [`get`](Self::get).
     pub async fn catch_up(&self, deadline: Deadline) -> Result<(), EngineError> {
+        cooperate().await;
         self.check_running()?;
         self.retry(deadline, || read_barrier(self.consensus(), policy(true), deadline)).await.map(drop)
     }
@@ -75,6 +78,7 @@ impl Engine {
         deadline: Deadline,
         finish: fn(Option<v1::ResponseHeader>, v1::Selected) -> T,
     ) -> Result<T, EngineError> {
+        cooperate().await;
         let options = v1::ReadOptions { revision: selection.revision, ..v1::ReadOptions::default() };
         let is_small = kv::names_one_key(&selection);
         let read = Reading::<v1::Selection, _, _> {
@@ -139,6 +143,7 @@ impl Engine {
         revision: Revision,
         deadline: Deadline,
     ) -> Result<(Option<v1::ResponseHeader>, u32), EngineError> {
+        cooperate().await;
         self.permit_admin()?;
         let options = v1::ReadOptions { revision: revision.get(), ..v1::ReadOptions::default() };
         let read = Reading::<(), _, _> {
@@ -162,7 +167,8 @@ impl Engine {
     ) -> Result<(Option<v1::ResponseHeader>, v1::PlanReply), EngineError> {
         let reads_the_past = reads_the_past(&plan);
         let kept = reads_the_past.then(|| plan.clone());
-        let (header, reply) = self.propose(Command::Plan(plan), OnFollower::ForwardAndRetry, deadline).await?;
+        let (header, reply) =
+            deliver(self.propose(Command::Plan(plan), OnFollower::ForwardAndRetry, deadline).await).await?;
         let Reply::Plan(mut reply) = reply else { return Err(EngineError::unexpected_reply()) };
         if let Some(plan) = kept {
             let (selections, places) = past_selections(&plan, &mut reply);
@@ -200,7 +206,7 @@ impl Engine {
         linearizable: bool,
         deadline: Deadline,
     ) -> Result<(Option<v1::ResponseHeader>, v1::PlanReply), EngineError> {
-        self.read_shared_plan(Arc::new(plan), linearizable, deadline, Allowance::UNLIMITED).await
+        deliver(self.read_shared_plan(Arc::new(plan), linearizable, deadline, Allowance::UNLIMITED).await).await
     }
 
     /// As [`read_plan`](Self::read_plan), for a caller that may read again: no attempt copies the plan.
@@ -242,7 +248,9 @@ impl Engine {
         deadline: Deadline,
     ) -> Result<Option<v1::ResponseHeader>, EngineError> {
         let forget = v1::Forget { before: before.get(), raise: false };
-        self.propose(Command::Forget(forget), OnFollower::ForwardAndRetry, deadline).await.map(|(header, _)| header)
+        deliver(self.propose(Command::Forget(forget), OnFollower::ForwardAndRetry, deadline).await)
+            .await
+            .map(|(header, _)| header)
     }
 
     /// Every lease that was granted, in the order of their ids.
@@ -253,6 +261,7 @@ impl Engine {
         &self,
         deadline: Deadline,
     ) -> Result<(Option<v1::ResponseHeader>, Vec<LeaseId>), EngineError> {
+        cooperate().await;
         self.catch_up(deadline).await?;
         match self.read_point(policy(false), v1::ReadOptions::default(), deadline).await?.0 {
             ReadPoint::Current(store) => {

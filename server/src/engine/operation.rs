@@ -25,6 +25,7 @@ use prost::{DecodeError, Message};
 use super::write::{OnFollower, revision_of};
 use super::{Deadline, Engine, EngineError, check_size};
 use crate::state_machine::kv::{self, AccessesKeys, KvError, PastStore, ReadError, ReadPoint, Store};
+use crate::work::deliver;
 
 /// What an operation is to the engine.
 pub(super) enum Work {
@@ -71,7 +72,7 @@ macro_rules! operations {
                     request: v1::$command_request,
                     deadline: Deadline,
                 ) -> Result<v1::$command_response, EngineError> {
-                    match self.run(Request::$command(request), deadline).await? {
+                    match deliver(self.run(Request::$command(request), deadline).await).await? {
                         Reply::$command(response) => Ok(response),
                         _ => Err(EngineError::unexpected_reply()),
                     }
@@ -88,7 +89,7 @@ macro_rules! operations {
                     request: v1::$query_request,
                     deadline: Deadline,
                 ) -> Result<v1::$query_response, EngineError> {
-                    match self.run(Request::$query(request), deadline).await? {
+                    match deliver(self.run(Request::$query(request), deadline).await).await? {
                         Reply::$query(response) => Ok(response),
                         _ => Err(EngineError::unexpected_reply()),
                     }

@@ -19,6 +19,7 @@ use crate::engine::{Engine, EngineError};
 use crate::limits::{BACKUP_PIECE_BYTES, BACKUP_PIECES_WAITING_MAX};
 use crate::metrics::Metrics;
 use crate::storage::layout::BACKUP_DIRECTORY;
+use crate::work::deliver;
 
 /// What backups share.
 pub(in crate::engine) struct Backups {
@@ -51,7 +52,7 @@ impl Engine {
     pub async fn backup(
         &self,
     ) -> Result<impl Stream<Item = Result<v1::SnapshotPiece, EngineError>> + use<>, EngineError> {
-        self.backup_as(Backup::write_archive).await
+        deliver(self.backup_as(Backup::write_archive).await).await
     }
 
     /// As [`backup`](Self::backup), in any format.

@@ -32,6 +32,7 @@ use crate::limits::{CHECK_PATIENCE, CHECK_TIMEOUT};
 use crate::metrics::{CheckOutcome, Metrics};
 use crate::state_machine::kv::{KvStateMachine, STATE_HASH_KIND, Store};
 use crate::storage::layout::{DIVERGED_FILE, divergence};
+use crate::work::cooperate;
 
 /// What checks share.
 pub(in crate::engine) struct Checks {
@@ -71,6 +72,7 @@ impl Engine {
     /// # Errors
     /// As [`put`](Self::put).
     pub async fn check(&self, deadline: Deadline) -> Result<v1::CheckResponse, EngineError> {
+        cooperate().await;
         self.permit_admin()?;
         let checks = &self.inner.checks;
         let _turn = tokio::time::timeout_at(deadline, checks.turn.lock())

@@ -6,6 +6,7 @@ use d_engine_proto::v1::{self, command::Command, command_reply::Reply, compact_r
 
 use crate::engine::write::OnFollower;
 use crate::engine::{Deadline, Engine, EngineError};
+use crate::work::cooperate;
 
 impl Engine {
     /// Forgets the history before a revision, or before the one that was current some time ago; if that one is not
@@ -18,6 +19,7 @@ impl Engine {
         request: v1::CompactRequest,
         deadline: Deadline,
     ) -> Result<v1::CompactResponse, EngineError> {
+        cooperate().await;
         let command = self.compaction(request);
         let Ok(Some(command)) = command else {
             let revision = self.revision();

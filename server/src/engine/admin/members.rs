@@ -4,6 +4,7 @@ use d_engine_proto::{NodeId, v1, v1::change_member_request::Change};
 
 use crate::consensus::{ChangeError, MemberChange, ReportedMembers, TransferError};
 use crate::engine::{Deadline, Engine, EngineError, availability, deadline_exceeded, undecided};
+use crate::work::cooperate;
 
 impl Engine {
     /// The members, with every change that was complete when this was called. Needs a quorum.
@@ -23,6 +24,7 @@ impl Engine {
         request: v1::ChangeMemberRequest,
         deadline: Deadline,
     ) -> Result<v1::ChangeMemberResponse, EngineError> {
+        cooperate().await;
         let change = match request.change {
             Some(Change::Add(v1::AddMember { peer_address, stays_learner })) if !peer_address.is_empty() => {
                 MemberChange::Add { peer_address, promotable: !stays_learner }
@@ -63,6 +65,7 @@ impl Engine {
         request: v1::TransferLeadershipRequest,
         deadline: Deadline,
     ) -> Result<v1::TransferLeadershipResponse, EngineError> {
+        cooperate().await;
         let to = Some(NodeId(request.to)).filter(|to| to.get() != 0);
         let transferred = self.inner.consensus.transfer_leadership(to);
         let info = match tokio::time::timeout_at(deadline, transferred).await {

@@ -17,6 +17,7 @@ use crate::engine::{Deadline, Engine, EngineError};
 use crate::limits::{CALL_TIMEOUT_DEFAULT, KEEP_ALIVES_PER_STREAM_MAX, KEEP_ALIVES_TOGETHER_MAX};
 use crate::state_machine::StoreTime;
 use crate::state_machine::kv::{KvError, LeaseView, Need, ReadPoint, Store};
+use crate::work::{cooperate, deliver};
 
 /// How long a keep-alive of etcd's API waits for other leases of its stream. Well below etcd's shortest TTL, 2 s.
 const BATCH_TIMEOUT: Duration = Duration::from_millis(250);
@@ -37,6 +38,7 @@ impl Engine {
         request: v1::LeaseRenewRequest,
         deadline: Deadline,
     ) -> Result<v1::LeaseRenewResponse, EngineError> {
+        cooperate().await;
         let renewed = self.renew(vec![request.lease], deadline).await?;
         renewed
             .into_iter()
@@ -161,7 +163,7 @@ impl Engine {
         request: v1::LeaseTimeToLiveRequest,
         deadline: Deadline,
     ) -> Result<v1::LeaseTimeToLiveResponse, EngineError> {
-        self.time_to_live(request, limits::ANSWER_BYTES_MAX, deadline).await
+        deliver(self.time_to_live(request, limits::ANSWER_BYTES_MAX, deadline).await).await
     }
 
     /// As [`lease_time_to_live`](Self::lease_time_to_live), with at most `bytes_max` bytes of keys.
@@ -208,6 +210,7 @@ impl Engine {
         request: v1::LeaseListRequest,
         deadline: Deadline,
     ) -> Result<v1::LeaseListResponse, EngineError> {
+        cooperate().await;
         let (store, now) = self.current_store(request.read, deadline).await?;
         let page = match request.limit {
             0 => limits::LEASE_PAGE_MAX,

@@ -32,6 +32,7 @@ use crate::engine::{Deadline, Engine, EngineError, Inner, TURN, deadline_exceede
 use crate::limits::{FORWARD_RETRY_PAUSE, PLAN_ANSWER_BYTES_MAX};
 use crate::state_machine::StateMachine as _;
 use crate::state_machine::kv::{Author, Denied, KvError, Need, Store};
+use crate::work::{cooperate, deliver};
 
 /// Random lease ids are below this. They, and the ids that are counted up from the greatest, stay exact as numbers in
 /// JSON.
@@ -182,7 +183,7 @@ impl Engine {
         request: v1::PutRequest,
         deadline: Deadline,
     ) -> Result<v1::PutResponse, EngineError> {
-        match self.write(Command::Put(request), OnFollower::ForwardAndRetry, deadline).await? {
+        match deliver(self.write(Command::Put(request), OnFollower::ForwardAndRetry, deadline).await).await? {
             answer::Reply::Put(response) => Ok(response),
             _ => Err(EngineError::unexpected_reply()),
         }
@@ -201,7 +202,7 @@ impl Engine {
         loop {
             let lease = if request.lease == 0 { fastrand::u64(1..DRAWN_LEASE_END) } else { request.lease };
             let grant = v1::LeaseGrantRequest { lease, ..request };
-            match self.write(Command::LeaseGrant(grant), OnFollower::ForwardAndRetry, deadline).await {
+            match deliver(self.write(Command::LeaseGrant(grant), OnFollower::ForwardAndRetry, deadline).await).await {
                 // The random id is taken: draw another one.
                 Err(EngineError::Rejected { code: ErrorCode::LeaseExists, .. }) if request.lease == 0 => {}
                 Ok(answer::Reply::LeaseGrant(response)) => return Ok(response),
@@ -219,7 +220,7 @@ impl Engine {
         request: v1::LeaseRevokeRequest,
         deadline: Deadline,
     ) -> Result<v1::LeaseRevokeResponse, EngineError> {
-        match self.write(Command::LeaseRevoke(request), OnFollower::ForwardAndRetry, deadline).await? {
+        match deliver(self.write(Command::LeaseRevoke(request), OnFollower::ForwardAndRetry, deadline).await).await? {
             answer::Reply::LeaseRevoke(response) => Ok(response),
             _ => Err(EngineError::unexpected_reply()),
         }
@@ -231,6 +232,7 @@ impl Engine {
     /// # Errors
     /// As [`put`](Self::put), but any member may be asked.
     pub async fn renew_anywhere(&self, leases: Vec<u64>, deadline: Deadline) -> Result<Vec<u64>, EngineError> {
+        cooperate().await;
         let renewals = v1::LeaseRenewals { leases, kept: true };
         match self.ask_leader(Call::Renewals(renewals), deadline).await? {
             Answer::Renewed(renewed) => Ok(renewed.ttl_ms),
@@ -256,6 +258,7 @@ impl Engine {
         request: v1::LeaseTimeToLiveRequest,
         deadline: Deadline,
     ) -> Result<v1::LeaseTimeToLiveResponse, EngineError> {
+        cooperate().await;
         match self.ask_leader(Call::TimeToLive(request), deadline).await? {
             Answer::TimeToLive(response) => {
                 self.wait_until_applied_here(response.header, deadline).await;
