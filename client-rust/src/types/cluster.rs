@@ -159,7 +159,7 @@ pub struct NodeStatus {
     pub disk_bytes: u64,
     /// The node's software version.
     pub version: String,
-    /// Whether the node is ready: it is initialized, knows a leader, has caught up since it started, and has no fault.
+    /// Whether the node is ready: it is initialized, knows a leader, is not far behind it, and has no fault.
     pub ready: bool,
     /// Why the node is not ready. Empty if it is ready.
     pub problem: String,

@@ -91,8 +91,8 @@ fn first_problem(consensus: &Consensus, replication_problem: Option<String>) -> 
             "no leader is known: the cluster has lost quorum, or the leader cannot reach this node".to_owned(),
         );
     }
-    // A rolling restart must not stop the next member yet.
-    if !consensus.has_caught_up() {
+    // A rolling restart must not stop the next member yet, and a load balancer must not send reads here.
+    if !consensus.is_fresh() {
         return Some("this node is behind: it is catching up with the leader".to_owned());
     }
     consensus.awaits_vote().then(|| "this node is a learner that is about to be promoted to voter".to_owned())

@@ -26,6 +26,8 @@
 //!                                 acknowledges a write in T+1    stale
 //! ```
 //!
+//! The only voter has no rival, so its lease has no end. It gets one before any membership change is proposed.
+//!
 //! Store time runs only while this node leads and has applied the first entry of its reign. It starts from the last
 //! store time applied and advances by this node's own clock. Nothing is carried over from an earlier reign: a deposed
 //! leader keeps counting until it notices, and a lease granted meanwhile by the next leader would end too early by that
@@ -50,6 +52,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
+use super::freshness::{Freshness, Report};
 use crate::clock::Moment;
 use crate::config::consensus::Timings;
 use crate::consensus::log::{Applied, Raft};
@@ -57,10 +60,6 @@ use crate::consensus::types::server_state;
 use crate::limits::{LEASE_MS_MIN, lease_ms_below};
 use crate::metrics::Metrics;
 use crate::state_machine::StoreTime;
-
-/// How far behind a member may be and still count as caught up. On a busy cluster something is always under way, and
-/// busy disks stall for a second or two.
-const LAG_MAX: Duration = Duration::from_secs(2);
 
 /// How often a leader without a valid lease is checked for a renewal, which nothing announces.
 const RENEWAL_CHECK_PERIOD: Duration = Duration::from_millis(5);
@@ -113,10 +112,9 @@ pub(crate) struct Leadership {
     /// When a leader that has a quorum was last heard, as nanoseconds of [`Moment`].
     heard: AtomicU64,
     lost_quorum: AtomicBool,
-    /// Whether this node has caught up since it started.
-    caught_up: AtomicBool,
-    /// The entry that this node has to apply for that: the last one that was committed at this moment.
-    goal: Mutex<Option<(u64, Moment)>>,
+    freshness: Mutex<Freshness>,
+    /// When the published leader last changed, or else when this node started.
+    info_changed: Mutex<Moment>,
 }
 
 #[derive(Default)]
@@ -127,6 +125,19 @@ struct Reign {
     transfers: u32,
     /// The term whose store clock runs.
     clock_term: Option<u64>,
+    /// Set while the lease has no end.
+    sole_voter: Option<SoleVoter>,
+    /// The log index of the last membership to which this node has proposed a change.
+    changed_membership: Option<u64>,
+}
+
+/// A leader that is the only voter.
+#[derive(Clone, Copy)]
+struct SoleVoter {
+    /// The log index of the membership that says so.
+    membership: Option<u64>,
+    /// How long its lease would last with other voters.
+    lease: Duration,
 }
 
 const NO_REIGN: u64 = u64::MAX;
@@ -154,8 +165,8 @@ impl Leadership {
             reign: Mutex::default(),
             heard: AtomicU64::new(0),
             lost_quorum: AtomicBool::new(false),
-            caught_up: AtomicBool::new(false),
-            goal: Mutex::default(),
+            freshness: Mutex::default(),
+            info_changed: Mutex::new(Moment::now()),
         }
     }
 
@@ -172,10 +183,10 @@ impl Leadership {
         nanoseconds(Moment::now()) < self.lease_end.load(Ordering::Acquire)
     }
 
-    /// Zero without a lease.
+    /// Zero without a lease. At most an hour, because timers cannot wait for a lease without an end.
     fn lease_left(&self) -> Duration {
         let end = self.lease_end.load(Ordering::Acquire);
-        Duration::from_nanos(end.saturating_sub(nanoseconds(Moment::now())))
+        Duration::from_nanos(end.saturating_sub(nanoseconds(Moment::now()))).min(Duration::from_secs(3600))
     }
 
     fn set_lease_end(&self, end: u64) {
@@ -211,12 +222,30 @@ impl Leadership {
 
     /// Sets the end of the lease of this node, `me`. If it has given up its lease, it is not to be published as the
     /// leader either. Returns the leader to publish.
-    fn grant(&self, me: u32, info: Option<LeaderInfo>, lease_end: u64) -> Option<LeaderInfo> {
-        let reign = self.reign.lock();
+    fn grant(
+        &self,
+        me: u32,
+        info: Option<LeaderInfo>,
+        lease_end: u64,
+        sole_voter: Option<SoleVoter>,
+    ) -> Option<LeaderInfo> {
+        let mut reign = self.reign.lock();
         let given_up = |info: &LeaderInfo| reign.transfers > 0 || reign.renounced == Some(info.term);
         let info = info.filter(|info| info.leader_id != me || !given_up(info));
+        reign.sole_voter = sole_voter.filter(|sole_voter| sole_voter.membership > reign.changed_membership);
+        let lease_end = if reign.sole_voter.is_some() { u64::MAX } else { lease_end };
         self.set_lease_end(if info.is_some() { lease_end } else { 0 });
         info
+    }
+
+    /// Gives the lease of a sole voter an end, until a membership after the log index `current` shows that it still is
+    /// one. That cannot be left to the monitor, which may not run again before another voter is elected.
+    pub(crate) fn before_membership_change(&self, current: Option<u64>) {
+        let mut reign = self.reign.lock();
+        reign.changed_membership = reign.changed_membership.max(current);
+        if let Some(SoleVoter { lease, .. }) = reign.sole_voter.take() {
+            self.set_lease_end(nanoseconds(Moment::now() + lease).min(self.lease_end.load(Ordering::Acquire)));
+        }
     }
 
     /// Whether the lease of `term` was given up for a transfer that is over. If this node still leads in that term, the
@@ -252,18 +281,17 @@ impl Leadership {
     /// Whether this node has caught up since it started: it once had everything that had been committed a moment
     /// before.
     pub(crate) fn has_caught_up(&self) -> bool {
-        self.caught_up.load(Ordering::Relaxed)
+        self.freshness.lock().has_caught_up()
     }
 
-    /// Compares what is applied here with what the leader reports as committed.
-    fn catch_up(&self, now: Moment, committed: u64, applied: u64) {
-        let mut goal = self.goal.lock();
-        // An older goal is replaced: what was written since then may be missing too.
-        let recent = goal.filter(|(_, set)| now.since(*set) < LAG_MAX);
-        let (needed, _) = *goal.insert(recent.unwrap_or((committed, now)));
-        if applied >= needed {
-            self.caught_up.store(true, Ordering::Relaxed);
-        }
+    /// Whether the data of this node is [recent](super::freshness), by the clock of this very moment.
+    pub(crate) fn is_fresh(&self) -> bool {
+        self.lease_is_valid() || self.freshness.lock().is_fresh(Moment::now())
+    }
+
+    /// For how long this node has known no leader; `None` if it knows one.
+    pub(crate) fn leaderless_for(&self) -> Option<Duration> {
+        self.info().is_none().then(|| Moment::now().since(*self.info_changed.lock()))
     }
 
     /// Store time at this moment; `None` unless this node leads and has applied the first entry of its reign. Within a
@@ -389,6 +417,8 @@ struct Observed {
     leader: Option<u32>,
     quorum_acknowledged: Option<Moment>,
     sole_voter: bool,
+    /// The log index of the membership.
+    membership: Option<u64>,
     /// The last entry that the leader reported as committed, whether or not it is here.
     committed: Option<u64>,
     /// How long an acknowledgement counts.
@@ -412,7 +442,7 @@ impl Monitor {
             };
             let Some(lease) = self.observe() else { break };
             // Also notices at once when this node has caught up.
-            let awaits_metrics = !is_published || !self.leadership.has_caught_up();
+            let awaits_metrics = !is_published || !self.leadership.is_fresh();
             let lease_left = self.leadership.lease_left();
             // The lease ends by the clock, whatever this task does; the period only bounds how soon that is published
             // and how much of a renewed lease is used.
@@ -466,6 +496,7 @@ impl Monitor {
                 leader: metrics.current_leader.filter(|leader| membership.get_node(leader).is_some()),
                 quorum_acknowledged: metrics.last_quorum_acked.map(|acknowledged| acknowledged.into_inner().0),
                 sole_voter: voters.next() == Some(metrics.id) && voters.next().is_none(),
+                membership: metrics.membership_config.log_id().as_ref().map(|id| id.index()),
                 committed: metrics.cluster_committed.as_ref().map(|id| id.index()),
                 lease: match metrics.state {
                     ServerState::Leader => {
@@ -482,12 +513,12 @@ impl Monitor {
         self.leadership.role.store(observed.role as u8, Ordering::Relaxed);
         self.leadership.term.store(observed.term, Ordering::Relaxed);
         let acknowledged = if observed.sole_voter { Some(now) } else { observed.quorum_acknowledged };
+        let heard = self.leadership.heard.load(Ordering::Relaxed);
         let (info, lease_end) = if observed.role == Role::Leader {
             let end = acknowledged.map(|at| if without!("lease-end") { now } else { at } + observed.lease);
             let valid = end.filter(|end| guard!("first-entry", reign_is_applied) && *end > now);
             (valid.map(|_| self.raft.node_id()), valid.map_or(0, nanoseconds))
         } else {
-            let heard = self.leadership.heard.load(Ordering::Relaxed);
             let fresh = nanoseconds(now).saturating_sub(heard) < duration_nanoseconds(self.timings.election_max);
             (observed.leader.as_ref().filter(|_| fresh && reign_is_applied), 0)
         };
@@ -499,11 +530,17 @@ impl Monitor {
         self.leadership.keep_store_clock(reigns.then_some(observed.term), applied.store_time, runs_until);
         // Before the leader is published: a caller that waits for it may ask next whether this node is ready.
         let index = applied.position.map_or(0, |position| position.index.get());
-        let committed = if reigns { Some(index) } else { observed.committed };
-        if let Some(committed) = committed.filter(|_| info.is_some()) {
-            self.leadership.catch_up(now, committed, index);
+        if info.is_some() {
+            let mut freshness = self.leadership.freshness.lock();
+            if reigns {
+                freshness.lead(now, self.timings.election_max);
+            } else if let Some(committed) = observed.committed {
+                let heard = Moment::default() + Duration::from_nanos(heard);
+                freshness.follow(Report { heard, term: observed.term, committed }, index, self.timings.election_max);
+            }
         }
-        self.publish(info, lease_end);
+        let sole_voter = SoleVoter { membership: observed.membership, lease: observed.lease };
+        self.publish(info, lease_end, (reigns && observed.sole_voter).then_some(sole_voter));
         Some(observed.lease)
     }
 
@@ -517,9 +554,13 @@ impl Monitor {
         now.since(observed.quorum_acknowledged.unwrap_or(elected)) > self.timings.election_max
     }
 
-    fn publish(&self, info: Option<LeaderInfo>, lease_end: u64) {
+    fn publish(&self, info: Option<LeaderInfo>, lease_end: u64, sole_voter: Option<SoleVoter>) {
         let me = *self.raft.node_id();
-        let info = self.leadership.grant(me, info, lease_end);
+        let info = self.leadership.grant(me, info, lease_end, sole_voter);
+        // Before the change is published, so that no reader pairs it with the time of an earlier one.
+        if info != self.leadership.info() {
+            *self.leadership.info_changed.lock() = Moment::now();
+        }
         self.metrics.raft_role(self.leadership.term().get(), info.is_some_and(|info| info.leader_id == me));
         if publish_new(&self.leadership.info, info) {
             match info {
@@ -539,7 +580,7 @@ impl Drop for Monitor {
     fn drop(&mut self) {
         self.leadership.role.store(0, Ordering::Relaxed);
         self.leadership.keep_store_clock(None, StoreTime::default(), Moment::default());
-        self.publish(None, 0);
+        self.publish(None, 0, None);
     }
 }
 
@@ -617,7 +658,7 @@ mod tests {
         let renewed = |term| {
             leadership.term.store(term, Ordering::Relaxed);
             let own = LeaderInfo { leader_id: 1, term };
-            leadership.grant(1, Some(own), u64::MAX) == Some(own)
+            leadership.grant(1, Some(own), u64::MAX, None) == Some(own)
         };
         assert!(renewed(3) && leadership.lease_is_valid());
         let transfer = leadership.renounce(3);
@@ -625,7 +666,7 @@ mod tests {
         assert!(!renewed(3) && !leadership.lease_is_valid());
         assert!(!renewed(4) && !leadership.lease_is_valid(), "whichever term it is that is handed over");
         let next = LeaderInfo { leader_id: 2, term: 5 };
-        assert_eq!(leadership.grant(1, Some(next), 0), Some(next), "others lead as they do");
+        assert_eq!(leadership.grant(1, Some(next), 0, None), Some(next), "others lead as they do");
         leadership.term.store(4, Ordering::Relaxed);
         drop(transfer);
         assert!(!renewed(4) && !leadership.lease_is_valid(), "nobody knows whether the successor still campaigns");
@@ -659,17 +700,23 @@ mod tests {
     }
 
     #[test]
-    fn a_node_has_caught_up_when_it_soon_has_what_was_committed() {
-        let (leadership, start) = (Leadership::new(), Moment::now());
-        let has_caught_up = |seconds, committed, applied| {
-            leadership.catch_up(start + Duration::from_secs(seconds), committed, applied);
-            leadership.has_caught_up()
+    fn lease_of_a_sole_voter_has_no_end_until_the_membership_may_change() {
+        let (leadership, lease) = (Leadership::new(), Duration::from_secs(600));
+        let is_endless_in = |index| {
+            let sole_voter = SoleVoter { membership: Some(index), lease };
+            leadership.grant(
+                1,
+                Some(LeaderInfo { leader_id: 1, term: 1 }),
+                nanoseconds(Moment::now() + lease),
+                Some(sole_voter),
+            );
+            leadership.lease_left() > lease
         };
-        assert!(!has_caught_up(0, 100, 10));
-        assert!(!has_caught_up(10, 1000, 100), "much was written while it applied that");
-        assert!(!has_caught_up(11, 1900, 999));
-        assert!(has_caught_up(11, 1900, 1000), "on a busy cluster something is always missing");
-        assert!(has_caught_up(99, 5000, 1000), "what comes later does not count");
+        assert!(is_endless_in(0));
+        leadership.before_membership_change(Some(0));
+        assert!(leadership.lease_is_valid() && leadership.lease_left() <= lease, "even if the monitor does not run");
+        assert!(!is_endless_in(0), "the monitor has not seen the change yet");
+        assert!(is_endless_in(7), "the change has added only a learner");
     }
 
     #[test]

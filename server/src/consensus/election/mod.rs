@@ -2,6 +2,7 @@
 //! use `log` and what that uses.
 
 mod corrupt_snapshot;
+mod freshness;
 mod hung_disk;
 mod leadership;
 mod liveness;

@@ -202,6 +202,8 @@ impl MembershipTask {
     ) -> Result<LogId, ChangeError> {
         let interrupted = |reason: String| ChangeError::Interrupted { reason };
         let timeout = self.transfer.timings.liveness_timeout();
+        let current = *self.raft.metrics().borrow_watched().membership_config.log_id();
+        self.leadership.before_membership_change(current.map(|id| id.index()));
         let position = match change_membership(&self.raft, change, precondition, timeout).await {
             Ok(response) => response.log_id,
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(

@@ -1,0 +1,131 @@
+//! Decides whether a member's data is recent enough for it to be ready.
+//!
+//! The age of the data is the time since the leader reported a commit index that is applied here. It is a time, not a
+//! number of entries, so that a burst of writes does not count as lag. It also grows while no leader is heard, so a
+//! member that returns from a partition is behind until it has shown otherwise.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use crate::clock::Moment;
+
+/// A member becomes ready once its data is younger than this. On a busy cluster something is always under way, and busy
+/// disks stall for a second or two.
+const CAUGHT_UP_AGE: Duration = Duration::from_secs(2);
+/// It stays ready until its data is this old, or two election timeouts if that is longer.
+const STALE_AGE: Duration = Duration::from_secs(5);
+/// For this long after a silence, messages may be old ones that waited in a socket, with an old commit index.
+const BACKLOG_TIME: Duration = Duration::from_millis(500);
+/// The least time between two reports that are kept.
+const RESOLUTION: Duration = Duration::from_millis(50);
+
+/// What a member last heard from its leader.
+#[derive(Clone, Copy)]
+pub(super) struct Report {
+    pub(super) heard: Moment,
+    pub(super) term: u64,
+    pub(super) committed: u64,
+}
+
+/// The age of one member's data.
+#[derive(Default)]
+pub(super) struct Freshness {
+    last: Option<Report>,
+    /// Earlier reports are ignored.
+    trusted_from: Moment,
+    /// Reports that are not applied yet, the oldest first. None is older than the age at which data is stale.
+    unapplied: VecDeque<Report>,
+    /// `None` until the member has caught up for the first time.
+    fresh_until: Option<Moment>,
+}
+
+impl Freshness {
+    pub(super) fn has_caught_up(&self) -> bool {
+        self.fresh_until.is_some()
+    }
+
+    pub(super) fn is_fresh(&self, now: Moment) -> bool {
+        Some(now) < self.fresh_until
+    }
+
+    /// Records that this member leads, so that no other has newer data.
+    pub(super) fn lead(&mut self, now: Moment, election_timeout: Duration) {
+        self.fresh_until = Some(now + stale_age(election_timeout));
+    }
+
+    /// Compares the index that this follower has applied with the leader's reports.
+    pub(super) fn follow(&mut self, report: Report, applied: u64, election_timeout: Duration) {
+        let age = |earlier: &Report| report.heard.since(earlier.heard);
+        let silence = CAUGHT_UP_AGE.max(election_timeout);
+        if self.last.replace(report).is_some_and(|last| last.term == report.term && age(&last) > silence) {
+            self.trusted_from = report.heard + BACKLOG_TIME;
+        }
+        if report.heard < self.trusted_from {
+            return;
+        }
+        if self.unapplied.back().is_none_or(|newest| age(newest) >= RESOLUTION) {
+            self.unapplied.push_back(report);
+        }
+        let stale_age = stale_age(election_timeout);
+        let age_max = if self.is_fresh(report.heard) { stale_age } else { CAUGHT_UP_AGE };
+        while let Some(oldest) =
+            self.unapplied.pop_front_if(|oldest| oldest.committed <= applied || age(oldest) >= age_max)
+        {
+            if age(&oldest) < age_max {
+                self.fresh_until = self.fresh_until.max(Some(oldest.heard + stale_age));
+            }
+        }
+    }
+}
+
+fn stale_age(election_timeout: Duration) -> Duration {
+    STALE_AGE.max(2 * election_timeout)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Takes the time in milliseconds, the term, and the committed and applied indexes. Returns whether it is fresh.
+    fn follower() -> impl FnMut(u64, u64, u64, u64) -> bool {
+        let mut freshness = Freshness::default();
+        move |ms, term, committed, applied| {
+            let heard = Moment::default() + Duration::from_millis(ms);
+            freshness.follow(Report { heard, term, committed }, applied, Duration::from_millis(375));
+            freshness.is_fresh(heard)
+        }
+    }
+
+    #[test]
+    fn member_is_ready_below_two_seconds_of_lag_and_until_five() {
+        let mut is_fresh = follower();
+        let phases = [(3000, false), (1500, true), (4500, true), (5500, false), (3000, false), (1500, true)];
+        let (mut now, mut applied) = (10_000, 0);
+        for (lag, expected) in phases {
+            // An entry is committed every millisecond.
+            for step in 0..200 {
+                now += 100;
+                applied = u64::max(applied, now - lag);
+                assert!(is_fresh(now, 1, now, applied) == expected || step < 20, "{lag} ms behind, step {step}");
+            }
+        }
+    }
+
+    #[test]
+    fn burst_and_election_leave_a_member_ready() {
+        let mut is_fresh = follower();
+        assert!(is_fresh(0, 1, 10, 10));
+        assert!(is_fresh(100, 1, 1_000_000, 10));
+        assert!(is_fresh(3000, 2, 2_000_000, 1_000_000));
+        assert!(is_fresh(60_000, 3, 2_000_001, 2_000_001), "ready at once after a long election");
+    }
+
+    #[test]
+    fn old_messages_after_a_partition_do_not_make_a_member_ready() {
+        let mut is_fresh = follower();
+        assert!(is_fresh(0, 1, 10, 10));
+        assert!(!is_fresh(20_000, 1, 11, 11));
+        assert!(!is_fresh(21_000, 1, 500, 499));
+        assert!(is_fresh(21_100, 1, 510, 500));
+    }
+}
