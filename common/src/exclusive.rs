@@ -1,7 +1,7 @@
 //! Stops exclusive work, such as that of a leader or a lock holder, once it has lost its right to run.
 //!
 //! A check at each poll is not enough, because an `await` that is ready at once causes no poll: work that drains the
-//! backlog of a watch would go on beside its successor. So the requests and streams of the engine and of the client ask
+//! backlog of a watch would go on beside its successor. So the requests and streams of the engine ask
 //! whether the work that polls them may still run. If not, they return `Pending`, which passes control to the caller of
 //! [`scope`].
 

@@ -82,6 +82,7 @@ keys! {
     "raft.backpressure.max_pending_bytes" => raft.backpressure.max_pending_bytes;
     "store.max_bytes" => store.max_bytes;
     "store.memory_limit_bytes" => memory_limit_bytes;
+    "runtime.worker_threads" => worker_threads;
     "network.call_timeout_ms" => network.call_timeout;
     "network.connections_max" => network.connections_max;
     "network.streams_per_connection_max" => network.streams_per_connection_max;

@@ -100,6 +100,9 @@ pub struct RaftNodeConfig {
     /// `raft.state_machine.history.retained_revisions`: how many of the latest revisions automatic compaction keeps,
     /// whatever their age.
     pub retained_revisions: u64,
+    /// `runtime.worker_threads`, from 1 to 256: gives an embedded engine its own Tokio runtime with this many workers.
+    /// `None`: it shares the runtime that starts it, as a node from `NodeBuilder` always does.
+    pub worker_threads: Option<usize>,
     /// Warnings for the operator. [`validate`](Self::validate) fills them in, and the node logs them at startup.
     pub warnings: Vec<String>,
     /// Whether an embedded node opens a port: determined before `validate` fills in an address.
@@ -565,6 +568,7 @@ impl Default for RaftNodeConfig {
             extra_addresses: ExtraAddresses::default(),
             peer: PeerConfig::default(),
             leader_priority: 0,
+            worker_threads: None,
             tls_policy: TlsPolicy::default(),
             etcd: EtcdConfig::default(),
             retained_revisions: 0,

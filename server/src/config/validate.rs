@@ -18,6 +18,9 @@ const PORT_UNKNOWN: &str = "port 0 leaves the port to the system, but the member
                             ports before they start";
 const PORT_REMEDY: &str = "choose a port; port 0 works only in a single-node cluster";
 
+/// Far more than a node can keep busy. Tokio panics if it cannot start a worker.
+const WORKER_THREADS_MAX: usize = 256;
+
 /// Checks every rule and fills in addresses and members that follow from others.
 pub(super) fn validate(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
     config.warnings = config.mistaken.clone();
@@ -54,6 +57,10 @@ fn node(config: &mut RaftNodeConfig) -> Result<(), ConfigError> {
     if config.cluster.db_root_dir.as_os_str().is_empty() {
         let remedy = "name this node's data directory";
         return Err(invalid(config, "cluster.db_root_dir", "the path is empty".into(), remedy));
+    }
+    if let Some(workers) = config.worker_threads.filter(|workers| !(1..=WORKER_THREADS_MAX).contains(workers)) {
+        let remedy = format!("use 1 to {WORKER_THREADS_MAX} threads, or remove the setting");
+        return Err(invalid(config, "runtime.worker_threads", format!("{workers} is out of range"), remedy));
     }
     // Never the working directory by accident.
     config.cluster.log_dir.take_if(|path| path.as_os_str().is_empty());

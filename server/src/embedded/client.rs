@@ -11,9 +11,10 @@ use d_engine_proto::{ErrorCode, TimeToLive};
 
 use super::watch::after_prefix;
 use super::{EventReceiver, LocalClientError, SnapshotWatch, WatchReceiver, WatchRequest};
-use crate::consensus::{Poison, StartError};
+use crate::consensus::{Consensus, Poison, StartError};
 use crate::engine::{CustomEngine, Deadline, Engine, EngineError};
 use crate::node::Door;
+use crate::work::{deliver, read_may_return};
 
 /// An alias of [`EmbeddedClient`] for older applications.
 pub type LocalKvClient = EmbeddedClient;
@@ -29,7 +30,8 @@ const ATTEMPTS: u32 = 5;
 /// Keys and values are passed as any byte type and returned as [`Bytes`] that share the engine's memory. Writes and
 /// linearizable reads time out after `network.call_timeout_ms` (default: 5 seconds). A write on a follower is not
 /// forwarded; see [`LocalClientError::NotLeader`]. Dropping a request's future abandons the request, but an abandoned
-/// write may still be applied.
+/// write may still be applied. Requests and watches take part in Tokio's cooperative scheduling, so a loop over them
+/// lets other tasks run.
 ///
 /// The client may outlive its engine. Every request, including eventual reads, then returns
 /// [`LocalClientError::Stopped`], or [`LocalClientError::Failed`] if the node has failed.
@@ -78,6 +80,13 @@ impl EmbeddedClient {
         !self.poison.has_failed() && self.door.load().as_ref().is_some_and(|door| door.consensus().is_leader())
     }
 
+    /// As [`is_leader`](Self::is_leader), in this term.
+    pub(super) fn leads_in(&self, term: u64) -> bool {
+        // In this order: a term is published before its lease.
+        let leads = |consensus: &Consensus| consensus.is_leader() && consensus.term().get() == term;
+        !self.poison.has_failed() && self.door.load().as_ref().is_some_and(|door| leads(door.consensus()))
+    }
+
     /// Returns the full key-value API, which takes protocol messages: transactions, leases, reads at past revisions,
     /// membership and status.
     ///
@@ -104,11 +113,14 @@ impl EmbeddedClient {
         operation: &'static str,
         call: impl AsyncFnOnce(&Engine, Deadline) -> Result<T, EngineError>,
     ) -> Result<T, LocalClientError> {
-        let door = self.door()?;
-        let Door::Kv(engine) = &*door else {
-            return Err(LocalClientError::Unsupported { operation, remedy: NOT_THE_STORE });
+        let result = match self.door().as_deref() {
+            Ok(door @ Door::Kv(engine)) => {
+                call(engine, self.deadline()).await.map_err(|error| self.explain(error, door))
+            }
+            Ok(_) => Err(LocalClientError::Unsupported { operation, remedy: NOT_THE_STORE }),
+            Err(ended) => Err(ended.clone()),
         };
-        call(engine, self.deadline()).await.map_err(|error| self.explain(error, &door))
+        deliver(result).await
     }
 
     /// A call during which the engine ended returns the same reason as every later one.
@@ -127,11 +139,14 @@ impl EmbeddedClient {
         operation: &'static str,
         call: impl AsyncFnOnce(&CustomEngine, Deadline) -> Result<T, EngineError>,
     ) -> Result<T, LocalClientError> {
-        let door = self.door()?;
-        let Door::Custom(engine) = &*door else {
-            return Err(LocalClientError::Unsupported { operation, remedy: THE_STORE });
+        let result = match self.door().as_deref() {
+            Ok(door @ Door::Custom(engine)) => {
+                call(engine, self.deadline()).await.map_err(|error| self.explain(error, door))
+            }
+            Ok(_) => Err(LocalClientError::Unsupported { operation, remedy: THE_STORE }),
+            Err(ended) => Err(ended.clone()),
         };
-        call(engine, self.deadline()).await.map_err(|error| self.explain(error, &door))
+        deliver(result).await
     }
 
     /// Writes a key. On success, the write is committed and visible to reads on this node.
@@ -198,16 +213,20 @@ impl EmbeddedClient {
     }
 
     async fn get_with(&self, key: &[u8], consistency: Consistency) -> Result<Option<Bytes>, LocalClientError> {
-        if !self.poison.has_failed()
-            && let Some(door @ Door::Kv(engine)) = self.door.load().as_deref()
-        {
-            match engine.value_now(key, consistency) {
-                Ok(Some(found)) => return Ok(found),
-                Ok(None) => {}
-                Err(error) => return Err(self.explain(error, door)),
+        let result = 'read: {
+            if !self.poison.has_failed()
+                && let Some(door @ Door::Kv(engine)) = self.door.load().as_deref()
+            {
+                match engine.value_now(key, consistency) {
+                    Ok(Some(found)) if read_may_return() => return Ok(found),
+                    Ok(Some(found)) => break 'read Ok(found),
+                    Ok(None) => {}
+                    Err(error) => break 'read Err(self.explain(error, door)),
+                }
             }
-        }
-        self.on_store("get", async |engine, deadline| engine.value(key, consistency, deadline).await).await
+            return self.on_store("get", async |engine, deadline| engine.value(key, consistency, deadline).await).await;
+        };
+        deliver(result).await
     }
 
     /// Reads several keys at one revision, with the consistency of [`get`](Self::get), and returns one result per key
@@ -347,13 +366,12 @@ impl EmbeddedClient {
         request: impl Into<WatchRequest>,
     ) -> Result<SnapshotWatch, LocalClientError> {
         let request = request.into();
-        let v1::KeyRange { start, end } = request.0.range.clone().unwrap_or_default();
-        let list = async |engine: &Engine, deadline| {
-            engine.pairs(start.clone(), end.clone(), Consistency::Unspecified, deadline).await
-        };
         let mut attempts = 1;
         loop {
-            let (revision, pairs) = self.on_store("watch_from_snapshot", &list).await?;
+            let v1::KeyRange { start, end } = request.0.range.clone().unwrap_or_default();
+            let list =
+                async |engine: &Engine, deadline| engine.pairs(start, end, Consistency::Unspecified, deadline).await;
+            let (revision, pairs) = self.on_store("watch_from_snapshot", list).await?;
             match self.watch_events(request.clone().from(revision.next())).await {
                 Ok(events) => return Ok(SnapshotWatch { revision, pairs, watch: WatchReceiver(events) }),
                 Err(error) if error.code() == ErrorCode::Compacted && attempts < ATTEMPTS => attempts += 1,

@@ -1,6 +1,7 @@
 //! The node's end of the in-process transport. The `d-engine` crate joins it to the client crate's end, so that neither
 //! crate depends on the other.
 
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use d_engine_proto::ErrorCode;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
+use super::runtime::NodeRuntime;
 use super::{EmbeddedClient, LocalClientError};
 use crate::services::{InProcessRequest, InProcessResponse, InProcessServices};
 
@@ -17,19 +19,30 @@ pub struct InProcessEndpoint {
     client: Arc<EmbeddedClient>,
     services: InProcessServices,
     stopped: CancellationToken,
-    runtime: Handle,
+    runtime: Arc<NodeRuntime>,
 }
 
 impl InProcessEndpoint {
-    /// Must be called on the runtime of the node.
-    pub(super) fn new(client: Arc<EmbeddedClient>, call_timeout: Duration, stopped: CancellationToken) -> Self {
-        Self { client, services: InProcessServices::new(call_timeout), stopped, runtime: Handle::current() }
+    pub(super) fn new(
+        client: Arc<EmbeddedClient>,
+        call_timeout: Duration,
+        stopped: CancellationToken,
+        runtime: Arc<NodeRuntime>,
+    ) -> Self {
+        Self { client, services: InProcessServices::new(call_timeout), stopped, runtime }
     }
 
     /// Serves one request of the package `d_engine.v1`.
     pub fn serve(&self, request: InProcessRequest) -> InProcessResponse {
         match self.client.engine() {
-            Ok(engine) => self.services.serve(engine, request),
+            Ok(engine) => {
+                let (mut response, runtime) = (self.services.serve(engine, request), self.runtime().clone());
+                // A request may open a connection to a peer, which must not depend on the caller's runtime.
+                Box::pin(poll_fn(move |context| {
+                    let _entered = runtime.enter();
+                    response.as_mut().poll(context)
+                }))
+            }
             Err(LocalClientError::Unsupported { .. }) => {
                 let message = "this engine runs a custom state machine: use propose and query of engine.client()";
                 InProcessServices::reject(ErrorCode::Unsupported, message.to_owned())
@@ -63,6 +76,6 @@ impl InProcessEndpoint {
     /// Returns the runtime of the node.
     #[must_use]
     pub fn runtime(&self) -> &Handle {
-        &self.runtime
+        self.runtime.handle()
     }
 }

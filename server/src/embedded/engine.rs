@@ -9,15 +9,18 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use d_engine_common::exclusive;
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::leader::LeaderPublisher;
 use super::life::{Ended, Life, Tenant};
+use super::runtime::NodeRuntime;
 use super::{EmbeddedClient, EmbeddedError, InProcessEndpoint, LocalClientError};
 use crate::config::RaftNodeConfig;
 use crate::consensus::{Consensus, LeaderInfo, Membership, StartError};
 use crate::node::{NodeBuilder, NodeError, StateMachineHandle, StorageHandle};
+use crate::work::{cooperate, deliver};
 
 /// A node that runs inside this process. Clones share the same node.
 ///
@@ -26,7 +29,8 @@ use crate::node::{NodeBuilder, NodeError, StateMachineHandle, StorageHandle};
 /// in the background; a later start on the same directory in the same process waits for that shutdown.
 ///
 /// The engine is bound to the tokio runtime that started it. Once that runtime is dropped, every request fails with a
-/// stopped error and the data directory is released.
+/// stopped error and the data directory is released. With [`RaftNodeConfig::worker_threads`], the engine has a runtime of
+/// its own instead, so that a task of the application that blocks cannot cause a failover.
 ///
 /// ```
 /// use d_engine_server::embedded::EmbeddedEngine;
@@ -176,6 +180,9 @@ impl EmbeddedEngine {
         let mut config = config.validate()?;
         config.warnings.extend(unused);
         let (node_id, call_timeout) = (config.cluster.node_id, config.network.call_timeout);
+        let runtime = NodeRuntime::new(config.worker_threads).map_err(|error| {
+            NodeError::from(StartError::Raft(format!("cannot start the engine's runtime: {error}")))
+        })?;
         let (stop, told_to_stop) = watch::channel(false);
         let (ending, ended) = watch::channel(None);
         let told = config.clone();
@@ -193,7 +200,7 @@ impl EmbeddedEngine {
         tenant.wait_for_turn().await;
         // In a task, so that a start whose future is dropped is completed, and the node then stops.
         let (answer, started) = oneshot::channel();
-        tokio::spawn(async move {
+        runtime.handle().clone().spawn(async move {
             let _present = present;
             let node = match builder.start_serving(serves).await {
                 Ok(node) => node,
@@ -215,7 +222,8 @@ impl EmbeddedEngine {
                 }
             };
             let following = (leader, consensus.membership_changes());
-            let endpoint = Arc::new(InProcessEndpoint::new(client.clone(), call_timeout, stopped.clone()));
+            let endpoint =
+                Arc::new(InProcessEndpoint::new(client.clone(), call_timeout, stopped.clone(), runtime.clone()));
             let life = Life::new(client.clone(), stopped.clone(), publisher, ending);
             // If nobody receives it, the sender of `told_to_stop` is gone too.
             let _ = answer.send(Ok((client, endpoint, stopped, following, addresses)));
@@ -269,7 +277,7 @@ impl EmbeddedEngine {
                 found = serving => found,
             }
         };
-        match tokio::time::timeout(timeout, ready).await {
+        match deliver(tokio::time::timeout(timeout, ready).await).await {
             Ok(Some(leader)) if !*self.inner.stop.borrow() && self.inner.client.failure().is_none() => Ok(leader),
             Ok(_) => Err(match (&*self.inner.ended.borrow(), self.inner.client.failure()) {
                 (Some(Err(error)), _) => error.clone(),
@@ -324,32 +332,40 @@ impl EmbeddedEngine {
     /// Waits until this node is the leader, and runs `work` for as long as it stays the leader in that term. Returns the
     /// output of `work`, or `None` if leadership ended first; `work` is then dropped, as it is with this future.
     ///
-    /// The leader lease is checked against the clock each time before `work` is polled, so `work` never resumes from an
-    /// `await` on a deposed leader. Code between two awaits, and tasks that `work` spawns, are not interrupted: protect
-    /// their side effects with a fencing token.
+    /// Once leadership has ended, by the clock, `work` stops at the first of these:
+    ///
+    /// - It awaits a request or a watch event of the engine or of its direct client, even one that is ready at once. A
+    ///   write at which it stops may have been applied.
+    /// - It awaits any other future that suspends it. A future that is ready at once does not; Tokio's channels and
+    ///   sockets are ready at most 128 times in a row. In a loop over those, check [`is_leader`](Self::is_leader).
+    ///
+    /// Code between two awaits, including a `block_on`, and tasks that `work` spawns, are not interrupted: protect their
+    /// side effects with a fencing token. The only voter of a cluster stays its leader however long `work` blocks.
     ///
     /// # Errors
     /// [`LocalClientError::Stopped`] or [`LocalClientError::Failed`], if the engine ends before `work` has begun.
     pub async fn while_leader<F: Future>(&self, work: F) -> Result<Option<F::Output>, LocalClientError> {
+        exclusive::checkpoint().await;
         let mut changes = self.leader_change_notifier();
         let leadership = loop {
             let is_this_node = |info: &Option<LeaderInfo>| info.is_some_and(|info| info.leader_id == self.node_id());
             let published = changes.wait_for(is_this_node).await.map(|info| *info);
             let consensus = self.consensus()?;
             let published = published.map_err(|_| LocalClientError::Stopped)?;
-            if published == consensus.leader() {
-                break published;
+            if let Some(leadership) = published.filter(|_| published == consensus.leader()) {
+                break leadership;
             }
             consensus.lease_may_have_changed(false).await;
         };
-        let mut work = pin!(work);
-        let checked = poll_fn(|context| match self.leader_info() == leadership {
+        let (client, term) = (self.client(), leadership.term);
+        let mut work = pin!(exclusive::scope(move || client.leads_in(term), work));
+        let checked = poll_fn(|context| match self.inner.client.leads_in(term) {
             true => work.as_mut().poll(context).map(Some),
             false => Poll::Ready(None),
         });
         tokio::select! {
             output = checked => Ok(output),
-            _ = changes.wait_for(|now| *now != leadership) => Ok(None),
+            _ = changes.wait_for(|now| *now != Some(leadership)) => Ok(None),
         }
     }
 
@@ -505,6 +521,7 @@ impl EmbeddedEngine {
     /// # Errors
     /// As [`stop`](Self::stop).
     pub async fn ended(&self) -> Result<(), EmbeddedError> {
+        cooperate().await;
         let mut ended = self.inner.ended.clone();
         match ended.wait_for(Option::is_some).await {
             Ok(ended) => ended.clone().unwrap_or(Ok(())),
@@ -514,6 +531,7 @@ impl EmbeddedEngine {
 
     /// Returns whether the node has stopped: through [`stop`](Self::stop), a failure, or the shutdown of its runtime.
     pub async fn is_stopped(&self) -> bool {
+        cooperate().await;
         self.inner.ended.borrow().is_some()
     }
 }

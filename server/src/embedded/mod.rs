@@ -20,6 +20,7 @@ mod engine;
 mod error;
 mod leader;
 mod life;
+mod runtime;
 mod watch;
 
 pub use client::{EmbeddedClient, LocalKvClient};

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use d_engine_common::exclusive;
 use d_engine_proto::{Revision, WatchEvent, v1};
 use futures_util::Stream;
 
@@ -93,6 +94,10 @@ impl EventReceiver {
     }
 
     fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Option<v1::WatchEvent>> {
+        exclusive::poll_backlog(context, |context| self.poll_event(context))
+    }
+
+    fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Option<v1::WatchEvent>> {
         loop {
             if let Some((delivery, next)) = &mut self.delivery {
                 let event = delivery.events().nth(*next);

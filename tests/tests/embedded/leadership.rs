@@ -5,24 +5,28 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::task::Poll;
 
+use d_engine::proto::v1;
+use d_engine::server::consensus::MemberChange;
+use d_engine::{EmbeddedEngine, RaftNodeConfig};
 use d_engine_tests::cluster::embedded::Fleet;
 use d_engine_tests::wait::{self, PATIENCE};
 use futures_util::FutureExt;
+use futures_util::future::LocalBoxFuture;
 use tokio::runtime::{Builder, Runtime};
 
 use super::application::within_patience;
-use super::parts::{assert_fails, three, until};
+use super::parts::{assert_fails, configured, three, until};
 
 /// It runs no task outside of `block_on`, like a runtime whose workers are blocked.
-fn runtime() -> Runtime {
+pub(super) fn runtime() -> Runtime {
     Builder::new_current_thread().enable_all().build().unwrap()
 }
 
 #[test]
 fn leader_channel_follows_the_lease_while_the_runtime_is_blocked() {
     let blocked = runtime();
-    let fleet = blocked.block_on(Fleet::alone());
-    let mut leader = fleet.engines()[0].leader_change_notifier();
+    let fleet = blocked.block_on(Fleet::of(2));
+    let mut leader = blocked.block_on(fleet.leader()).leader_change_notifier();
     runtime().block_on(async { within_patience(leader.wait_for(Option::is_none)).await.map(drop).unwrap() });
     blocked.block_on(async { within_patience(leader.wait_for(Option::is_some)).await.map(drop).unwrap() });
     blocked.block_on(fleet.stop());
@@ -67,4 +71,71 @@ async fn leader_whose_apply_hangs_transfers_leadership_and_says_why() {
     assert!(!old.is_leader() && old.problem().unwrap().contains("the state machine is hung"), "{:?}", old.problem());
     drop(release);
     until("the old leader to recover", || old.problem().is_none() && parts.commands() == ["hung", "after"]).await;
+}
+
+/// Blocks this thread, also in a task, until another one has run `future`.
+pub(super) fn block_until(future: impl Future<Output = ()> + Send) {
+    std::thread::scope(|scope| drop(scope.spawn(|| runtime().block_on(future))));
+}
+
+/// Leadership moves while the work blocks, so only the call itself can stop the work.
+#[tokio::test]
+async fn call_that_is_ready_at_once_does_not_return_to_a_deposed_leader() {
+    let mut fleet = configured(2, "[runtime]\nworker_threads = 1\n");
+    fleet.start(1).await;
+    fleet.start(2).await;
+    for name in ["read", "invalid write", "watch", "protocol read", "wait_ready"] {
+        let engine = fleet.leader().await;
+        let client = engine.client();
+        let (store, consensus) = (client.engine().unwrap(), engine.consensus().unwrap());
+        let mut jobs = client.watch("job").await.unwrap();
+        client.put("job", "").await.unwrap();
+        let read = Some(v1::ReadOptions { consistency: v1::Consistency::Eventual.into(), ..Default::default() });
+        let call: LocalBoxFuture<'_, ()> = match name {
+            "read" => client.get_eventual("job").map(drop).boxed_local(),
+            "invalid write" => client.put("", "").map(drop).boxed_local(),
+            "watch" => jobs.recv().map(drop).boxed_local(),
+            "protocol read" => {
+                let request = v1::GetManyRequest { keys: vec!["job".into()], read };
+                store.get_many(request, client.deadline()).map(drop).boxed_local()
+            }
+            _ => engine.wait_ready(PATIENCE).map(drop).boxed_local(),
+        };
+        let work = async {
+            block_until(wait::until("a transfer", PATIENCE, || async {
+                let _ = consensus.transfer_leadership(None).await;
+                (!engine.is_leader()).then_some(())
+            }));
+            call.await;
+        };
+        assert_eq!(within_patience(engine.while_leader(work)).await.unwrap(), None, "{name}");
+    }
+    fleet.stop().await;
+}
+
+#[tokio::test]
+async fn sole_voter_keeps_its_work_while_the_runtime_is_blocked() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut config = RaftNodeConfig::dev(directory.path());
+    config.network.call_timeout = PATIENCE;
+    let step = 3 * config.raft.read_consistency.lease_duration;
+    let engine = EmbeddedEngine::start_configured(config).await.unwrap();
+    let work = async {
+        block_until(wait::pass(step));
+        engine.client().put("report", "done").await.unwrap();
+    };
+    assert_eq!(engine.while_leader(work).await.unwrap(), Some(()));
+    engine.stop().await.unwrap();
+}
+
+#[tokio::test]
+async fn lease_of_a_sole_voter_expires_once_a_second_voter_has_joined() {
+    let fleet = Fleet::of(2).await;
+    let (engine, other) = (fleet.leader().await, fleet.follower().await.node_id().into());
+    let consensus = engine.consensus().unwrap();
+    for change in [MemberChange::Demote(other), MemberChange::Promote(other)] {
+        wait::until("the change", PATIENCE, || consensus.change_members(change.clone(), false).map(Result::ok)).await;
+    }
+    block_until(until("the lease to expire", || !engine.is_leader()));
+    fleet.stop().await;
 }

@@ -4,6 +4,7 @@
 mod application;
 mod connect;
 mod faults;
+mod host;
 mod leadership;
 mod lifetimes;
 #[cfg(target_os = "linux")]
@@ -11,4 +12,6 @@ mod open_files;
 mod ownership;
 mod parts;
 mod portable;
+mod send;
+mod staleness;
 mod stopping;

@@ -1,0 +1,51 @@
+//! A member does not report stale data as current.
+
+use std::time::Duration;
+
+use d_engine::client::CacheState;
+use d_engine::prelude::*;
+use d_engine_tests::cluster::embedded::Fleet;
+
+use super::leadership::runtime;
+use super::parts::until;
+
+#[tokio::test]
+async fn cache_stays_stale_until_its_node_has_a_leader_again() {
+    let mut fleet = Fleet::of(2).await;
+    let (engine, other) = (fleet.leader().await, fleet.follower().await);
+    let client = engine.connect().await.unwrap();
+    let cache = client.cache_prefix("services/").await.unwrap();
+    other.stop().await.unwrap();
+    until("a stale cache", || cache.state() == CacheState::Stale).await;
+    client.watch("key").timeout(Duration::from_secs(1)).await.expect_err("the node accepts watches again");
+    assert_eq!(cache.state(), CacheState::Stale);
+    fleet.start(other.node_id()).await;
+    until("a fresh cache", || cache.state() == CacheState::Fresh).await;
+    fleet.stop().await;
+}
+
+#[test]
+fn follower_that_was_paused_is_not_ready_until_it_has_caught_up() {
+    let (running, paused) = (tokio::runtime::Runtime::new().unwrap(), runtime());
+    let mut fleet = Fleet::prepared(3);
+    running.block_on(fleet.start(1));
+    running.block_on(fleet.start(2));
+    let follower = paused.block_on(fleet.start(3));
+    let leader = paused.block_on(async {
+        while fleet.leader().await.node_id() == 3 {
+            let _ = follower.consensus().unwrap().transfer_leadership(None).await;
+        }
+        until("readiness", || follower.problem().is_none()).await;
+        fleet.leader().await
+    });
+    running.block_on(async {
+        leader.client().put("key", "new").await.unwrap();
+        until("the follower to be behind", || follower.problem().is_some_and(|why| why.contains("behind"))).await;
+        assert_eq!(leader.problem(), None);
+    });
+    paused.block_on(async {
+        until("readiness", || follower.problem().is_none()).await;
+        assert_eq!(follower.client().get_eventual("key").await.unwrap().unwrap(), "new");
+        fleet.stop().await;
+    });
+}
