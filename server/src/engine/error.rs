@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use d_engine_proto::{DetailedStatus, ErrorCode, NodeId, Revision, v1};
 
-use super::disk::{DISK_FULL, MEMORY_FULL};
+use super::headroom::{DISK_FULL, MEMORY_FULL};
 use crate::backup::BackupError;
 use crate::consensus::ChangeError;
 use crate::state_machine::kv::KvError;

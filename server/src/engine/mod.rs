@@ -15,9 +15,9 @@ mod admin;
 mod auth;
 mod availability;
 mod custom;
-mod disk;
 mod error;
 mod etcd;
+mod headroom;
 mod lease;
 mod operation;
 mod pipeline;
@@ -61,7 +61,7 @@ use admin::check::Checks;
 use admin::revision_times::{Compactor, RevisionTimes};
 use auth::audit::Audit;
 use auth::login::Logins;
-use disk::Disks;
+use headroom::Headroom;
 use lease::expiry::Expirer;
 use lease::keeper::LeaseKeeper;
 use lease::renewals::Renewals;
@@ -155,7 +155,7 @@ struct Inner {
     past_plans: Semaphore,
     responses: Responses,
     pacing: Pacing,
-    disks: Arc<Disks>,
+    headroom: Arc<Headroom>,
     revision_times: Arc<RevisionTimes>,
     checks: Checks,
     backups: Backups,
@@ -214,8 +214,9 @@ impl Engine {
             let replaced = move || store.upgrade().map_or(0, |kv| kv.replaced_bytes());
             let responses = Responses::new(replaced, &metrics);
             tasks.spawn(poison.guard("the response memory pool", responses.clone().run()));
-            let disks = Arc::new(Disks::new(consensus.clone(), &kv, revision_times.clone(), &config, metrics.clone()));
-            tasks.spawn(poison.guard("disk space monitoring", disks.clone().run()));
+            let headroom =
+                Arc::new(Headroom::new(consensus.clone(), &kv, revision_times.clone(), &config, metrics.clone()));
+            tasks.spawn(poison.guard("disk space monitoring", headroom.clone().run()));
             tasks.spawn(poison.guard("state hashing", check::hash_states(kv.clone(), consensus.clone())));
             let directory = config.data_directories.first().cloned();
             tasks.spawn(poison.guard("divergence detection", check::stop_if_wrong(consensus.clone(), directory)));
@@ -246,7 +247,7 @@ impl Engine {
                 past_ranges: Arc::new(Semaphore::new(RANGES_AT_ONCE_MAX)),
                 pacing: Pacing::default(),
                 responses,
-                disks,
+                headroom,
                 revision_times,
                 checks,
                 backups,

@@ -34,8 +34,8 @@ const fn alarm(name: &'static str, message: fn(&Engine) -> Option<String>) -> Co
 
 const CONDITIONS: &[Condition] = &[
     alarm(QUOTA_ALARM, storage_quota),
-    alarm("disk_space", |engine| engine.inner.disks.alarm()),
-    alarm("memory", |engine| engine.inner.disks.memory_alarm()),
+    alarm("disk_space", |engine| engine.inner.headroom.alarm()),
+    alarm("memory", |engine| engine.inner.headroom.memory_alarm()),
     alarm("session_limit", session_limit),
     alarm("watch_limit", watch_limit),
     alarm("connection_limit", connection_limit),

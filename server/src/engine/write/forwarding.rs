@@ -459,7 +459,7 @@ impl Engine {
             Call::Command(_) | Call::CounterCommand(_) => {
                 return Err(EngineError::internal("a write was not admitted"));
             }
-            Call::DiskReport(report) => Answer::FullDisks(self.inner.disks.take_report(report)),
+            Call::DiskReport(report) => Answer::FullDisks(self.inner.headroom.take_report(report)),
             Call::Placement(placement) => {
                 self.leave_denial_to_leader(self.permit_as_leader(deadline, || self.permit_admin()).await)?;
                 self.place_member(placement, deadline).await?;

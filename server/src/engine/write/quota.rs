@@ -4,7 +4,7 @@
 //! Commands are refused before they are proposed, not when they are applied: members need not agree on the limit, and
 //! what is in the log is applied in any case, also what was under way when the store became full.
 //!
-//! The same check rejects what a member's disk or memory has no space for: see `disk`.
+//! The same check rejects what a member's disk or memory has no space for: see `headroom`.
 
 use std::sync::atomic::Ordering;
 
@@ -28,7 +28,7 @@ impl Engine {
 
     /// Whether writes have to pass [`refuse_growth`](Self::refuse_growth). Asked before every write.
     pub(crate) fn is_full(&self) -> bool {
-        self.is_over_quota() || self.inner.disks.is_tight()
+        self.is_over_quota() || self.inner.headroom.is_tight()
     }
 
     pub(in crate::engine) fn is_over_quota(&self) -> bool {
@@ -50,7 +50,7 @@ impl Engine {
     pub(in crate::engine) fn refuse_growth(&self, command: Option<&Command>) -> Result<(), EngineError> {
         let Some(command) = command else { return Ok(()) };
         self.check_quota(command)?;
-        self.inner.disks.admit(command)
+        self.inner.headroom.admit(command)
     }
 
     /// Rejects a command that would make a full store larger.

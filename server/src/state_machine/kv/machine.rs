@@ -32,7 +32,7 @@ use super::past::PastRevision;
 use super::recent::Recent;
 use super::store::Store;
 use crate::state_machine::{AppliedState, CommittedEntry, StateMachine, StoreTime, name};
-use crate::storage::ram::{LoadGuard, MemoryLimit};
+use crate::storage::memory_limit::{LoadGuard, MemoryLimit};
 use crate::storage::versions::{Change, StoreState, Submission, VersionStore};
 use crate::storage::{LogPosition, StorageError};
 use crate::trace;

@@ -1,16 +1,16 @@
 //! Keeps clients from growing the store beyond the memory of any member.
 //!
-//! Each member turns its free memory into a capacity: the size up to which the store may grow (see `storage::ram`). All
+//! Each member turns its free memory into a capacity: the size up to which the store may grow (see `storage::memory_limit`). All
 //! members have the same store, so the leader compares its own with the smallest capacity, however late a report is.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::{Disks, MEASURE_PAUSE_MIN, REPORT_BELOW_BYTES};
+use super::{Headroom, MEASURE_PAUSE_MIN, REPORT_BELOW_BYTES};
 use crate::consensus::Role;
 use crate::engine::{Engine, EngineError};
-use crate::storage::ram::MemoryLimit;
+use crate::storage::memory_limit::MemoryLimit;
 
 /// How the message of a write that was rejected for lack of memory begins.
 pub(in crate::engine) const MEMORY_FULL: &str = "memory exhausted";
@@ -27,17 +27,17 @@ const PENDING_COST_MIN: u64 = 8 << 20;
 impl Engine {
     /// Measures this node's memory from now on. Without this call, only that of other members limits the store.
     pub(crate) fn limit_memory(&self, limit: MemoryLimit) {
-        let _ = self.inner.disks.memory_limit.set(limit);
+        let _ = self.inner.headroom.memory_limit.set(limit);
         if limit.measure().is_empty() {
             self.inner.metrics.memory_headroom(u64::MAX);
         } else {
-            let measuring = Arc::clone(&self.inner.disks).keep_measuring_memory(limit);
+            let measuring = Arc::clone(&self.inner.headroom).keep_measuring_memory(limit);
             self.inner.tasks.lock().spawn(self.inner.consensus.poison().guard("memory monitoring", measuring));
         }
     }
 }
 
-impl Disks {
+impl Headroom {
     async fn keep_measuring_memory(self: Arc<Self>, limit: MemoryLimit) {
         let mut peak_bytes = 0;
         loop {

@@ -37,7 +37,7 @@ use crate::consensus::{Consensus, Role};
 use crate::metrics::Metrics;
 use crate::state_machine::kv::{Author, KeyAccess, KvStateMachine, Store, any_access};
 use crate::storage::layout::LOG_DIRECTORY;
-use crate::storage::ram::MemoryLimit;
+use crate::storage::memory_limit::MemoryLimit;
 use crate::storage::space::{HistoryUsage, Space};
 use crate::storage::{DiskSpace, StorageError, disk_space};
 use budget::Budget;
@@ -59,7 +59,7 @@ const RECENT_HISTORY: Duration = Duration::from_secs(5);
 const SMALL_COMMAND_BYTES_MAX: usize = 8 << 10;
 
 /// What a node knows about the disks and the memory of the cluster.
-pub(super) struct Disks {
+pub(super) struct Headroom {
     consensus: Consensus,
     kv: Weak<KvStateMachine>,
     revision_times: Arc<RevisionTimes>,
@@ -103,7 +103,7 @@ impl Measurement {
     }
 }
 
-impl Disks {
+impl Headroom {
     pub(super) fn new(
         consensus: Consensus,
         kv: &Arc<KvStateMachine>,
@@ -365,22 +365,22 @@ impl Engine {
     /// # Errors
     /// [`EngineError::Storage`] or [`EngineError::Rejected`] if the disk lacks the space to rewrite the history.
     pub(crate) async fn defragment(&self) -> Result<(), EngineError> {
-        let disks = &self.inner.disks;
-        if disks.own.borrow().is_some_and(|own| !own.space.can_flush) {
+        let headroom = &self.inner.headroom;
+        if headroom.own.borrow().is_some_and(|own| !own.space.can_flush) {
             // The attempt would stop the node.
-            return Err(EngineError::disk_full(disks.alarm().unwrap_or_default()));
+            return Err(EngineError::disk_full(headroom.alarm().unwrap_or_default()));
         }
-        disks.reclaim_history(0).await?;
-        disks.reclaim_log(0).await
+        headroom.reclaim_history(0).await?;
+        headroom.reclaim_log(0).await
     }
 
     /// The members whose disk or memory is nearly full. A follower asks the leader; without a response it knows only
     /// itself.
     pub(crate) async fn members_out_of_space(&self) -> Vec<NodeId> {
-        let disks = &self.inner.disks;
-        let mut members = disks.full_members();
-        if disks.consensus.role() != Role::Leader {
-            members.extend(disks.report().await);
+        let headroom = &self.inner.headroom;
+        let mut members = headroom.full_members();
+        if headroom.consensus.role() != Role::Leader {
+            members.extend(headroom.report().await);
         }
         members.sort_unstable();
         members.dedup();

@@ -6,7 +6,7 @@ use d_engine_proto::NodeId;
 use d_engine_proto::v1::{self, DiskReport, forwarded_answer::Answer, forwarded_call::Call};
 use prost::Message;
 
-use super::Disks;
+use super::Headroom;
 use crate::clock::Moment;
 
 /// How long a follower waits for the leader's response.
@@ -28,7 +28,7 @@ pub(super) fn alarm(DiskReport { node, free_bytes, .. }: &DiskReport) -> String 
     )
 }
 
-impl Disks {
+impl Headroom {
     /// Sends the last measurement to the leader, and returns the members that the leader knows to have no headroom.
     pub(super) async fn report(&self) -> Vec<u32> {
         let own = *self.own.borrow();
