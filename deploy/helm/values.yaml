@@ -14,7 +14,7 @@ image:
 # The name of the StatefulSet and the prefix of all other names. The default is RELEASE-d-engine. It cannot change later.
 fullnameOverride: ""
 
-# The storage quota is derived from the memory limit: about a third of it. A memory request above the limit is lowered.
+# The storage quota is derived from the memory limit: (limit - 400Mi) / 3. A memory request above the limit is lowered.
 resources:
   requests:
     cpu: 500m

@@ -15,6 +15,7 @@ mod cluster_check;
 mod hooks;
 mod plan;
 mod pod;
+mod quota;
 mod record;
 
 use std::time::Duration;

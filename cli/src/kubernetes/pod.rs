@@ -10,7 +10,6 @@ use axum::Router;
 use axum::http::StatusCode;
 use axum::routing::get;
 use clap::{Args, value_parser};
-use d_engine_cli_common::units::format_size;
 use d_engine_common::text;
 use d_engine_server::config::{ConfigError, MemberStatus, RaftNodeConfig};
 use d_engine_server::storage::{has_log, read_log_state};
@@ -21,7 +20,7 @@ use super::authentication::RootPasswordArgs;
 use super::bootstrap::{FirstPod, remove_directory, rename_durably};
 use super::cluster_check::PodWithData;
 use super::record::ConfigMapRecord;
-use super::{Decision, PAUSE, PORT, PodState, Progress, StatefulSet, api, claims};
+use super::{Decision, PAUSE, PORT, PodState, Progress, StatefulSet, api, claims, quota};
 use crate::args::{ClientArgs, path, trimmed, word};
 use crate::failure::Failure;
 use crate::output;
@@ -34,11 +33,6 @@ const MONITORING_PORT: u16 = 9181;
 const DATA: &str = "data";
 /// In the volume: the data that the node had when it was last removed from the cluster.
 const REMOVED: &str = "removed";
-
-/// What a node needs besides two copies of the store: see `docs/operating/sizing.md`.
-const OVERHEAD_BYTES: u64 = (130 + 128 + 128) << 20;
-/// The smallest memory limit that leaves a useful quota.
-const MEMORY_BYTES_MIN: u64 = 512 << 20;
 
 #[derive(Debug, Args)]
 pub(crate) struct PodArgs {
@@ -65,6 +59,11 @@ pub(crate) struct PodArgs {
 }
 
 impl PodArgs {
+    /// The memory limit, unless `config` sets the quota itself.
+    fn limit_for_quota(&self, config: &RaftNodeConfig) -> Option<u64> {
+        self.memory_limit.filter(|_| config.store.max_bytes == 0)
+    }
+
     /// Completes `config`, which has the settings of the environment.
     fn configuration(&self, id: u32, is_ipv6: bool, mut config: RaftNodeConfig) -> Result<RaftNodeConfig, Failure> {
         let ids = (1..=self.set.replicas).filter(|other| *other != id).chain([id]);
@@ -83,8 +82,8 @@ impl PodArgs {
         if config.monitoring.listen_address.is_none() {
             settings.push(("--name", "monitoring.listen_address", format!("{host}:{MONITORING_PORT}")));
         }
-        if let Some(limit) = self.memory_limit.filter(|_| config.store.max_bytes == 0) {
-            settings.push(("--memory-limit", "store.max_bytes", quota(limit)?.to_string()));
+        if let Some(limit) = self.limit_for_quota(&config) {
+            settings.push(("--memory-limit", "store.max_bytes", quota::of_guide(limit)?.to_string()));
         }
         if let Some(priority) = self.leader_priorities.get(id as usize - 1) {
             settings.push(("--leader-priorities", "cluster.leader_priority", priority.clone()));
@@ -105,25 +104,14 @@ fn invalid(error: ConfigError) -> Failure {
     Failure::Usage(format!("configuration: {error}"))
 }
 
-/// The largest storage quota that is safe with this much memory, in bytes.
-fn quota(memory_limit: u64) -> Result<u64, Failure> {
-    if memory_limit < MEMORY_BYTES_MIN {
-        return Err(Failure::Usage(format!(
-            "the memory limit of {} is too low to derive a storage quota. Raise it to at least {}, or set \
-             store.max_bytes",
-            format_size(memory_limit),
-            format_size(MEMORY_BYTES_MIN)
-        )));
-    }
-    Ok((memory_limit / 3).min((memory_limit - OVERHEAD_BYTES) / 2))
-}
-
 pub(super) fn run(pod: &PodArgs, args: &ClientArgs) -> Result<(), Failure> {
     let set = &pod.set;
     let id = set.id_of(&pod.pod).ok_or_else(|| {
         Failure::Usage(format!("{} is not a pod of the StatefulSet {}, such as {}", pod.pod, set.name, set.pod(1)))
     })?;
-    let config = pod.configuration(id, api::is_ipv6(), RaftNodeConfig::new().map_err(invalid)?)?;
+    let base = RaftNodeConfig::new().map_err(invalid)?;
+    let limit_for_quota = pod.limit_for_quota(&base);
+    let mut config = pod.configuration(id, api::is_ipv6(), base)?;
     let is_wanted = id <= set.replicas;
     keep_others_out();
     claims::protect_in_background(set.clone())?;
@@ -143,6 +131,10 @@ pub(super) fn run(pod: &PodArgs, args: &ClientArgs) -> Result<(), Failure> {
         if id == 1 {
             before_start(&config, async |reason| await_cluster(pod, &config, args, reason).await)?;
         }
+    }
+    if let Some(limit) = limit_for_quota {
+        let has_data = has_log(&config.cluster.db_root_dir);
+        config.store.max_bytes = before_start(&config, async |_| quota::of_cluster(set, limit, has_data).await)?;
     }
     let startup = Startup { log_format: pod.log_format, log_level: "info", only_checks: false, is_etcd: false };
     match server::serve(&config, &startup, args.output) {
@@ -171,10 +163,10 @@ fn set_aside(volume: &Path) -> Result<PathBuf, Failure> {
 type Reason = watch::Sender<String>;
 
 /// Runs `waiting`, and responds to the kubelet's probes meanwhile.
-fn before_start(
+fn before_start<T>(
     config: &RaftNodeConfig,
-    waiting: impl AsyncFnOnce(Reason) -> Result<(), Failure>,
-) -> Result<(), Failure> {
+    waiting: impl AsyncFnOnce(Reason) -> Result<T, Failure>,
+) -> Result<T, Failure> {
     // Not `block_on`, which would take the process's only logger from the server.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(Failure::io("cannot start the runtime"))?;
@@ -183,7 +175,7 @@ fn before_start(
     let probed = async {
         tokio::select! {
             done = waiting(reason) => done,
-            failed = serve_probes(address, shown) => failed.map_err(Failure::io(format!("cannot listen on {address}"))),
+            Err(error) = serve_probes(address, shown) => Err(Failure::io(format!("cannot listen on {address}"))(error)),
         }
     };
     let done = runtime.block_on(async { EndSignals::listen()?.unless_ended(probed).await });
@@ -207,7 +199,7 @@ async fn await_cluster(
         log_engine: config.raft.persistence.engine,
         root_password: pod.root_password.read()?,
     };
-    let record = ConfigMapRecord::of(&pod.set)?;
+    let record = ConfigMapRecord::of(&pod.set)?.for_new_cluster();
     repeat(&reason, async || first.try_bootstrap(&pod.set.probe(2..=pod.set.replicas, args).await?, &record).await)
         .await
 }
@@ -311,13 +303,9 @@ mod tests {
     }
 
     #[test]
-    fn the_quota_leaves_room_for_the_peak_use_of_memory() {
-        let mebibytes = |limit: u64| quota(limit << 20).map(|bytes| bytes >> 20);
-        assert_eq!([512, 1024, 2048, 12_288].map(|limit| mebibytes(limit).unwrap()), [63, 319, 682, 4096]);
-        assert!(mebibytes(511).unwrap_err().to_string().contains("at least 512.0 MiB"));
-
+    fn the_quota_is_derived_from_the_memory_limit_unless_it_is_set() {
         let flags = "--replicas 1 --pod db-0 --memory-limit 3221225472";
-        assert_eq!(configuration(flags, RaftNodeConfig::default()).store.max_bytes, 1 << 30);
+        assert_eq!(configuration(flags, RaftNodeConfig::default()).store.max_bytes >> 20, 890);
         let explicit = RaftNodeConfig::default().with_setting("test", "store.max_bytes", "50000000").unwrap();
         assert_eq!(configuration(flags, explicit).store.max_bytes, 50_000_000);
     }

@@ -4,6 +4,8 @@
 //! The record is the ConfigMap `NAME-cluster`. It is not part of the Helm release, so no upgrade, rollback or sync resets
 //! it. Its owner is the release's ConfigMap `NAME`, so Kubernetes deletes it when the release is uninstalled.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
@@ -13,6 +15,8 @@ use super::{StatefulSet, api};
 use crate::failure::Failure;
 
 const KEY: &str = "cluster-id";
+/// Present if the cluster has had the [quota](super::quota) of the sizing guide since it was bootstrapped.
+const QUOTA_KEY: &str = "quota";
 
 /// Where the ID of a bootstrapped cluster is kept.
 pub(super) trait Record {
@@ -30,12 +34,33 @@ pub(super) trait Record {
 pub(super) struct ConfigMapRecord {
     api: Api<ConfigMap>,
     owner: String,
+    is_cluster_new: bool,
 }
 
 impl ConfigMapRecord {
     /// Sends no request yet.
     pub(super) fn of(set: &StatefulSet) -> Result<Self, Failure> {
-        Ok(Self { api: Api::namespaced(api::client()?, &set.namespace), owner: set.name.clone() })
+        Ok(Self {
+            api: Api::namespaced(api::client()?, &set.namespace),
+            owner: set.name.clone(),
+            is_cluster_new: false,
+        })
+    }
+
+    /// For the pod that bootstraps the cluster.
+    pub(super) fn for_new_cluster(self) -> Self {
+        Self { is_cluster_new: true, ..self }
+    }
+
+    /// Whether the cluster was bootstrapped with the quota of the sizing guide; `None` if there is no record.
+    pub(super) async fn has_guide_quota(&self) -> Result<Option<bool>, Failure> {
+        Ok(self.data().await?.map(|data| data.contains_key(QUOTA_KEY)))
+    }
+
+    async fn data(&self) -> Result<Option<BTreeMap<String, String>>, Failure> {
+        let name = name(&self.owner);
+        let record = self.api.get_opt(&name).await.map_err(|error| failure("read", &name, error))?;
+        Ok(record.map(|record| record.data.unwrap_or_default()))
     }
 
     /// Server-side apply, unlike a POST, names the object in its URL. So the role allows only this one ConfigMap.
@@ -43,11 +68,16 @@ impl ConfigMapRecord {
         let name = name(&self.owner);
         let owner =
             json!({ "apiVersion": "v1", "kind": "ConfigMap", "name": self.owner, "uid": self.owner_uid().await? });
+        let mut data = BTreeMap::from([(KEY, cluster_id)]);
+        // Server-side apply removes the keys that it leaves out.
+        if self.is_cluster_new || self.has_guide_quota().await? == Some(true) {
+            data.insert(QUOTA_KEY, "sizing-guide");
+        }
         let record = json!({
             "apiVersion": "v1",
             "kind": "ConfigMap",
             "metadata": { "name": name, "ownerReferences": [owner] },
-            "data": { KEY: cluster_id },
+            "data": data,
         });
         let applied = self.api.patch(&name, &parameters, &Patch::Apply(record)).await;
         applied.map(drop).map_err(|error| failure("write", &name, error))
@@ -61,9 +91,7 @@ impl ConfigMapRecord {
 
 impl Record for ConfigMapRecord {
     async fn read(&self) -> Result<Option<String>, Failure> {
-        let name = name(&self.owner);
-        let record = self.api.get_opt(&name).await.map_err(|error| failure("read", &name, error))?;
-        Ok(record.map(|record| record.data.unwrap_or_default().remove(KEY).unwrap_or_default()))
+        Ok(self.data().await?.map(|mut data| data.remove(KEY).unwrap_or_default()))
     }
 
     async fn create(&self, cluster_id: &str) -> Result<(), Failure> {

@@ -77,8 +77,8 @@ func issueCertificate(r *release) keyPair {
 
 func lifecycle(r *release) {
 	t := r.t
-	if _, metrics := r.pod(0).get("/metrics"); !strings.Contains(metrics, fmt.Sprintln("d_engine_store_max_bytes", 1<<30)) {
-		t.Error("the quota is not a third of the memory limit")
+	if _, metrics := r.pod(0).get("/metrics"); !strings.Contains(metrics, fmt.Sprintln("d_engine_store_max_bytes", (3<<30-400<<20)/3)) {
+		t.Error("the quota does not follow the sizing guide")
 	}
 	r.exec(0, nil, "status")
 	stopLoad := r.startLoad()
