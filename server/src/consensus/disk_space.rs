@@ -26,12 +26,13 @@ impl Consensus {
         self.inner.compactor.applied_bytes()
     }
 
-    /// Whether this node is the leader and replicates its log to `member`. A member that waits for a snapshot gets no
-    /// entries, so writes take none of its disk space.
-    pub(crate) fn replicates_to(&self, member: NodeId) -> bool {
+    /// Whether this node is the leader and replicates its log to `member`, which is a voter. A member that waits for a
+    /// snapshot gets no entries, so writes take none of its disk space.
+    pub(crate) fn replicates_to_voter(&self, member: NodeId) -> bool {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
         let matched = metrics.replication.as_ref().and_then(|members| members.get(&member.get()));
         matched.is_some_and(|matched| *matched >= metrics.purged)
+            && metrics.membership_config.voter_ids().any(|id| id == member.get())
     }
 }

@@ -104,7 +104,7 @@ impl Engine {
         // Old keys, and old values that are sorted, cannot be deferred, and may be far larger than the current store.
         let is_limited_by_memory = selection.revision != 0 && allowance.bytes_max > WHOLE_POOL.own_bytes;
         if is_limited_by_memory {
-            allowance.bytes_max = self.inner.headroom.response_capacity().max(WHOLE_POOL.own_bytes);
+            allowance.bytes_max = self.response_capacity().max(WHOLE_POOL.own_bytes);
         }
         let bytes_max = allowance.bytes_max;
         let options = v1::ReadOptions { revision: selection.revision, ..v1::ReadOptions::default() };

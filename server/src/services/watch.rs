@@ -334,7 +334,7 @@ struct Group {
     shared: bool,
     /// Stands for all of them.
     watch: Watch,
-    /// A delivery, and how many of its frames have been sent.
+    /// A delivery, and how far it has been sent.
     delivery: Option<(Arc<Delivery>, usize)>,
     /// Removes the group from its stream.
     over: AbortHandle,
@@ -382,9 +382,8 @@ impl Stream for Sending {
         let group = &mut *group;
         let answer = loop {
             if let Some((delivery, sent)) = &mut group.delivery {
-                if let Some(body) = delivery.frames().get(*sent) {
-                    *sent += 1;
-                    break Ok(body.clone());
+                if let Some(body) = delivery.next_frame(sent) {
+                    break Ok(body);
                 }
                 group.delivery = None;
             }

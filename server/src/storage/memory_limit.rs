@@ -44,6 +44,22 @@ impl MemoryLimit {
         self.measure_with(&|path| std::fs::read_to_string(path).unwrap_or_default())
     }
 
+    /// Logs how much memory the node needs if a deletion that takes `bytes` may kill it. The deletion is applied anyway:
+    /// it is committed, and `bytes` is the worst case.
+    pub(crate) fn warn_unless_deletion_fits(self, bytes: u64) {
+        if bytes >= LOAD_STEP_BYTES
+            && let Some(ram) = self.measure().into_iter().find(|ram| ram.free_bytes() < bytes + CODE_BYTES)
+        {
+            let [needed, limit] =
+                [ram.used_bytes + bytes + RESERVE_BYTES, ram.limit_bytes].map(|bytes| bytes.div_ceil(MIB));
+            tracing::warn!(
+                "a deletion may not fit into memory: the node needs up to {needed} MiB, but the limit is {limit} MiB \
+                 ({}); if it is killed now, the data is intact: give the node that much memory",
+                ram.source
+            );
+        }
+    }
+
     fn measure_with(self, read: &dyn Fn(&Path) -> String) -> Vec<Ram> {
         let status = read(Path::new("/proc/self/status"));
         let of_process = |source, limit_bytes: Option<u64>, used: &str| {
@@ -59,7 +75,7 @@ impl MemoryLimit {
         }
         let limits = read(Path::new("/proc/self/limits"));
         let found = [
-            of_machine(&read(Path::new("/proc/meminfo"))),
+            of_machine(&read(Path::new("/proc/meminfo")), &read(Path::new("/proc/spl/kstat/zfs/arcstats"))),
             of_process("ulimit -d", number(&limits, "Max data size"), "VmData:"),
             of_process("ulimit -v", number(&limits, "Max address space"), "VmSize:"),
         ];
@@ -67,14 +83,17 @@ impl MemoryLimit {
     }
 }
 
-fn of_machine(meminfo: &str) -> Option<Ram> {
+fn of_machine(meminfo: &str, zfs: &str) -> Option<Ram> {
+    // ZFS shrinks its cache on demand, but the kernel does not count it as available. A line has a name, a type and a value.
+    let of_zfs = |name| zfs.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().nth(1)?.parse().ok());
+    let cache_bytes = u64::saturating_sub(of_zfs("size ").unwrap_or(0), of_zfs("c_min ").unwrap_or(0));
     let bytes = |ram, swap| Some((number(meminfo, ram)? + number(meminfo, swap).unwrap_or(0)) << 10);
     let (limit_bytes, free_bytes) = (bytes("MemTotal:", "SwapTotal:")?, bytes("MemAvailable:", "SwapFree:")?);
     Some(Ram {
         source: "the machine's RAM and swap",
         is_virtual: false,
         limit_bytes,
-        used_bytes: limit_bytes.saturating_sub(free_bytes),
+        used_bytes: limit_bytes.saturating_sub(free_bytes + cache_bytes),
     })
 }
 
@@ -91,10 +110,15 @@ fn of_cgroups(read: &dyn Fn(&Path) -> String) -> Vec<Ram> {
         };
         found.extend(Path::new(own).ancestors().filter_map(|cgroup| {
             let directory = Path::new(root).join(cgroup);
-            let limit_bytes = number(&read(&directory.join(limit)), "").filter(|bytes| *bytes < CGROUP_BYTES_MAX)?;
+            // Above `memory.high`, the kernel throttles the node until it no longer responds.
+            let limits = [(limit, "the cgroup's memory limit"), ("memory.high", "the cgroup's memory.high")];
+            let limits = limits
+                .into_iter()
+                .filter_map(|(file, source)| Some((number(&read(&directory.join(file)), "")?, source)));
+            let (limit_bytes, source) = limits.min().filter(|(bytes, _)| *bytes < CGROUP_BYTES_MAX)?;
             let stat = read(&directory.join("memory.stat"));
             let used_bytes = used.iter().filter_map(|name| number(&stat, name)).sum();
-            Some(Ram { source: "the cgroup's memory limit", is_virtual: false, limit_bytes, used_bytes })
+            Some(Ram { source, is_virtual: false, limit_bytes, used_bytes })
         }));
     }
     found
@@ -115,6 +139,16 @@ pub(crate) struct Ram {
     used_bytes: u64,
 }
 
+/// What the capacity of a node depends on, besides its memory.
+#[derive(Clone, Copy)]
+pub(crate) struct StoreUsage {
+    pub(crate) bytes: u64,
+    /// How much smaller the store is than the largest that it was in this process.
+    pub(crate) freed_bytes: u64,
+    /// The memory that deleting all keys at once takes.
+    pub(crate) deletion_bytes: u64,
+}
+
 impl Ram {
     fn free_bytes(self) -> u64 {
         self.limit_bytes.saturating_sub(self.used_bytes)
@@ -127,10 +161,22 @@ impl Ram {
         if self.is_virtual { quarter } else { quarter.min(RESERVE_BYTES + self.limit_bytes / 32) }
     }
 
+    /// A store up to this size is not what fills the memory, and deleting it would not help. It may always grow and load.
+    fn store_bytes_min(self) -> u64 {
+        self.limit_bytes / 8
+    }
+
     /// Never asks for more than the reserve, so that a node can load the store that it has accepted.
-    fn can_load(self) -> bool {
+    fn can_load(self, loaded_bytes: u64) -> bool {
         let reserve = self.reserve_bytes();
-        self.free_bytes() >= (reserve / 4).clamp(CODE_BYTES, START_BYTES).min(reserve)
+        // Writes in flight take a store beyond its capacity.
+        loaded_bytes <= self.store_bytes_min() / 4 * 5
+            || self.free_bytes() >= (reserve / 4).clamp(CODE_BYTES, START_BYTES).min(reserve)
+    }
+
+    /// Watches may use the half of the reserve that is not for deletions.
+    pub(crate) fn can_read_history(self, deletion_bytes: u64) -> bool {
+        self.free_bytes() >= deletion_bytes.max(self.reserve_bytes() / 2)
     }
 
     /// What one response may take without touching the reserve. A response takes more memory than it counts.
@@ -138,19 +184,20 @@ impl Ram {
         self.free_bytes().saturating_sub(self.reserve_bytes()) / 2
     }
 
-    /// The size up to which a store may grow until the next measurement. It has `store_bytes` now, which is
-    /// `freed_bytes` less than the most that it had in this process.
-    pub(crate) fn store_capacity(self, store_bytes: u64, freed_bytes: u64, was_full: bool) -> u64 {
+    /// The size up to which a store may grow until the next measurement.
+    pub(crate) fn store_capacity(self, store: StoreUsage, was_full: bool) -> u64 {
         let reserve = self.reserve_bytes();
+        // Half of the reserve is for deletions. A store of many small keys needs more.
+        let wanted = reserve.max(reserve / 2 + store.deletion_bytes);
         // The allocator keeps the memory of deleted keys, so that it still seems used. New keys of another size may not
         // fit into it, so it never replaces the whole reserve.
-        let spare = (self.free_bytes() + freed_bytes.min(reserve / 4 * 3)).saturating_sub(reserve);
+        let kept_free = wanted.saturating_sub(store.freed_bytes).max(reserve / 4 + store.deletion_bytes);
+        let spare = self.free_bytes().saturating_sub(kept_free);
         // Otherwise the alarm would come and go with each buffer.
         let spare_min = if was_full { reserve / 8 } else { 0 };
         // A store takes more memory than it counts, and more again while it is written.
-        let capacity = if spare > spare_min { store_bytes + spare / 2 } else { 0 };
-        // A store this small is not what fills the memory, and deleting it would not end the alarm.
-        capacity.max(self.limit_bytes / 8)
+        let capacity = if spare > spare_min { store.bytes + spare / 2 } else { 0 };
+        capacity.max(self.store_bytes_min())
     }
 }
 
@@ -176,7 +223,8 @@ impl LoadGuard {
     pub(crate) fn has_room(&self, done_bytes: u64, bytes: u64) -> bool {
         if done_bytes % LOAD_STEP_BYTES + bytes >= LOAD_STEP_BYTES
             && self.reached.get().is_none()
-            && let Some(ram) = self.limit.measure().into_iter().find(|ram| !ram.can_load())
+            && let Some(ram) =
+                self.limit.measure().into_iter().find(|ram| !ram.can_load(self.read_bytes.load(Ordering::Relaxed)))
         {
             let _ = self.reached.set((ram, self.read_bytes.load(Ordering::Relaxed)));
         }
@@ -242,7 +290,8 @@ mod tests {
     /// All sizes are in MiB.
     fn may_grow(limit: u64, used: u64, store: u64, freed: u64, was_full: bool) -> bool {
         let ram = Ram { source: "", is_virtual: false, limit_bytes: limit * MIB, used_bytes: used * MIB };
-        ram.store_capacity(store * MIB, freed * MIB, was_full) > store * MIB
+        ram.store_capacity(StoreUsage { bytes: store * MIB, freed_bytes: freed * MIB, deletion_bytes: 0 }, was_full)
+            > store * MIB
     }
 
     #[test]
@@ -255,7 +304,41 @@ mod tests {
     #[test]
     fn loading_in_a_small_container_leaves_room_for_the_code() {
         let ram = |used: u64| Ram { source: "", is_virtual: false, limit_bytes: 128 * MIB, used_bytes: used * MIB };
-        assert!(ram(96).can_load() && !ram(113).can_load());
+        assert!(ram(96).can_load(80 * MIB) && !ram(113).can_load(80 * MIB));
+        assert!(ram(127).can_load(16 * MIB), "other processes use the memory");
+    }
+
+    #[test]
+    fn the_lower_of_memory_high_and_memory_max_is_the_limit() {
+        for (high, max, limit) in [("200", "max", 200), ("200", "300", 200), ("400", "300", 300), ("max", "300", 300)] {
+            let files = [
+                ("/proc/self/cgroup", "0::/unit"),
+                ("/sys/fs/cgroup/unit/memory.high", high),
+                ("/sys/fs/cgroup/unit/memory.max", max),
+            ];
+            assert_eq!(measured(None, &files), [(limit, 0)]);
+        }
+    }
+
+    #[test]
+    fn the_cache_of_zfs_is_available_down_to_its_minimum() {
+        let files = [
+            ("/proc/meminfo", "MemTotal: 8 kB\nMemAvailable: 1 kB\n"),
+            ("/proc/spl/kstat/zfs/arcstats", "name   type data\nc_min   4   1024\nsize    4   5120\nhdr_size 4 9\n"),
+        ];
+        assert_eq!(measured(None, &files), [(8192, 3072)]);
+    }
+
+    #[test]
+    fn a_store_grows_only_while_it_can_be_deleted() {
+        let ram = Ram { source: "", is_virtual: false, limit_bytes: 8192 * MIB, used_bytes: 7000 * MIB };
+        for freed_bytes in [0, 2000 * MIB] {
+            let store = |deletion: u64| StoreUsage { bytes: 5000 * MIB, freed_bytes, deletion_bytes: deletion * MIB };
+            assert_eq!(
+                [900, 1150].map(|deletion| ram.store_capacity(store(deletion), false) > 5000 * MIB),
+                [true, false]
+            );
+        }
     }
 
     #[test]

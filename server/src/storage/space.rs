@@ -26,9 +26,18 @@ pub(crate) struct HistoryUsage {
     pub(crate) unwritten_bytes: u64,
     /// Bytes of its other files, such as the output of a running merge.
     pub(crate) temporary_bytes: u64,
+    /// Bytes by which deleting all keys makes it grow before any space is freed.
+    pub(crate) deletion_bytes: u64,
 }
 
 impl HistoryUsage {
+    /// With room to delete so many keys of this total length. Each is written to the index and as a tombstone, and again
+    /// to remove its version and that tombstone.
+    pub(crate) fn with_keys(self, count: u64, key_bytes: u64) -> Self {
+        const RECORD_OVERHEAD_BYTES: u64 = 24;
+        Self { deletion_bytes: 4 * (key_bytes + RECORD_OVERHEAD_BYTES * count), ..self }
+    }
+
     /// Bytes of the history once all of it is written.
     pub(crate) fn bytes(self) -> u64 {
         self.table_bytes + self.unwritten_bytes
@@ -60,7 +69,8 @@ impl Space {
         let promised = (history.unwritten_bytes + merge_bytes).saturating_sub(history.temporary_bytes);
         let available = disk.free_bytes.saturating_sub(promised);
         let reclaim_bytes_min = reserve / 16;
-        let headroom = available.saturating_sub(reserve);
+        // A deletion may use the room for a merge, because it leaves less to merge.
+        let headroom = available.saturating_sub(reserve + history.deletion_bytes.saturating_sub(merge_bytes));
         // Reclaiming takes longer with a large history, so it has to begin earlier.
         let margin = reserve.max(history.bytes() / 4);
         Self {

@@ -1,17 +1,19 @@
 //! Events for watches: created once, encoded once, and shared by all watches of a group.
 
-use std::slice;
+use std::iter;
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes};
 use d_engine_proto::{Revision, v1};
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len, message};
 
 use super::blocking::block_if_many;
 use super::interest::Options;
+use super::selection::Selection;
 use crate::limits::WATCH_FRAME_BYTES_MAX;
 use crate::state_machine::kv::{key_only, key_value};
-use crate::storage::versions::{Change, KeyVersion};
+use crate::storage::versions::Change;
 
 /// What an event costs in memory besides its keys and values.
 const EVENT_OVERHEAD_BYTES: usize = 256;
@@ -22,23 +24,33 @@ const RESPONSE_EVENTS: u32 = 3;
 const EVENTS_EVENT: u32 = 1;
 const EVENTS_INCOMPLETE: u32 = 2;
 
+/// Room for the tag and the length of a frame, which is known only at its end.
+const FRAME_HEADER_BYTES_MAX: usize = 11;
+
 /// The events of whole revisions, in the order of revisions and, within one, of keys. Never empty.
 #[derive(Debug)]
 pub struct Delivery {
-    changes: Vec<Change>,
+    changes: Selection,
     options: Options,
     first: Revision,
     last: Revision,
     bytes: usize,
+    /// Whether several watches may send it, so that its frames are worth keeping.
+    is_for_group: bool,
     frames: OnceLock<Vec<Bytes>>,
 }
 
 impl Delivery {
-    /// `None` without changes.
+    /// For all watches of a group. `None` without changes.
     pub(super) fn new(changes: Vec<Change>, options: Options) -> Option<Self> {
-        let (first, last) = (changes.first()?.revision(), changes.last()?.revision());
+        Some(Self { is_for_group: true, ..Self::for_one(Selection::Copied(changes), options)? })
+    }
+
+    /// For one watch that catches up. `None` without changes.
+    pub(super) fn for_one(changes: Selection, options: Options) -> Option<Self> {
+        let (first, last) = (changes.get(0)?.revision(), changes.get(changes.len() - 1)?.revision());
         let bytes = changes.iter().map(|change| cost(change, options)).sum();
-        Some(Self { changes, options, first, last, bytes, frames: OnceLock::new() })
+        Some(Self { changes, options, first, last, bytes, is_for_group: false, frames: OnceLock::new() })
     }
 
     /// Revision of the first event.
@@ -61,13 +73,13 @@ impl Delivery {
 
     /// What it keeps in memory.
     #[cfg(test)]
-    pub(super) fn changes(&self) -> &[Change] {
+    pub(super) fn changes(&self) -> &Selection {
         &self.changes
     }
 
     /// The events, as the protocol has them. Skipping events costs nothing.
     pub fn events(&self) -> impl Iterator<Item = v1::WatchEvent> + '_ {
-        Events { changes: self.changes.iter(), options: self.options }
+        Events { delivery: self, numbers: 0..self.changes.len() }
     }
 
     /// The `events` field of a `WatchResponse`, encoded once for all watches: a `watch_id` before it completes the
@@ -81,8 +93,20 @@ impl Delivery {
         block_if_many(self.changes.len(), || self.frames.get_or_init(encode))
     }
 
-    /// What it keeps in memory at most, encoded form included.
-    pub(super) fn bytes(&self) -> usize {
+    /// The next of the [`frames`](Self::frames), without encoding the later ones for a single watch. `position` is 0 at
+    /// first, and has no meaning for the caller.
+    #[inline]
+    pub(crate) fn next_frame(&self, position: &mut usize) -> Option<Bytes> {
+        if self.is_for_group {
+            *position += 1;
+            return self.frames().get(*position - 1).cloned();
+        }
+        let left = self.changes.len() - *position;
+        block_if_many(left, || encode_frame(&self.changes, position, self.options, WATCH_FRAME_BYTES_MAX))
+    }
+
+    /// The memory that its events take at most, encoded form included.
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
@@ -97,97 +121,87 @@ impl Delivery {
 }
 
 struct Events<'a> {
-    changes: slice::Iter<'a, Change>,
-    options: Options,
+    delivery: &'a Delivery,
+    numbers: Range<usize>,
 }
 
 impl Iterator for Events<'_> {
     type Item = v1::WatchEvent;
 
     fn next(&mut self) -> Option<v1::WatchEvent> {
-        self.changes.next().map(|change| event(change, self.options))
+        Some(event(self.delivery.changes.get(self.numbers.next()?)?, self.delivery.options))
     }
 
     fn nth(&mut self, skipped: usize) -> Option<v1::WatchEvent> {
-        self.changes.nth(skipped).map(|change| event(change, self.options))
+        self.numbers.start = self.numbers.start.saturating_add(skipped);
+        self.next()
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        self.changes.size_hint()
+        self.numbers.size_hint()
     }
 }
 
 /// Encodes changes in frames of limited size, far below the 4 MiB that generated stubs accept.
-fn encode(changes: &[Change], options: Options, frame_bytes_max: usize) -> Vec<Bytes> {
-    let mut frames = Vec::new();
-    let mut frame = Frame::default();
-    for revision in changes.chunk_by(|a, b| a.revision() == b.revision()) {
-        let mut events = revision.iter().map(|change| {
-            let event = event(change, options);
-            (message::encoded_len(EVENTS_EVENT, &event), event)
-        });
-        // Only as many events as show whether the revision fits: it may have very many.
-        let (mut first, mut needed) = (Vec::with_capacity(1), frame.bytes);
-        for (bytes, event) in events.by_ref() {
-            first.push((bytes, event));
-            needed += bytes;
-            if needed > frame_bytes_max {
-                break;
-            }
-        }
-        if !frame.events.is_empty() && needed > frame_bytes_max {
-            frames.push(std::mem::take(&mut frame).encode(false));
-        }
-        for (bytes, event) in first.into_iter().chain(events) {
-            // In this case the frame holds nothing but the beginning of this revision.
-            if !frame.events.is_empty() && frame.bytes + bytes > frame_bytes_max {
-                frames.push(std::mem::take(&mut frame).encode(true));
-            }
-            frame.events.push(event);
-            frame.bytes += bytes;
-        }
-    }
-    frames.push(frame.encode(false));
-    frames
+fn encode(changes: &Selection, options: Options, frame_bytes_max: usize) -> Vec<Bytes> {
+    let mut next = 0;
+    iter::from_fn(|| encode_frame(changes, &mut next, options, frame_bytes_max)).collect()
 }
 
-#[derive(Default)]
-struct Frame {
-    events: Vec<v1::WatchEvent>,
-    /// Of the encoded events.
-    bytes: usize,
-}
-
-impl Frame {
-    fn encode(&self, incomplete: bool) -> Bytes {
-        let body = self.bytes + if incomplete { key_len(EVENTS_INCOMPLETE) + 1 } else { 0 };
-        let whole = key_len(RESPONSE_EVENTS) + encoded_len_varint(body as u64) + body;
-        let mut buffer = BytesMut::with_capacity(whole);
-        encode_key(RESPONSE_EVENTS, WireType::LengthDelimited, &mut buffer);
-        encode_varint(body as u64, &mut buffer);
-        for event in &self.events {
-            message::encode(EVENTS_EVENT, event, &mut buffer);
+/// Encodes the frame that begins with change `next`, and advances that. Only a revision that fits no frame is split.
+fn encode_frame(changes: &Selection, next: &mut usize, options: Options, bytes_max: usize) -> Option<Bytes> {
+    let (first, mut revision) = (*next, changes.get(*next)?.revision());
+    let mut buffer = vec![0; FRAME_HEADER_BYTES_MAX];
+    // Where the last complete revision ends, in the changes and in the buffer.
+    let mut complete = None;
+    while let Some(change) = changes.get(*next) {
+        if change.revision() != revision {
+            (revision, complete) = (change.revision(), Some((*next, buffer.len())));
         }
-        if incomplete {
-            encode_key(EVENTS_INCOMPLETE, WireType::Varint, &mut buffer);
-            buffer.put_u8(1);
+        let event = event(change, options);
+        let bytes = message::encoded_len(EVENTS_EVENT, &event);
+        if *next > first && buffer.len() - FRAME_HEADER_BYTES_MAX + bytes > bytes_max {
+            if let Some((end, length)) = complete {
+                *next = end;
+                buffer.truncate(length);
+            } else {
+                encode_key(EVENTS_INCOMPLETE, WireType::Varint, &mut buffer);
+                buffer.put_u8(1);
+            }
+            break;
         }
-        buffer.freeze()
+        buffer.reserve(bytes);
+        message::encode(EVENTS_EVENT, &event, &mut buffer);
+        *next += 1;
     }
+    let body_bytes = (buffer.len() - FRAME_HEADER_BYTES_MAX) as u64;
+    let start = FRAME_HEADER_BYTES_MAX - key_len(RESPONSE_EVENTS) - encoded_len_varint(body_bytes);
+    let mut header = &mut buffer[start..];
+    encode_key(RESPONSE_EVENTS, WireType::LengthDelimited, &mut header);
+    encode_varint(body_bytes, &mut header);
+    let mut frame = Bytes::from(buffer.into_boxed_slice());
+    frame.advance(start);
+    Some(frame)
 }
 
 fn event(change: &Change, options: Options) -> v1::WatchEvent {
-    let kv = if options.keys_only { key_only } else { key_value };
-    let kind = if change.after().is_some() { v1::watch_event::Kind::Put } else { v1::watch_event::Kind::Delete };
-    let previous = change.before.as_ref().filter(|_| options.previous).map(kv);
-    v1::WatchEvent { kind: kind as i32, kv: Some(kv(change.left())), previous }
+    let message = if options.keys_only { key_only } else { key_value };
+    let (kind, kv) = match change.after() {
+        Some(after) => (v1::watch_event::Kind::Put, message(after)),
+        None => {
+            let (key, mod_revision) = (Bytes::copy_from_slice(change.key()), change.revision().get());
+            (v1::watch_event::Kind::Delete, v1::KeyValue { key, mod_revision, ..v1::KeyValue::default() })
+        }
+    };
+    let previous = change.before.as_ref().filter(|_| options.previous).map(message);
+    v1::WatchEvent { kind: kind as i32, kv: Some(kv), previous }
 }
 
 /// Keys and values count twice: as they are, and encoded.
 fn cost(change: &Change, options: Options) -> usize {
-    let of = |version: &KeyVersion| version.key().len() + version.value().len();
-    let before = change.before.as_ref().filter(|_| options.previous).map_or(0, of);
-    EVENT_OVERHEAD_BYTES + 2 * (of(change.left()) + before)
+    let key = change.key().len();
+    let before = change.before.as_ref().filter(|_| options.previous).map_or(0, |before| key + before.value().len());
+    EVENT_OVERHEAD_BYTES + 2 * (key + change.left().value().len() + before)
 }
 
 #[cfg(test)]
@@ -196,7 +210,7 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::storage::versions::VersionNumbers;
+    use crate::storage::versions::{KeyVersion, VersionNumbers};
     use crate::watch::tests::seeded;
 
     fn change(random: &mut fastrand::Rng, revision: u64) -> Change {
@@ -239,7 +253,7 @@ mod tests {
             let (events, skipped) = (delivery.events().collect::<Vec<_>>(), random.usize(..changes.len() + 2));
             assert_eq!(delivery.events().nth(skipped).as_ref(), events.get(skipped));
             let max = random.usize(1..2000);
-            let frames: Vec<_> = encode(&changes, options, max).iter().map(|body| decode(77, body)).collect();
+            let frames: Vec<_> = encode(&delivery.changes, options, max).iter().map(|body| decode(77, body)).collect();
             let all: Vec<_> = frames.iter().flat_map(|frame| frame.events.clone()).collect();
             assert_eq!(all, changes.iter().map(|change| event(change, options)).collect::<Vec<_>>());
             let revision = |event: &v1::WatchEvent| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);

@@ -77,6 +77,13 @@ impl Group {
         Some(oldest)
     }
 
+    /// Leaves changes up to a revision out of the window, so that the watches catch up on them.
+    pub(super) fn skip(&self, revision: Revision, woken: &mut Vec<Waker>) {
+        let mut window = self.window.lock();
+        window.after = window.after.max(revision);
+        woken.extend(window.waiting.drain().map(|(_, waker)| waker));
+    }
+
     /// Empties the window, which now begins after a revision: not everything up to there was dispatched.
     pub(super) fn start_over(&self, revision: Revision, woken: &mut Vec<Waker>) {
         let mut window = self.window.lock();

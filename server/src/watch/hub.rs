@@ -4,7 +4,7 @@
 //! delivery to the window of each, and wakes the watches that wait. It never waits for a watch: the windows of all
 //! groups together are bounded in bytes, and the oldest delivery is dropped first.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -28,10 +28,13 @@ use crate::consensus::Poison;
 use crate::limits;
 use crate::metrics::Metrics;
 use crate::state_machine::kv::{KvError, KvStateMachine};
-use crate::storage::versions::Change;
+use crate::storage::versions::{Change, is_mass_deletion};
 
 /// Bytes of changes that are taken from the store in one step. Other tasks get their turn between the steps.
 const STEP_BYTES: usize = 128 << 10;
+
+/// How long a mass deletion stays in memory for the watches that have not begun to send it.
+const MASS_DELETION_GRACE: Duration = Duration::from_secs(2);
 
 /// Bounds of a hub.
 #[derive(Clone, Debug)]
@@ -255,7 +258,7 @@ impl Shared {
             return false;
         }
         let (mut woken, mut dropped) = (Vec::new(), Vec::new());
-        let any = match self.kv.changes_after_within(live.dispatched, STEP_BYTES) {
+        let any = match self.kv.shared_changes_after(live.dispatched, STEP_BYTES) {
             Some(entries) => {
                 let any = !entries.is_empty();
                 for changes in entries {
@@ -330,15 +333,29 @@ impl Live {
 
 impl Windows {
     /// Adds deliveries of the changes after a revision to the groups that watch them.
-    fn add(&mut self, index: &Index, after: Revision, changes: &[Change], woken: &mut Vec<Waker>) {
+    fn add(&mut self, index: &Index, after: Revision, changes: &Arc<Vec<Change>>, woken: &mut Vec<Waker>) {
+        // Only the watches of single keys get copies from a mass deletion. The slots of the others are skipped.
+        let mut skipped = is_mass_deletion(changes).then(BTreeSet::new);
+        let is_interval =
+            |slot: &mut usize| index.groups_of(*slot).iter().any(|group| group.interest.interval.one_key().is_none());
         let mut slots = Vec::new();
         // Which change concerns which slot, in the order of slots and then of changes.
         let mut hits = Vec::new();
         for (position, change) in changes.iter().enumerate() {
             if change.revision() > after {
                 index.slots_with(change.key(), &mut slots);
+                if let Some(skipped) = &mut skipped {
+                    skipped.extend(slots.extract_if(.., is_interval));
+                }
                 hits.extend(slots.drain(..).map(|slot| (slot, position)));
             }
+        }
+        if let (Some(skipped), Some(last)) = (skipped.filter(|slots| !slots.is_empty()), changes.last()) {
+            skipped
+                .into_iter()
+                .flat_map(|slot| index.groups_of(slot))
+                .for_each(|group| group.skip(last.revision(), woken));
+            tokio::spawn(keep_for_watches(Arc::clone(changes)));
         }
         hits.sort_unstable();
         for hits in hits.chunk_by(|a, b| a.0 == b.0) {
@@ -363,6 +380,11 @@ impl Windows {
             dropped.extend(group.upgrade().and_then(|group| group.shorten()));
         }
     }
+}
+
+async fn keep_for_watches(changes: Arc<Vec<Change>>) {
+    tokio::time::sleep(MASS_DELETION_GRACE).await;
+    block_if_many(changes.len(), || drop(changes));
 }
 
 /// Not to be called under a lock: what is woken may run at once.

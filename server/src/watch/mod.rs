@@ -12,6 +12,9 @@
 //! a cursor, so a slow one costs the others nothing: it reads the state machine's memory or the history until its
 //! cursor is within its group's window again, or learns that what it needs was compacted.
 //!
+//! A mass deletion may be as large as the store, so it enters no window. Its watches share it with the state machine, and
+//! encode it one frame at a time.
+//!
 //! Knows nothing of gRPC, and never makes the state machine wait.
 
 mod blocking;
@@ -21,13 +24,14 @@ mod group;
 mod hub;
 mod index;
 mod interest;
+mod selection;
 mod stream;
 #[cfg(test)]
 mod tests;
 
 use std::sync::Arc;
 
-use d_engine_proto::ErrorCode;
+use d_engine_proto::{ErrorCode, Revision};
 
 pub(crate) use blocking::block_if_many;
 pub use catch_up::Lane;
@@ -79,6 +83,16 @@ impl From<StorageError> for WatchError {
 }
 
 impl WatchError {
+    /// Logs that the events of a revision do not fit into memory. The watch ends as if that revision were compacted,
+    /// because then every client lists the keys again instead of retrying.
+    pub(crate) fn out_of_memory(revision: Revision) -> Self {
+        tracing::warn!(
+            revision = revision.get(),
+            "a watch was ended as compacted, because the events of a revision do not fit into memory"
+        );
+        KvError::Compacted { requested: revision, minimum: revision.next() }.into()
+    }
+
     /// The code that callers act on.
     #[must_use]
     pub fn code(&self) -> ErrorCode {

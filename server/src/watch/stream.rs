@@ -209,7 +209,7 @@ impl Watch {
         if let Some(revision) = self.unchanged_until() {
             return Poll::Ready(self.advance(None, revision));
         }
-        let entries = self.hub.kv.changes_after_within(self.cursor, self.hub.settings.chunk_bytes);
+        let entries = self.hub.kv.shared_changes_after(self.cursor, self.hub.settings.chunk_bytes);
         let entries = entries.unwrap_or_default();
         let are_few = entries.iter().map(|changes| changes.len()).sum::<usize>() <= CHANGES_AT_ONCE_MAX;
         let recent = if are_few { Chunk::recent(&entries, &self.group.interest, self.cursor) } else { None };
@@ -217,7 +217,7 @@ impl Watch {
             if entries.is_empty() {
                 self.hub.metrics.watch_history_read();
             }
-            self.state = State::Reading(catch_up::read(&self.hub, &self.group, self.cursor, &self.lane));
+            self.state = State::Reading(catch_up::read(&self.hub, &self.group, self.cursor, entries, &self.lane));
             return Poll::Ready(None);
         };
         match self.advance(delivery, through) {

@@ -38,6 +38,26 @@ pub fn resident_bytes(id: u32) -> u64 {
     pages.unwrap_or(0) * rustix::param::page_size() as u64
 }
 
+/// The most resident memory since the start or [`reset_peak`], without the files that are mapped now.
+///
+/// # Panics
+/// If the process has ended.
+#[must_use]
+pub fn peak_bytes(id: u32) -> u64 {
+    let status = fs::read_to_string(format!("/proc/{id}/status")).unwrap_or_default();
+    let field = |name| status.split_once(name)?.1.split_whitespace().next()?.parse::<u64>().ok();
+    let (peak, files) = field("VmHWM:").zip(field("RssFile:")).expect("the process runs");
+    peak.saturating_sub(files) << 10
+}
+
+/// Lowers [`peak_bytes`] to the current use.
+///
+/// # Panics
+/// If the process has ended.
+pub fn reset_peak(id: u32) {
+    fs::write(format!("/proc/{id}/clear_refs"), "5").expect("the process runs");
+}
+
 /// Bytes of the files in a directory and below it. Files that vanish meanwhile do not count.
 #[must_use]
 pub fn directory_bytes(directory: &Path) -> u64 {

@@ -8,8 +8,9 @@ use d_engine_tests::cluster::{Cluster, Shape};
 use d_engine_tests::wait;
 
 use super::full_disk::until_alarms;
+use super::remedies::run;
 
-const LIMIT: &str = "D_ENGINE__STORE__MEMORY_LIMIT_BYTES";
+pub(super) const LIMIT: &str = "D_ENGINE__STORE__MEMORY_LIMIT_BYTES";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_without_memory_stops_growth_until_keys_are_deleted() {
@@ -70,4 +71,26 @@ async fn a_node_whose_store_does_not_fit_names_the_memory_with_which_it_starts()
         assert!(node.direct(wait::PATIENCE).get("7", Consistency::Eventual, 8).await.unwrap().kv.is_some());
         node.stop().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_learner_without_memory_raises_its_alarm_and_stops_no_write() {
+    let mut cluster = Cluster::prepare(Shape { nodes: 2, ..Shape::stable() }).await;
+    cluster.node(1).write_config(&cluster.members()[..1], &Shape::stable().extra);
+    cluster.node_mut(2).set_environment(LIMIT, "800000");
+    cluster.node_mut(1).start();
+    cluster.node_mut(1).ready().await;
+    cluster.node_mut(2).start();
+    let add = format!("member add --learner {}", cluster.node(2).address);
+    wait::until("the learner", wait::PATIENCE, || async { run(&cluster, &add).ok() }).await;
+    cluster.node_mut(2).ready().await;
+
+    cluster.node(1).direct(wait::PATIENCE).put("large", &"x".repeat(200_000)).await.unwrap();
+    cluster.node(2).until_metric("d_engine_alarm{name=\"memory\"}", |raised| raised == 1.0).await;
+    for node in cluster.nodes() {
+        let put = etcd::PutRequest { key: format!("through/{}", node.id).into(), ..Default::default() };
+        node.direct(wait::PATIENCE).etcd().put(put).await.unwrap();
+    }
+    wait::until("the promotion", wait::PATIENCE, || async { run(&cluster, "member promote 2").ok() }).await;
+    until_alarms(&cluster, &[2]).await;
 }

@@ -1,4 +1,4 @@
-//! Keeps clients from growing the store beyond the memory of any member.
+//! Keeps clients from growing the store beyond the memory of any voter.
 //!
 //! Each member turns its free memory into a capacity: the size up to which the store may grow (see `storage::memory_limit`). All
 //! members have the same store, so the leader compares its own with the smallest capacity, however late a report is.
@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::{Headroom, MEASURE_PAUSE_MIN, REPORT_BELOW_BYTES};
 use crate::consensus::Role;
 use crate::engine::{Engine, EngineError};
-use crate::storage::memory_limit::MemoryLimit;
+use crate::storage::memory_limit::{MemoryLimit, StoreUsage};
 
 /// How the message of a write that was rejected for lack of memory begins.
 pub(in crate::engine) const MEMORY_FULL: &str = "memory exhausted";
@@ -25,6 +25,13 @@ const COST_PER_PENDING_BYTE: u64 = 2;
 const PENDING_COST_MIN: u64 = 8 << 20;
 
 impl Engine {
+    /// The bytes that one response may take. Measures anew: the allocator may still hold the previous response.
+    pub(crate) fn response_capacity(&self) -> usize {
+        let measured = self.inner.headroom.memory_limit.get().map(|limit| limit.measure()).unwrap_or_default();
+        let capacity = measured.iter().map(|ram| ram.response_capacity()).min();
+        capacity.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX)
+    }
+
     /// Measures this node's memory from now on. Without this call, only that of other members limits the store.
     pub(crate) fn limit_memory(&self, limit: MemoryLimit) {
         let _ = self.inner.headroom.memory_limit.set(limit);
@@ -39,15 +46,21 @@ impl Engine {
 
 impl Headroom {
     async fn keep_measuring_memory(self: Arc<Self>, limit: MemoryLimit) {
-        let mut peak_bytes = 0;
         loop {
-            let bytes = self.store_bytes();
-            peak_bytes = bytes.max(peak_bytes);
+            let sizes = self.kv.upgrade().map(|kv| kv.with_store(|store| (store.bytes(), store.deletion_bytes())));
+            let (bytes, deletion_bytes) = sizes.unwrap_or_default();
+            let freed_bytes = self.peak_store_bytes.fetch_max(bytes, Ordering::Relaxed).saturating_sub(bytes);
+            let store = StoreUsage { bytes, freed_bytes, deletion_bytes };
             let was_full = self.own_capacity().is_some_and(|capacity| bytes >= capacity);
-            let each = limit.measure().into_iter().map(|ram| ram.store_capacity(bytes, peak_bytes - bytes, was_full));
+            let each = limit.measure().into_iter().map(|ram| ram.store_capacity(store, was_full));
             // A process that has run out of file descriptors cannot measure.
             let capacity = each.min().or(self.own_capacity()).unwrap_or(u64::MAX);
             let headroom_bytes = capacity.saturating_sub(bytes);
+            if headroom_bytes == 0
+                && let Some(kv) = self.kv.upgrade()
+            {
+                kv.free_deleted_keys();
+            }
             let is_low = headroom_bytes < REPORT_BELOW_BYTES;
             self.store_capacity.store(if is_low { capacity } else { u64::MAX }, Ordering::Relaxed);
             self.metrics.memory_headroom(headroom_bytes);
@@ -58,13 +71,6 @@ impl Headroom {
             let pause = Duration::from_millis(headroom_bytes / GROWTH_BYTES_PER_MS);
             tokio::time::sleep(pause.clamp(MEASURE_PAUSE_MIN, MEASURE_PAUSE_MAX)).await;
         }
-    }
-
-    /// The bytes that one response may take. Measures anew: the allocator may still hold the previous response.
-    pub(in crate::engine) fn response_capacity(&self) -> usize {
-        let measured = self.memory_limit.get().map(|limit| limit.measure()).unwrap_or_default();
-        let capacity = measured.iter().map(|ram| ram.response_capacity()).min();
-        capacity.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX)
     }
 
     /// `None`: this node has much headroom, or knows no limit.
@@ -83,7 +89,7 @@ impl Headroom {
         let Some((capacity, node)) = self.capacities().min() else { return Ok(()) };
         let headroom_bytes = capacity.saturating_sub(self.store_bytes());
         if headroom_bytes == 0 && grows_store() {
-            return Err(EngineError::disk_full(alarm(node)));
+            return Err(EngineError::disk_full(self.memory_alarm_of(node)));
         }
         if self.pending_cost() > headroom_bytes.max(PENDING_COST_MIN) {
             let reason = format!("node {node} is low on memory: retry later, or send fewer writes at once");
@@ -94,7 +100,11 @@ impl Headroom {
 
     /// The alarm as far as this node knows it: a follower knows only its own memory.
     pub(in crate::engine) fn memory_alarm(&self) -> Option<String> {
-        self.members_out_of_memory().next().map(alarm)
+        self.members_out_of_memory().next().map(|node| self.memory_alarm_of(node))
+    }
+
+    fn memory_alarm_of(&self, node: u32) -> String {
+        alarm(node, self.store_bytes(), self.peak_store_bytes.load(Ordering::Relaxed))
     }
 
     pub(super) fn members_out_of_memory(&self) -> impl Iterator<Item = u32> {
@@ -117,9 +127,30 @@ impl Headroom {
     }
 }
 
-fn alarm(node: u32) -> String {
+fn alarm(node: u32, store_bytes: u64, peak_bytes: u64) -> String {
+    // An allocator cannot move the keys that are left, so only keys of a similar size fit between them.
+    if store_bytes < peak_bytes / 8 * 7 {
+        return format!(
+            "{MEMORY_FULL}: node {node} has no room for a larger store, although the store has shrunk from {} to {} MiB; \
+             the likely cause is fragmentation: if the alarm stays, do a rolling restart",
+            peak_bytes >> 20,
+            store_bytes >> 20
+        );
+    }
     format!(
         "{MEMORY_FULL}: node {node} has no room for a larger store, whatever the storage quota allows; delete keys, or \
          give that node more memory"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_alarm_asks_for_a_restart_only_if_deleting_keys_did_not_help() {
+        let [full, fragmented] = [370, 167].map(|store| alarm(1, store << 20, 377 << 20));
+        assert!(full.contains("delete keys") && !full.contains("restart"), "{full}");
+        assert!(fragmented.contains("fragmentation") && fragmented.contains("rolling restart"), "{fragmented}");
+    }
 }

@@ -1,4 +1,5 @@
-//! Keeps clients from filling the disk of any member, and with the same reports its [`memory`].
+//! Keeps clients from filling the disk of any voter, and with the same reports its [`memory`]. A learner raises its
+//! own alarms, and restricts no client.
 //!
 //! Each member measures its own disk, more often the less headroom it has (see `storage::space`).
 //!
@@ -34,6 +35,7 @@ use super::write::quota::grows;
 use super::{Engine, EngineError};
 use crate::clock::Moment;
 use crate::consensus::{Consensus, Role};
+use crate::feature_level::FeatureLevel;
 use crate::metrics::Metrics;
 use crate::state_machine::kv::{Author, KeyAccess, KvStateMachine, Store, any_access};
 use crate::storage::layout::LOG_DIRECTORY;
@@ -71,6 +73,8 @@ pub(super) struct Headroom {
     budget: Budget,
     /// The size of the store at which this node's memory is full, or the greatest number while it has much headroom.
     store_capacity: AtomicU64,
+    /// The largest size that the store has had in this process.
+    peak_store_bytes: AtomicU64,
     memory_limit: OnceLock<MemoryLimit>,
     /// The last measurement; `None` before the first.
     own: watch::Sender<Option<Measurement>>,
@@ -121,6 +125,7 @@ impl Headroom {
             may_compact: config.history_retention.is_some(),
             budget: Budget::default(),
             store_capacity: AtomicU64::new(u64::MAX),
+            peak_store_bytes: AtomicU64::new(0),
             memory_limit: OnceLock::new(),
             own: watch::Sender::new(None),
             reclaimed: watch::Sender::new(None),
@@ -146,7 +151,7 @@ impl Headroom {
                 KeyAccess::Read(_) | KeyAccess::Delete(_) => false,
             });
         let is_small = command.encoded_len() <= SMALL_COMMAND_BYTES_MAX;
-        if is_small && !puts {
+        if (is_small && !puts) || self.consensus.role() == Role::Learner {
             return Ok(());
         }
         // As under the quota, the winner of an election can renew its claim, and a retried put gets its first response.
@@ -206,8 +211,11 @@ impl Headroom {
         let (kv, mut directories) = (self.kv.clone(), self.directories.clone());
         let (measured, result) = oneshot::channel();
         let measure = move || {
-            let Some(versions) = kv.upgrade().map(|kv| kv.history()) else { return };
-            let history = versions.usage();
+            let Some(kv) = kv.upgrade() else { return };
+            let (count, key_bytes) = kv.with_store(|store| (store.key_count(), store.key_bytes()));
+            let versions = kv.history();
+            drop(kv);
+            let history = versions.usage().with_keys(count, key_bytes);
             let history_path = versions.path().to_owned();
             // A history that a snapshot has replaced stays open while it is used.
             drop(versions);
@@ -315,21 +323,33 @@ impl Headroom {
     /// Halves the history whenever a member has freed all that the last compaction allows, and is still low.
     async fn keep_compacting(&self) {
         let mut requests = self.compaction_request.subscribe();
+        // The last revision that was used up here.
+        let mut skipped = None;
         while requests.changed().await.is_ok() {
             let (Some(request), Some(kv)) = (*requests.borrow(), self.kv.upgrade()) else { continue };
             let (compacted, revision) = kv.with_store(|store| (store.compacted().get(), store.revision().get()));
+            let may_skip = skipped != Some(revision) && kv.with_store(Store::feature_level) >= FeatureLevel::Etcd;
             drop(kv);
-            let is_due = request.compact_beyond >= Some(compacted) && revision > compacted;
-            if !is_due || self.consensus.role() != Role::Leader {
+            if request.compact_beyond < Some(compacted) || self.consensus.role() != Role::Leader {
                 continue;
             }
             let recent =
                 self.consensus.store_time().and_then(|now| self.revision_times.revision_before(now, RECENT_HISTORY));
             let limit = if report::is_full(&request) { revision } else { recent.map_or(0, Revision::get) };
-            let Some(oldest) = halfway(compacted, revision, limit) else { continue };
-            let compact = Command::Compact(v1::CompactRequest { target: Some(Target::Revision(oldest)) });
+            let (oldest, compact) = match halfway(compacted, revision, limit) {
+                Some(oldest) => {
+                    (oldest, Command::Compact(v1::CompactRequest { target: Some(Target::Revision(oldest)) }))
+                }
+                // What the last revision has deleted is freed only by compacting a later one, and a full cluster admits
+                // no put that would make one.
+                None if may_skip && report::is_full(&request) => {
+                    (revision + 1, Command::Forget(v1::Forget { before: revision + 1, raise: true }))
+                }
+                None => continue,
+            };
             let command = v1::Command { author: Author::TRUSTED.0, ..v1::Command::from(compact) };
             if self.consensus.propose(Bytes::from(command.encode_to_vec())).await.is_ok() {
+                skipped = (oldest > revision).then_some(oldest);
                 self.metrics.compacted_early();
                 tracing::warn!(
                     node = request.node,

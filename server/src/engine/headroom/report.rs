@@ -49,10 +49,10 @@ impl Headroom {
         }
     }
 
-    /// Records the report of a follower.
+    /// Records the report of a follower, unless it is a learner.
     pub(in crate::engine) fn take_report(&self, report: DiskReport) -> v1::FullDisks {
         let member = NodeId(report.node);
-        if member != self.consensus.node_id() && self.consensus.replicates_to(member) {
+        if member != self.consensus.node_id() && self.consensus.replicates_to_voter(member) {
             self.budget.set_reported(report, self.consensus.applied_bytes(), Moment::now());
             self.note_request(report);
         }

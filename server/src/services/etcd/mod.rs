@@ -38,7 +38,6 @@ use d_engine_proto::etcd::cluster_server::ClusterServer;
 use d_engine_proto::etcd::kv_server::KvServer;
 use d_engine_proto::etcd::lease_server::LeaseServer;
 use d_engine_proto::etcd::maintenance_server::MaintenanceServer;
-use d_engine_proto::etcd::watch_server::WatchServer;
 use d_engine_proto::v3electionpb::election_server::ElectionServer;
 use d_engine_proto::v3lockpb::lock_server::LockServer;
 use d_engine_proto::{etcd, v1};
@@ -122,16 +121,18 @@ pub(super) fn add(
 
 fn add_services(routes: Routes, etcd: Arc<Etcd>) -> Routes {
     let (range, bytes_max) = (range::route(etcd.clone()), etcd.settings.message_bytes_max());
+    let watch = watch::route(etcd.clone());
     let routes = routes
         .add_service(KvServer::from_arc(etcd.clone()).max_decoding_message_size(bytes_max))
-        .add_service(WatchServer::from_arc(etcd.clone()).max_decoding_message_size(bytes_max))
         .add_service(LeaseServer::from_arc(etcd.clone()).max_decoding_message_size(bytes_max))
         .add_service(ClusterServer::from_arc(etcd.clone()).max_decoding_message_size(bytes_max))
         .add_service(MaintenanceServer::from_arc(etcd.clone()).max_decoding_message_size(bytes_max))
         .add_service(AuthServer::from_arc(etcd.clone()).max_decoding_message_size(bytes_max))
         .add_service(LockServer::from_arc(etcd.clone()).max_decoding_message_size(bytes_max))
         .add_service(ElectionServer::from_arc(etcd).max_decoding_message_size(bytes_max));
-    Routes::from(routes.into_axum_router().route("/etcdserverpb.KV/Range", range))
+    Routes::from(
+        routes.into_axum_router().route("/etcdserverpb.KV/Range", range).route("/etcdserverpb.Watch/Watch", watch),
+    )
 }
 
 impl Etcd {

@@ -48,13 +48,13 @@ async fn read(etcd: &Etcd, request: axum::extract::Request) -> Result<http::Resp
         _ if listing.is_small() => {
             // Encoded at once: the keys of a few bytes may belong to large values.
             let message = listing.into_protobuf()?.next().await;
-            response(Pieces { pieces: stream::iter(message), ended: false })
+            response(Pieces::new(stream::iter(message)))
         }
         Some(ForGateway(slot)) => {
             *slot.lock() = Some(listing);
-            response(Pieces { pieces: stream::empty::<Result<Bytes, Status>>(), ended: false })
+            response(Pieces::new(stream::empty::<Result<Bytes, Status>>()))
         }
-        None => response(Pieces { pieces: listing.into_protobuf()?, ended: false }),
+        None => response(Pieces::new(listing.into_protobuf()?)),
     };
     Charge::add(permit, response.extensions_mut());
     Ok(response)
@@ -80,9 +80,15 @@ impl Etcd {
 }
 
 /// A message in pieces, followed by the status: `Ok`, or the error that cut it short.
-struct Pieces<I> {
+pub(super) struct Pieces<I> {
     pieces: I,
     ended: bool,
+}
+
+impl<I> Pieces<I> {
+    pub(super) fn new(pieces: I) -> Self {
+        Self { pieces, ended: false }
+    }
 }
 
 impl<I: Stream<Item = Result<Bytes, Status>> + Unpin> Body for Pieces<I> {

@@ -4,52 +4,61 @@
 //! happened up to its revision. So a revision is split only for watches that ask for fragments, and progress is
 //! reported only once every watch of the stream has sent everything up to it.
 
+mod encoder;
+
 use std::collections::{HashMap, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use axum::routing::{MethodRouter, any};
+use bytes::Bytes;
 use d_engine_proto::etcd::watch_create_request::FilterType;
 use d_engine_proto::etcd::watch_request::RequestUnion as Action;
-use d_engine_proto::etcd::{self, event::EventType};
-use d_engine_proto::{ErrorCode, Revision, limits, v1};
+use d_engine_proto::{EncodedCodec, ErrorCode, Revision, etcd, v1};
 use futures_util::stream::{AbortHandle, Abortable, SelectAll};
 use futures_util::{FutureExt, Stream, StreamExt, future};
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::time::{Instant, Interval, MissedTickBehavior, Sleep};
-use tonic::{Code, Request, Response, Status, Streaming};
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Request, Status, Streaming};
 
 use super::error::{COMPACTED, STOPPED, TIMED_OUT, status, to_status};
-use super::translate::{self, key_value};
-use super::{Call, Etcd, header};
+use super::range::{ForGateway, Pieces};
+use super::{Call, Etcd, header, translate};
 use crate::engine::{Engine, EngineError};
 use crate::limits::WATCHES_PER_STREAM_MAX;
+use crate::services::pipeline::response;
 use crate::state_machine::kv::KvError;
-use crate::watch::{Lane, Update, Watch, WatchError, block_if_many};
+use crate::watch::{Delivery, Lane, Update, Watch, WatchError};
+use encoder::{Answer, Encoder};
 
 /// Stands for all watches of a stream, and for one that was refused.
 const NO_ID: i64 = -1;
-/// Bytes of the events in a message, for watches that accept fragments.
-const FRAGMENT_BYTES: usize = 2 << 20;
-/// For other watches, a message with this many bytes of events ends with the current revision. The largest event still
-/// fits beside them in the 4 MiB that most clients accept: a larger message would end the watch.
-const WHOLE_BYTES: usize = 512 << 10;
-const _: () = assert!(WHOLE_BYTES as u64 + 2 * limits::REQUEST_BYTES_MAX + 4 * limits::KEY_BYTES_MAX + 1024 < 4 << 20);
+/// The gateway converts a whole message to JSON at once, which takes about this many times the memory of its events.
+const JSON_COST: usize = 6;
+/// The memory that it may take without a measurement.
+const JSON_BYTES_MIN: usize = 48 << 20;
 /// First pause between two checks of the watches' progress, while the client waits for it.
 const PROGRESS_PAUSE_MIN: Duration = Duration::from_millis(1);
 /// Longest such pause: one of them may have much to read.
 const PROGRESS_PAUSE_MAX: Duration = Duration::from_millis(100);
 
-#[tonic::async_trait]
-impl etcd::watch_server::Watch for Etcd {
-    type WatchStream = Pin<Box<dyn Stream<Item = Result<etcd::WatchResponse, Status>> + Send>>;
+/// The route of this method. It is implemented by hand because one message may be as large as the store.
+pub(super) fn route(etcd: Arc<Etcd>) -> MethodRouter {
+    any(move |request: axum::extract::Request| {
+        let etcd = Arc::clone(&etcd);
+        async move { etcd.watch(request).await.unwrap_or_else(Status::into_http) }
+    })
+}
 
-    async fn watch(
-        &self,
-        request: Request<Streaming<etcd::WatchRequest>>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
+impl Etcd {
+    async fn watch(&self, request: axum::extract::Request) -> Result<http::Response<tonic::body::Body>, Status> {
+        let (parts, body) = request.into_parts();
+        let messages = Streaming::new_request(EncodedCodec, body, None, Some(self.settings.message_bytes_max()));
+        let request = Request::from_parts(MetadataMap::from_headers(parts.headers), parts.extensions, messages);
         // At "no leader", clients end their watches for good; after this error they go on with another member. See
         // `Client::Watch` of `clientv3`.
         let retried = |refused: Status| if refused.code() == Code::Unavailable { status(TIMED_OUT) } else { refused };
@@ -58,15 +67,16 @@ impl etcd::watch_server::Watch for Etcd {
         // Unit tests do not wait for the configured time.
         let progress_interval =
             if cfg!(test) { Duration::from_millis(50) } else { self.settings.limits.progress_interval };
-        let session = Session::new(engine, request.into_inner(), leaderless, progress_interval)?;
-        Ok(Response::new(Box::pin(session)))
+        let session = Session::new(engine, request, leaderless, progress_interval)?;
+        Ok(response(Pieces::new(Encoder::new(session))))
     }
 }
 
 /// The answers of one stream. Dropping it ends its watches.
 struct Session {
     engine: Engine,
-    requests: Streaming<etcd::WatchRequest>,
+    requests: Streaming<Bytes>,
+    is_for_gateway: bool,
     /// Whether the client may still send requests.
     open: bool,
     watches: HashMap<i64, Entry>,
@@ -112,7 +122,7 @@ impl Stream for Sending {
 impl Session {
     fn new(
         engine: Engine,
-        requests: Streaming<etcd::WatchRequest>,
+        request: Request<Streaming<Bytes>>,
         leaderless: future::BoxFuture<'static, Status>,
         progress_interval: Duration,
     ) -> Result<Self, Status> {
@@ -124,7 +134,8 @@ impl Session {
         Ok(Self {
             rights_changed: Box::pin(engine.rights_changed()),
             engine,
-            requests,
+            is_for_gateway: request.extensions().get::<ForGateway>().is_some(),
+            requests: request.into_inner(),
             open: true,
             watches: HashMap::new(),
             next_id: 0,
@@ -141,7 +152,8 @@ impl Session {
     }
 
     /// An error ends the stream.
-    fn handle(&mut self, request: etcd::WatchRequest) -> Result<(), Status> {
+    fn handle(&mut self, request: Bytes) -> Result<(), Status> {
+        let request = etcd::WatchRequest::decode(request).map_err(|error| Status::internal(error.to_string()))?;
         match request.request_union {
             Some(Action::CreateRequest(create)) => return self.create(&create),
             Some(Action::CancelRequest(cancel)) => self.cancel(cancel.watch_id),
@@ -285,15 +297,21 @@ impl Session {
         etcd::WatchResponse { canceled: true, compact_revision, ..self.about(id, Revision(0)) }
     }
 
-    /// Handles an update of a watch.
-    fn handle_update(&mut self, id: i64, update: Result<Update, WatchError>) -> Result<(), Status> {
-        let Some(entry) = self.watches.get(&id) else { return Ok(()) };
+    fn has_memory_for(&self, delivery: &Delivery) -> bool {
+        let json_bytes = delivery.bytes().saturating_mul(JSON_COST);
+        !self.is_for_gateway || json_bytes <= JSON_BYTES_MIN || json_bytes <= self.engine.response_capacity()
+    }
+
+    /// Handles an update of a watch, and returns its events, if it has any.
+    fn handle_update(&mut self, id: i64, update: Result<Update, WatchError>) -> Result<Option<Answer>, Status> {
+        let Some(entry) = self.watches.get(&id) else { return Ok(None) };
         match update {
+            Ok(Update::Events(delivery)) if !self.has_memory_for(&delivery) => {
+                return self.handle_update(id, Err(WatchError::out_of_memory(delivery.last_revision())));
+            }
             Ok(Update::Events(delivery)) => {
                 let about = self.about(id, delivery.last_revision());
-                let splits = entry.splits;
-                let ready = &mut self.ready;
-                block_if_many(delivery.event_count(), || messages(about, delivery.events().map(event), splits, ready));
+                return Ok(Some(Answer { about, delivery: Some(delivery), splits: entry.splits }));
             }
             Ok(Update::Bookmark(revision)) => {
                 if entry.tells_progress {
@@ -315,7 +333,7 @@ impl Session {
                 self.ready.push_back(canceled);
             }
         }
-        Ok(())
+        Ok(None)
     }
 
     /// The revision up to which every watch has sent everything. `None` while a watch has sent more, or begins at a
@@ -361,7 +379,7 @@ impl Session {
         self.ready.extend(told);
     }
 
-    fn end(&mut self, status: Status) -> Poll<Option<Result<etcd::WatchResponse, Status>>> {
+    fn end(&mut self, status: Status) -> Poll<Option<Result<Answer, Status>>> {
         self.ended = true;
         Poll::Ready(Some(Err(status)))
     }
@@ -372,7 +390,7 @@ fn code(error: &EngineError) -> Option<ErrorCode> {
 }
 
 impl Stream for Session {
-    type Item = Result<etcd::WatchResponse, Status>;
+    type Item = Result<Answer, Status>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
@@ -390,7 +408,7 @@ impl Stream for Session {
         }
         loop {
             if let Some(response) = this.ready.pop_front() {
-                return Poll::Ready(Some(Ok(response)));
+                return Poll::Ready(Some(Ok(response.into())));
             }
             if this.open {
                 match this.requests.poll_next_unpin(context) {
@@ -405,7 +423,8 @@ impl Stream for Session {
             }
             match this.events.poll_next_unpin(context) {
                 Poll::Ready(Some((id, update))) => match this.handle_update(id, update) {
-                    Ok(()) => continue,
+                    Ok(Some(events)) => return Poll::Ready(Some(Ok(events))),
+                    Ok(None) => continue,
                     Err(status) => return this.end(status),
                 },
                 // Without watches there is only the client to wait for.
@@ -416,14 +435,14 @@ impl Stream for Session {
                 this.give_signs_of_life();
                 continue;
             }
-            return this.poll_progress(context).map(|progress| Some(Ok(progress)));
+            return this.poll_progress(context).map(|progress| Some(Ok(progress.into())));
         }
     }
 }
 
 /// What a watch asks for; `None` if there can be no such key. Without a key it begins at the first one.
 fn range(create: &etcd::WatchCreateRequest) -> Option<v1::KeyRange> {
-    let key = if create.key.is_empty() { bytes::Bytes::from_static(b"\0") } else { create.key.clone() };
+    let key = if create.key.is_empty() { Bytes::from_static(b"\0") } else { create.key.clone() };
     let range = translate::keys(&key, &create.range_end);
     (range.end.is_empty() || range.end > range.start).then_some(range)
 }
@@ -433,74 +452,5 @@ fn compacted(error: &EngineError) -> Option<Revision> {
     match error {
         EngineError::Refused(KvError::Compacted { minimum, .. }) => Some(*minimum),
         _ => None,
-    }
-}
-
-/// Writes a delivery as one message, or as several if it is large. A revision is split only for a watch that accepts
-/// fragments.
-fn messages(
-    about: etcd::WatchResponse,
-    events: impl Iterator<Item = etcd::Event>,
-    splits: bool,
-    messages: &mut VecDeque<etcd::WatchResponse>,
-) {
-    let (mut gathered, mut bytes, mut last) = (Vec::with_capacity(events.size_hint().0), 0, 0);
-    for event in events {
-        let (size, revision) = (event.encoded_len(), event.kv.as_ref().map_or(0, |kv| kv.mod_revision));
-        let is_full =
-            if splits { bytes > 0 && bytes + size > FRAGMENT_BYTES } else { bytes >= WHOLE_BYTES && revision != last };
-        if is_full {
-            let events = std::mem::take(&mut gathered);
-            let mut message = etcd::WatchResponse { fragment: splits, events, ..about.clone() };
-            // Some clients resume after the revision in the header. Those that accept fragments keep the first header
-            // for all of them.
-            if let (false, Some(header)) = (splits, &mut message.header) {
-                header.revision = last;
-            }
-            messages.push_back(message);
-            bytes = 0;
-        }
-        (bytes, last) = (bytes + size, revision);
-        gathered.push(event);
-    }
-    messages.push_back(etcd::WatchResponse { events: gathered, ..about });
-}
-
-fn event(event: v1::WatchEvent) -> etcd::Event {
-    let kind = match event.kind() {
-        v1::watch_event::Kind::Delete => EventType::Delete,
-        _ => EventType::Put,
-    };
-    etcd::Event { r#type: kind.into(), kv: event.kv.map(key_value), prev_kv: event.previous.map(key_value) }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Messages as the revisions that their headers name, whether more is to come, and the revisions of their events.
-    fn divided(events: &[(i64, usize)], splits: bool) -> Vec<(i64, bool, Vec<i64>)> {
-        let put = |&(mod_revision, kibibytes): &(i64, usize)| {
-            let kv = etcd::KeyValue { mod_revision, value: vec![0; kibibytes << 10].into(), ..Default::default() };
-            etcd::Event { kv: Some(kv), ..Default::default() }
-        };
-        let header = Some(etcd::ResponseHeader { revision: 4, ..Default::default() });
-        let mut sent = VecDeque::new();
-        messages(etcd::WatchResponse { header, ..Default::default() }, events.iter().map(put), splits, &mut sent);
-        let revisions = |message: &etcd::WatchResponse| {
-            message.events.iter().map(|event| event.kv.as_ref().unwrap().mod_revision).collect::<Vec<_>>()
-        };
-        sent.iter().map(|sent| (sent.header.unwrap().revision, sent.fragment, revisions(sent))).collect()
-    }
-
-    #[test]
-    fn a_large_delivery_is_divided_between_revisions_unless_the_watch_takes_parts_of_them() {
-        let events = [(1, 1500), (1, 1500), (2, 3000), (3, 10), (4, 10)];
-        let whole = [(1, false, vec![1, 1]), (2, false, vec![2]), (4, false, vec![3, 4])];
-        assert_eq!(divided(&events, false), whole);
-        let parts = [(4, true, vec![1]), (4, true, vec![1]), (4, true, vec![2]), (4, false, vec![3, 4])];
-        assert_eq!(divided(&events, true), parts);
-        let small = [(1, 10), (2, 10), (4, 3000)];
-        assert_eq!(divided(&small, false), [(4, false, vec![1, 2, 4])]);
     }
 }

@@ -143,7 +143,7 @@ mod tests {
             ("a key's lease", |store| {
                 store.restore_key(KeyVersion::new(b"a", b"1", VersionNumbers { lease: LeaseId(7), ..NUMBERS }));
             }),
-            ("a lease", |store| drop(store.leases.close(LeaseId(7)))),
+            ("a lease", |store| _ = store.leases.close(LeaseId(7))),
             ("a deadline", |store| {
                 store.sessions.renew(SessionId(3), StoreTime::default().after_ms(1), 0).unwrap();
             }),

@@ -22,6 +22,8 @@ pub(super) struct Keys {
     len: usize,
     /// Sum of what each takes, see [`bytes_of`].
     bytes: usize,
+    /// Sum of their lengths.
+    key_bytes: usize,
 }
 
 /// What a key takes of memory besides its bytes and those of its value: numbers, its place in the tree, and what the
@@ -96,6 +98,10 @@ impl Keys {
         self.bytes
     }
 
+    pub(super) fn key_bytes(&self) -> usize {
+        self.key_bytes
+    }
+
     pub(super) fn get(&self, key: &[u8]) -> Option<&KeyVersion> {
         let mut node = &self.root;
         loop {
@@ -137,6 +143,7 @@ impl Keys {
                     self.root = Node::Branch(Arc::new(halves));
                 }
                 self.len += 1;
+                self.key_bytes += key.len();
                 self.bytes += bytes_of(&after);
                 Change::put(after, None)
             }
@@ -157,25 +164,25 @@ impl Keys {
             self.root = only;
         }
         self.len -= 1;
+        self.key_bytes -= key.len();
         self.bytes -= bytes_of(&removed);
         Some(removed)
     }
 
-    /// Removes the keys of an interval, and returns their versions in ascending order.
-    pub(super) fn remove_interval(&mut self, interval: &Interval) -> Vec<KeyVersion> {
-        let mut bytes = 0;
-        let removed: Vec<_> = self.interval(interval).inspect(|version| bytes += bytes_of(version)).cloned().collect();
-        let (len, bytes) = (self.len - removed.len(), self.bytes - bytes);
-        // Whole subtrees go at once. The keys in the few leaves at both ends go one by one, which rebalances the tree.
-        if removed.len() > ITEMS_MAX {
-            self.root.remove_inner(&interval.start, interval.end.as_deref());
-            let ends: Vec<_> = self.interval(interval).cloned().collect();
-            ends.iter().for_each(|version| drop(self.remove(version.key())));
-        } else {
-            removed.iter().for_each(|version| drop(self.remove(version.key())));
+    /// Removes the keys of an interval, and passes their versions to `removed` in ascending order.
+    pub(super) fn remove_interval(&mut self, interval: &Interval, mut removed: impl FnMut(KeyVersion)) {
+        let (mut len, mut bytes, mut key_bytes) = (self.len, self.bytes, self.key_bytes);
+        for version in self.interval(interval) {
+            (len, bytes, key_bytes) = (len - 1, bytes - bytes_of(version), key_bytes - version.key().len());
+            removed(version.clone());
         }
-        (self.len, self.bytes) = (len, bytes);
-        removed
+        // Whole subtrees go at once. The keys in the few leaves at both ends go one by one, which rebalances the tree.
+        if self.len - len > ITEMS_MAX {
+            self.root.remove_inner(&interval.start, interval.end.as_deref());
+        }
+        let ends: Vec<_> = self.interval(interval).cloned().collect();
+        ends.iter().for_each(|version| drop(self.remove(version.key())));
+        (self.len, self.bytes, self.key_bytes) = (len, bytes, key_bytes);
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &KeyVersion> {
@@ -500,11 +507,14 @@ mod tests {
             assert!(round > 0 || (within.len() / 8..=within.len() * 8).contains(&estimate), "{estimate}");
             assert_eq!(keys.count(&interval), within.len());
             let copy = keys.clone();
-            assert!(keys.remove_interval(&interval) == within);
+            let mut removed = Vec::new();
+            keys.remove_interval(&interval, |version| removed.push(version));
+            assert!(removed == within);
             assert!(copy.iter().eq(expected.values()));
             expected.retain(|key, _| !interval.contains(key));
             assert!(keys.iter().eq(expected.values()) && expected.keys().all(|key| keys.get(key).is_some()));
             assert_eq!((keys.len(), keys.bytes()), (expected.len(), expected.values().map(bytes_of).sum()));
+            assert_eq!(keys.key_bytes(), expected.keys().map(Vec::len).sum::<usize>());
         }
     }
 

@@ -198,16 +198,20 @@ impl Leases {
         }
     }
 
-    /// Ends a lease and returns the keys that were attached to it, in byte order; `None`: there is no such lease.
-    pub(super) fn close(&mut self, id: LeaseId) -> Option<Vec<Bytes>> {
+    /// Ends a lease and returns the number of its keys, which the caller must [take](Self::take_key); `None`: there is
+    /// no such lease.
+    pub(super) fn close(&mut self, id: LeaseId) -> Option<u64> {
         let lease = self.by_id.remove(&id)?;
         self.deadlines_of(&lease).remove(&(lease.deadline, id));
         self.dirty.push(id);
-        let keys: Vec<_> = self.keys_of(id).cloned().collect();
-        for key in &keys {
-            self.remove_attached(id, key.clone());
-        }
-        Some(keys)
+        Some(lease.key_count)
+    }
+
+    /// Removes the first key of a lease that was closed.
+    pub(super) fn take_key(&mut self, id: LeaseId) -> Option<Bytes> {
+        let key = self.keys_of(id).next()?.clone();
+        self.remove_attached(id, key.clone());
+        Some(key)
     }
 
     /// Checks that keys may be attached: not to a lease that a put has made for its own key.

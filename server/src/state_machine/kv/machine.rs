@@ -57,6 +57,8 @@ pub struct KvStateMachine {
     path: PathBuf,
     /// The last changes of `current`.
     recent: Arc<Recent>,
+    /// The limit within which the store was loaded.
+    memory: MemoryLimit,
     /// The revision of `current`, for those who wait for it.
     revision: watch::Sender<Revision>,
     /// The next deadline in `current`, likewise.
@@ -130,6 +132,7 @@ impl KvStateMachine {
             replaced_bytes: AtomicU64::new(0),
             path,
             recent,
+            memory,
             revision,
             due,
             bytes,
@@ -194,14 +197,34 @@ impl KvStateMachine {
     /// order of revisions. `None` if some of them are gone from memory; the history has those.
     #[must_use]
     pub fn changes_after(&self, revision: Revision) -> Option<Vec<Arc<Vec<Change>>>> {
-        self.recent.after_revision(revision)
+        self.recent.after_revision(revision).map(unshared)
     }
 
     /// As [`changes_after`](Self::changes_after), but only as many entries as it takes to reach `bytes_max`, and at
     /// least one if there is one.
     #[must_use]
     pub fn changes_after_within(&self, revision: Revision, bytes_max: usize) -> Option<Vec<Arc<Vec<Change>>>> {
+        self.shared_changes_after(revision, bytes_max).map(unshared)
+    }
+
+    /// As [`changes_after_within`](Self::changes_after_within), with [shared deletions](Change::shared_deletion).
+    pub(crate) fn shared_changes_after(&self, revision: Revision, bytes_max: usize) -> Option<Vec<Arc<Vec<Change>>>> {
         self.recent.after_revision_within(revision, bytes_max.max(1))
+    }
+
+    /// Frees the keys that the last entry has deleted as soon as possible, if they are many. Otherwise that waits for the
+    /// next change, which a node without memory may never admit. Does not block.
+    pub(crate) fn free_deleted_keys(&self) {
+        if let Some(changes) = self.recent.take_oversized() {
+            self.versions.load().begin_flush();
+            crate::work::spawn_blocking(move || drop(changes));
+        }
+    }
+
+    /// Whether a watch may read more of a large revision from the history. Measures the memory.
+    pub(crate) fn has_memory_for_history(&self) -> bool {
+        let deletion_bytes = self.with_store(Store::deletion_bytes);
+        self.memory.measure().iter().all(|ram| ram.can_read_history(deletion_bytes))
     }
 
     /// Keeps fewer changes in memory, so that a short test exceeds the bound many times.
@@ -345,6 +368,7 @@ impl StateMachine for KvStateMachine {
         };
         let (effects, state, due, bytes, access, checked) = if self.with_store(|store| store.takes_long(entry)) {
             let mut next = self.with_store(Store::clone);
+            self.memory.warn_unless_deletion_fits(next.deletion_bytes_of(entry));
             let applied = apply(&mut next);
             let old = mem::replace(&mut *self.current.write(), next);
             // After the lock is released: this takes long, too.
@@ -440,6 +464,13 @@ impl StateMachine for KvStateMachine {
         self.due.send_replace(due);
         Ok(())
     }
+}
+
+fn unshared(mut entries: Vec<Arc<Vec<Change>>>) -> Vec<Arc<Vec<Change>>> {
+    for changes in entries.iter_mut().filter(|changes| changes.iter().any(|change| change.after().is_none())) {
+        *changes = Arc::new(changes.iter().map(Change::unshared).collect());
+    }
+    entries
 }
 
 fn applied_state(state: StoreState) -> AppliedState {

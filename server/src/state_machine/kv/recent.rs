@@ -1,9 +1,13 @@
 //! The last changes, in memory, for watches and for reads at a past revision.
 //!
 //! Bounded in bytes. A reader that is too slow finds the changes in the history instead.
+//!
+//! An entry that exceeds the bound by itself, such as the deletion of the whole store, displaces no other. It is kept
+//! only until the next one comes, but can be found for as long as the history or a watch holds it: reading it from
+//! the disk would take its memory once more for each reader.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use d_engine_proto::Revision;
 use parking_lot::{Mutex, MutexGuard};
@@ -24,20 +28,41 @@ struct State {
     /// Changes of one log entry each, none empty, in the order of revisions.
     entries: VecDeque<Entry>,
     bytes: usize,
-    /// Everything after this revision is here.
+    /// Everything after this revision is here, apart from oversized entries.
     after: Revision,
+    /// The last entry if it is oversized, so that a reader that keeps up never needs the history.
+    oversized: Option<Arc<Vec<Change>>>,
 }
 
 struct Entry {
-    changes: Arc<Vec<Change>>,
+    changes: Kept,
     last: Revision,
     bytes: usize,
+}
+
+enum Kept {
+    Owned(Arc<Vec<Change>>),
+    Oversized(Weak<Vec<Change>>),
+}
+
+impl Entry {
+    fn changes(&self) -> Option<Arc<Vec<Change>>> {
+        match &self.changes {
+            Kept::Owned(changes) => Some(Arc::clone(changes)),
+            Kept::Oversized(changes) => changes.upgrade(),
+        }
+    }
+
+    /// What counts towards the bound.
+    fn owned_bytes(&self) -> usize {
+        if matches!(self.changes, Kept::Owned(_)) { self.bytes } else { CHANGE_OVERHEAD_BYTES }
+    }
 }
 
 impl Recent {
     /// Begins with nothing, at the store's revision.
     pub(super) fn after(revision: Revision) -> Self {
-        let state = State { entries: VecDeque::new(), bytes: 0, after: revision };
+        let state = State { entries: VecDeque::new(), bytes: 0, after: revision, oversized: None };
         Self { state: Mutex::new(state), bytes_max: RECENT_BYTES_MAX }
     }
 
@@ -45,16 +70,23 @@ impl Recent {
     pub(super) fn push(&self, changes: &Arc<Vec<Change>>) {
         let Some(last) = changes.last() else { return };
         let bytes = changes.iter().map(change_bytes).sum();
-        let entry = Entry { changes: Arc::clone(changes), last: last.revision(), bytes };
+        let oversized = (bytes > self.bytes_max).then(|| Arc::clone(changes));
+        let changes = match oversized {
+            Some(_) => Kept::Oversized(Arc::downgrade(changes)),
+            None => Kept::Owned(Arc::clone(changes)),
+        };
+        let entry = Entry { changes, last: last.revision(), bytes };
         let mut state = self.state.lock();
-        state.bytes += bytes;
+        state.bytes += entry.owned_bytes();
         state.entries.push_back(entry);
-        // The newest stays however large it is, so that a reader that keeps up never needs the history.
+        if let Some(previous) = std::mem::replace(&mut state.oversized, oversized) {
+            MutexGuard::unlocked(&mut state, || drop(previous));
+        }
         while state.bytes > self.bytes_max
             && state.entries.len() > 1
             && let Some(oldest) = state.entries.pop_front()
         {
-            state.bytes -= oldest.bytes;
+            state.bytes -= oldest.owned_bytes();
             state.after = oldest.last;
             // Nobody waits for the lock while the memory of very many changes is given back.
             MutexGuard::unlocked(&mut state, || drop(oldest));
@@ -63,12 +95,17 @@ impl Recent {
 
     /// Whether the last entry alone exceeds the bound. The next one drops it, which takes long.
     pub(super) fn is_overfull(&self) -> bool {
-        self.state.lock().bytes > self.bytes_max
+        self.state.lock().oversized.is_some()
+    }
+
+    /// Stops keeping the last entry if it is oversized, and returns it.
+    pub(super) fn take_oversized(&self) -> Option<Arc<Vec<Change>>> {
+        self.state.lock().oversized.take()
     }
 
     /// Forgets everything: the store is another one, at this revision.
     pub(super) fn start_over(&self, revision: Revision) {
-        *self.state.lock() = State { entries: VecDeque::new(), bytes: 0, after: revision };
+        *self.state.lock() = State { entries: VecDeque::new(), bytes: 0, after: revision, oversized: None };
     }
 
     /// The entries that change something after `revision`; the first may begin before. `None` if some are gone.
@@ -90,10 +127,10 @@ impl Recent {
             bytes += entry.bytes;
             more
         };
-        Some(state.entries.range(first..).take_while(enough).map(|entry| Arc::clone(&entry.changes)).collect())
+        state.entries.range(first..).take_while(enough).map(Entry::changes).collect()
     }
 
-    /// The revision after which every change is here.
+    /// The revision up to which no change is here.
     pub(super) fn start(&self) -> Revision {
         self.state.lock().after
     }
@@ -102,8 +139,10 @@ impl Recent {
     pub(super) fn replaced_by(&self, version: &KeyVersion) -> Option<KeyVersion> {
         let (state, put) = (self.state.lock(), (version.mod_revision, version.key()));
         let entry = state.entries.get(state.entries.partition_point(|entry| entry.last < version.mod_revision))?;
-        let place = entry.changes.binary_search_by(|change| (change.revision(), change.key()).cmp(&put)).ok()?;
-        entry.changes[place].before.clone()
+        let changes = entry.changes()?;
+        drop(state);
+        let place = changes.binary_search_by(|change| (change.revision(), change.key()).cmp(&put)).ok()?;
+        changes[place].before.clone()
     }
 
     /// With another bound.
@@ -153,5 +192,15 @@ mod tests {
         recent.push(&entry(10..=10, 9000));
         assert_eq!(revisions(recent.after_revision(Revision(9))), Some(vec![10]), "the newest stays");
         assert!(recent.is_overfull());
+    }
+
+    #[test]
+    fn an_oversized_entry_displaces_nothing_and_is_found_while_a_reader_holds_it() {
+        let (recent, held) = (Recent::after(Revision(0)).bounded(3000), entry(2..=2, 9000));
+        [&entry(1..=1, 10), &held, &entry(3..=3, 10)].into_iter().for_each(|entry| recent.push(entry));
+        assert_eq!(revisions(recent.after_revision(Revision(0))), Some(vec![1, 2, 3]));
+        drop(held);
+        assert_eq!(revisions(recent.after_revision(Revision(0))), None);
+        assert_eq!(revisions(recent.after_revision(Revision(2))), Some(vec![3]));
     }
 }

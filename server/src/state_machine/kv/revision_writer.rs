@@ -11,6 +11,7 @@ use super::interval::Interval;
 use super::leases::Leases;
 use super::read::{self, Source, Written};
 use super::store::Store;
+use crate::limits::BATCH_COMMANDS_MAX;
 use crate::state_machine::StoreTime;
 use crate::storage::versions::{Change, KeyVersion, StoreState, VersionNumbers};
 
@@ -73,16 +74,21 @@ impl RevisionWriter<'_> {
     }
 
     pub(super) fn delete_range(&mut self, interval: &Interval) -> u64 {
-        let removed = self.store.keys.remove_interval(interval);
-        let count = removed.len();
-        self.changes.reserve(count);
-        for held in removed {
-            detach(&mut self.store.leases, &held);
-            let mut change = Change::deletion(held.key(), self.revision, None);
-            change.before = Some(held);
-            self.changes.push(change);
-        }
+        let count = self.store.keys.count(interval);
+        let tombstone = self.prepare_deletions(count);
+        let Store { keys, leases, .. } = &mut *self.store;
+        keys.remove_interval(interval, |held| {
+            detach(leases, &held);
+            self.changes.push(Change::shared_deletion(&tombstone, held));
+        });
         count as u64
+    }
+
+    /// Makes room for so many deletions, and returns the tombstone that they share.
+    fn prepare_deletions(&mut self, count: usize) -> KeyVersion {
+        // With room for the entry's other commands, a single put does not double a vector of millions.
+        self.changes.reserve(if count > BATCH_COMMANDS_MAX { count + BATCH_COMMANDS_MAX } else { count });
+        KeyVersion::tombstone(&[], self.revision)
     }
 
     /// The current version of a key, for the answer.
@@ -119,16 +125,23 @@ impl RevisionWriter<'_> {
     /// Reduces the changes from `since` on to the last one of each key, in the order of keys. A key that was put and
     /// deleted again leaves a deletion: the transaction has seen its revision, so that is used up.
     pub(super) fn keep_last_changes(&mut self, since: usize) {
-        let mut changes = self.changes.split_off(since);
+        // In place, since there may be millions.
+        let changes = &mut self.changes[since..];
+        if changes.is_sorted_by(|a, b| a.key() < b.key()) {
+            return;
+        }
         changes.sort_by(|a, b| a.key().cmp(b.key()));
-        changes.dedup_by(|later, first| {
-            let same = later.key() == first.key();
-            if same {
-                first.end_as(later);
+        let mut last = 0;
+        for next in 1..changes.len() {
+            if changes[next].key() == changes[last].key() {
+                let later = changes[next].clone();
+                changes[last].end_as(&later);
+            } else {
+                last += 1;
+                changes.swap(last, next);
             }
-            same
-        });
-        self.changes.append(&mut changes);
+        }
+        self.changes.truncate(since + last + 1);
     }
 
     pub(super) fn grant_lease(&mut self, ttl_ms: u64, chosen: Option<LeaseId>) -> Result<LeaseId, KvError> {
@@ -144,12 +157,12 @@ impl RevisionWriter<'_> {
 
     /// Ends a lease and deletes its keys; returns how many.
     pub(super) fn end_lease(&mut self, lease: LeaseId) -> Result<u64, KvError> {
-        let keys = self.store.leases.close(lease).ok_or(KvError::LeaseNotFound { lease })?;
-        for key in &keys {
-            let before = self.store.keys.remove(key);
-            self.changes.push(Change::deletion(key, self.revision, before));
+        let count = self.store.leases.close(lease).ok_or(KvError::LeaseNotFound { lease })?;
+        let tombstone = self.prepare_deletions(usize::try_from(count).unwrap_or(0));
+        while let Some(key) = self.store.leases.take_key(lease) {
+            self.changes.extend(self.store.keys.remove(&key).map(|held| Change::shared_deletion(&tombstone, held)));
         }
-        Ok(keys.len() as u64)
+        Ok(count)
     }
 }
 

@@ -98,6 +98,11 @@ impl Store {
         self.keys.len() as u64
     }
 
+    /// The total length of the keys, without their values.
+    pub(crate) fn key_bytes(&self) -> u64 {
+        self.keys.key_bytes() as u64
+    }
+
     /// The store's size, which is about the memory that it takes: its keys with their values, its leases, its sessions
     /// and its users. Costs nothing.
     #[must_use]

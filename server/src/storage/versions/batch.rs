@@ -1,7 +1,8 @@
 //! What is written together: gathered changes, the last value of each record, the state after them, and the removal of
 //! versions that compaction has released.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::hint::black_box;
 use std::ops::RangeBounds;
 use std::sync::Arc;
@@ -12,10 +13,12 @@ use rocksdb::WriteBatch;
 use super::cleaner::Removals;
 use super::encoding::{self, EPOCH_KEY, INDEX_RUN_MAX, IndexEntry, NEWER_COMMANDS_KEY, STATE_KEY};
 use super::write_behind::Mark;
-use super::{Change, KeyVersion, RecordKey, RecordValue, StoreState, Submission, prefix};
+use super::{Change, KeyVersion, RecordKey, RecordValue, StoreState, Submission, by_revision, prefix};
 
 /// The records of leases come before the state on disk, those of sessions after it.
 const FIRST_SESSION: RecordKey = RecordKey::Session(SessionId(0));
+/// Bytes of keys in one index record of a mass deletion. RocksDB copies a record several times.
+const RUN_KEY_BYTES_MAX: usize = 1 << 20;
 /// Versions that are prefetched together: few enough to stay in the nearest cache.
 const PREFETCHED_AT_ONCE: usize = 16;
 
@@ -26,24 +29,36 @@ pub(super) struct IndexRun {
 }
 
 impl IndexRun {
-    /// Encodes the changes of a submission for the index. To be called while the changes, and the versions they
-    /// replaced, are still in the processor's caches: later, each would be a cache miss.
-    pub(super) fn all_of(submission: &Submission) -> Vec<Self> {
-        let run = |changes: &[Change]| {
+    fn all_of(changes: &[Change], run_max: usize) -> impl Iterator<Item = Self> {
+        changes.chunks(run_max).map(|changes| {
             let (mut key, mut record) = (Vec::new(), Vec::new());
             encoding::encode_index_run(&mut key, &mut record, changes.iter().map(IndexEntry::of));
             Self { key, record }
-        };
-        submission.changes.chunks(INDEX_RUN_MAX).map(run).collect()
+        })
+    }
+}
+
+/// A part of the index that waits to be written.
+pub(super) enum IndexPart {
+    Encoded(IndexRun),
+    /// The changes of a log entry, shared with watches. Their index and their versions are encoded while they are written.
+    MassDeletion(Arc<Vec<Change>>),
+}
+
+impl IndexPart {
+    /// Encodes the changes of a submission for the index. To be called while the changes, and the versions they
+    /// replaced, are still in the processor's caches: later, each would be a cache miss.
+    pub(super) fn encoded(submission: &Submission) -> Vec<Self> {
+        IndexRun::all_of(&submission.changes, INDEX_RUN_MAX).map(Self::Encoded).collect()
     }
 }
 
 /// Submissions that have gathered, and the state after them.
 pub(super) struct Batch {
     /// What each change left, in the order of revisions and, within one, of keys. The versions that they replaced are
-    /// not kept.
+    /// not kept. Mass deletions are only in `index`.
     versions: Vec<KeyVersion>,
-    index: Vec<IndexRun>,
+    index: Vec<IndexPart>,
     /// The last value of each record.
     records: BTreeMap<RecordKey, Option<Arc<dyn RecordValue>>>,
     state: StoreState,
@@ -60,9 +75,11 @@ impl Batch {
         Self { versions, index, records, state: StoreState::default(), submissions, bytes: 0 }
     }
 
-    pub(super) fn add(&mut self, submission: Submission, index: Vec<IndexRun>, bytes: usize) {
+    pub(super) fn add(&mut self, submission: Submission, index: Vec<IndexPart>, bytes: usize) {
+        if !matches!(index[..], [IndexPart::MassDeletion(_)]) {
+            self.versions.extend(submission.changes.iter().map(Change::left_with_key));
+        }
         self.index.extend(index);
-        self.versions.extend(submission.changes.iter().map(|change| change.left().clone()));
         self.records.extend(submission.records.into_iter().map(|record| (record.key, record.value)));
         self.state = submission.state;
         self.submissions += 1;
@@ -81,7 +98,14 @@ impl Batch {
         &self.state
     }
 
-    /// How many changes it brings.
+    pub(super) fn mass_deletions(&self) -> impl Iterator<Item = &[Change]> {
+        self.index.iter().filter_map(|part| match part {
+            IndexPart::Encoded(_) => None,
+            IndexPart::MassDeletion(changes) => Some(&changes[..]),
+        })
+    }
+
+    /// How many changes it brings, apart from mass deletions.
     pub(super) fn changes(&self) -> usize {
         self.versions.len()
     }
@@ -139,7 +163,14 @@ impl Encoder {
             target.put(key, record)?;
         }
         if let Some(batch) = batch {
-            batch.index.iter().try_for_each(|run| target.put(&run.key, &run.record))?;
+            batch.index.iter().try_for_each(|part| match part {
+                IndexPart::Encoded(run) => target.put(&run.key, &run.record),
+                IndexPart::MassDeletion(changes) => {
+                    let longest = changes.iter().map(|change| change.key().len()).fold(1, usize::max);
+                    let run_max = (RUN_KEY_BYTES_MAX / longest).clamp(1, INDEX_RUN_MAX);
+                    IndexRun::all_of(changes, run_max).try_for_each(|run| target.put(&run.key, &run.record))
+                }
+            })?;
             write_records(batch, ..FIRST_SESSION, target)?;
             write_state(&batch.state, target)?;
             write_records(batch, FIRST_SESSION.., target)?;
@@ -154,20 +185,47 @@ impl Encoder {
         target: &mut impl Target,
     ) -> Result<(), rocksdb::Error> {
         let mut removed = removals.versions().peekable();
+        let mut write = |key: &[u8], left: &KeyVersion| {
+            self.key.clear();
+            encoding::put_version_key(&mut self.key, key, left.mod_revision);
+            while let Some(key) = removed.next_if(|key| *key < &*self.key) {
+                target.delete_single(key)?;
+            }
+            encoding::encode_version(&mut self.record, &self.key, left);
+            target.put(&self.key, &self.record)
+        };
+        let mut shared = merged(batch.into_iter().flat_map(Batch::mass_deletions).flat_map(by_revision).collect());
+        let mut next = shared.next();
         for versions in batch.map(|batch| sorted(&batch.versions)).unwrap_or_default().chunks(PREFETCHED_AT_ONCE) {
             prefetch(versions);
             for version in versions {
-                self.key.clear();
-                encoding::put_version_key(&mut self.key, version.key(), version.mod_revision);
-                while let Some(key) = removed.next_if(|key| *key < &*self.key) {
-                    target.delete_single(key)?;
+                while let Some(change) = next
+                    && (change.key(), change.revision()) < (version.key(), version.mod_revision)
+                {
+                    write(change.key(), change.left())?;
+                    next = shared.next();
                 }
-                encoding::encode_version(&mut self.record, &self.key, version);
-                target.put(&self.key, &self.record)?;
+                write(version.key(), version)?;
             }
         }
+        next.into_iter().chain(shared).try_for_each(|change| write(change.key(), change.left()))?;
         removed.try_for_each(|key| target.delete_single(key))
     }
+}
+
+/// The changes of ascending revisions in the order of keys and, of one key, of revisions. Each revision is sorted
+/// already, so this needs no memory for each change.
+fn merged(mut revisions: Vec<&[Change]>) -> impl Iterator<Item = &Change> {
+    fn head((number, changes): (usize, &[Change])) -> Option<Reverse<(&[u8], usize)>> {
+        Some(Reverse((changes.first()?.key(), number)))
+    }
+    let mut heads: BinaryHeap<_> = revisions.iter().copied().enumerate().filter_map(head).collect();
+    std::iter::from_fn(move || {
+        let Reverse((_, number)) = heads.pop()?;
+        let change = revisions[number].split_off_first();
+        heads.extend(head((number, revisions[number])));
+        change
+    })
 }
 
 /// Prefetches versions, which in key order are scattered over memory, so that their cache misses overlap.
@@ -317,7 +375,8 @@ mod tests {
             let records = [lease, session].map(|key| Record { key, value: None }).into();
             let state = StoreState { epoch: Epoch(1), newer_commands: true, ..StoreState::default() };
             let submission = Submission { changes, records, state };
-            let index = IndexRun::all_of(&submission);
+            let shared = vec![IndexPart::MassDeletion(Arc::clone(&submission.changes))];
+            let index = if rng.bool() { shared } else { IndexPart::encoded(&submission) };
             batch.add(submission, index, 10);
         }
         let mut target = Keys::default();

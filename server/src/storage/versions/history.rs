@@ -17,19 +17,46 @@ use crate::storage::StorageError;
 /// What looking at an index entry costs besides its key.
 pub(super) const ENTRY_OVERHEAD_BYTES: usize = 64;
 
+/// A read that has collected this many bytes is large: it asks for memory, and again after each further step.
+const LARGE_BYTES: usize = if cfg!(test) { 2 << 10 } else { 8 << 20 };
+const LARGE_STEP_BYTES: usize = LARGE_BYTES / 8;
+
 /// The changes that a reader wants.
-pub(super) struct ChangesQuery<'a> {
-    pub(super) start: &'a [u8],
-    pub(super) end: Option<&'a [u8]>,
-    pub(super) revisions: RangeInclusive<Revision>,
+pub(crate) struct ChangesQuery<'a> {
+    pub(crate) start: &'a [u8],
+    pub(crate) end: Option<&'a [u8]>,
+    pub(crate) revisions: RangeInclusive<Revision>,
     /// Whether changes carry what the key held before.
-    pub(super) before: bool,
-    pub(super) bytes_max: usize,
+    pub(crate) before: bool,
+    pub(crate) bytes_max: usize,
+    /// Whether a large read may go on. A revision is never split, and may have deleted the whole store.
+    pub(crate) has_memory: &'a dyn Fn() -> bool,
+}
+
+/// The result of a [`ChangesQuery`].
+pub(crate) struct Found {
+    pub(crate) changes: Vec<Change>,
+    /// The last revision that they cover.
+    pub(crate) through: Revision,
+    /// Whether the next revision was left out because it does not fit into memory.
+    pub(crate) lacks_memory: bool,
+}
+
+impl Found {
+    pub(super) fn new(changes: Vec<Change>, through: Revision) -> Self {
+        Self { changes, through, lacks_memory: false }
+    }
+
+    fn without(revision: Revision, mut changes: Vec<Change>) -> Self {
+        changes.retain(|change| change.revision() < revision);
+        changes.shrink_to_fit();
+        Self { changes, through: Revision(revision.get() - 1), lacks_memory: true }
+    }
 }
 
 impl ChangesQuery<'_> {
-    /// The changes, and the last revision that they cover.
-    pub(super) fn run(&self, database: &Database) -> Result<(Vec<Change>, Revision), StorageError> {
+    /// Finds the changes in the index.
+    pub(super) fn run(&self, database: &Database) -> Result<Found, StorageError> {
         let snapshot = database.rocks().snapshot();
         let mut in_snapshot = ReadOptions::default();
         in_snapshot.set_snapshot(&snapshot);
@@ -40,15 +67,16 @@ impl ChangesQuery<'_> {
         let mut iterator = snapshot.raw_iterator_opt(options);
         iterator.seek_to_first();
         let (mut changes, mut bytes, mut covered) = (Vec::new(), 0, first);
+        let (mut kept_bytes, mut allowed_bytes) = (0, LARGE_BYTES);
         while let Some(run) = index_run(database, &iterator)? {
             for entry in run.into_iter().skip_while(|entry| entry.revision < first) {
                 if entry.revision > last {
-                    return Ok((changes, last));
+                    return Ok(Found::new(changes, last));
                 }
                 if entry.revision > covered {
                     // Checked only between revisions: none is ever split, however large it is.
                     if bytes > self.bytes_max {
-                        return Ok((changes, covered));
+                        return Ok(Found::new(changes, covered));
                     }
                     covered = entry.revision;
                 }
@@ -62,12 +90,20 @@ impl ChangesQuery<'_> {
                         Change::put(version(entry.key, entry.revision)?, before)
                     };
                     bytes += change.value_bytes();
+                    kept_bytes +=
+                        change.left().memory_bytes() + change.before.as_ref().map_or(0, KeyVersion::memory_bytes);
+                    if kept_bytes > allowed_bytes {
+                        if !(self.has_memory)() {
+                            return Ok(Found::without(entry.revision, changes));
+                        }
+                        allowed_bytes = kept_bytes + LARGE_STEP_BYTES;
+                    }
                     changes.push(change);
                 }
             }
             iterator.next();
         }
-        Ok((changes, last))
+        Ok(Found::new(changes, last))
     }
 }
 

@@ -13,6 +13,9 @@ use triomphe::ThinArc;
 /// A key and a value that together have no more bytes are joined on the stack.
 const USUAL_BYTES: usize = 512;
 
+/// A log entry whose deleted versions take more memory is a mass deletion. Unit tests exceed it all the time.
+pub(super) const MASS_DELETION_BYTES: usize = if cfg!(test) { 256 } else { 4 << 20 };
+
 /// What one put left under a key. Reference-counted, so that a clone costs nothing. Derefs to its numbers.
 #[derive(Clone, PartialEq, Eq)]
 pub struct KeyVersion(ThinArc<Head, u8>);
@@ -54,6 +57,12 @@ impl KeyVersion {
         both[..key.len()].copy_from_slice(key);
         both[key.len()..].copy_from_slice(value);
         Self(ThinArc::from_header_and_slice(head, both))
+    }
+
+    /// What the deletion of `key` by `revision` leaves.
+    pub(crate) fn tombstone(key: &[u8], revision: Revision) -> Self {
+        let (create_revision, lease) = (Revision(0), LeaseId(0));
+        Self::new(key, &[], VersionNumbers { create_revision, mod_revision: revision, version: 0, lease })
     }
 
     /// The key.
@@ -146,7 +155,8 @@ pub fn prefix(key: &[u8]) -> u64 {
 /// What one revision did to one key. A revision changes a key at most once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// What it left; for a deletion, a tombstone with nothing but the revision and the key.
+    /// What it left; for a deletion, a tombstone with nothing but the revision and the key. The tombstone of a
+    /// [shared deletion](Self::shared_deletion) has no key.
     left: KeyVersion,
     /// What the key held before the revision; `None` if it did not exist. Its own revision is smaller.
     pub before: Option<KeyVersion>,
@@ -162,15 +172,37 @@ impl Change {
     /// A deletion of `key`, by `revision`.
     #[must_use]
     pub fn deletion(key: &[u8], revision: Revision, before: Option<KeyVersion>) -> Self {
-        let (create_revision, lease) = (Revision(0), LeaseId(0));
-        let numbers = VersionNumbers { create_revision, mod_revision: revision, version: 0, lease };
-        Self { left: KeyVersion::new(key, &[], numbers), before }
+        Self { left: KeyVersion::tombstone(key, revision), before }
+    }
+
+    /// A deletion that allocates nothing: its key is that of `before`, and `tombstone`, which has the empty key, serves
+    /// all deletions of its revision. It must be [unshared](Self::unshared) before it leaves this crate, or loses `before`.
+    pub(crate) fn shared_deletion(tombstone: &KeyVersion, before: KeyVersion) -> Self {
+        Self { left: tombstone.clone(), before: Some(before) }
+    }
+
+    /// A copy whose [`left`](Self::left) has the key.
+    pub(crate) fn unshared(&self) -> Self {
+        Self { left: self.left_with_key(), before: self.before.clone() }
+    }
+
+    /// As [`left`](Self::left), also for a shared deletion, whose key it copies.
+    #[inline]
+    pub(super) fn left_with_key(&self) -> KeyVersion {
+        if self.left.key().is_empty() && self.left.is_deletion() {
+            return KeyVersion::tombstone(self.key(), self.revision());
+        }
+        self.left.clone()
     }
 
     /// The key changed.
     #[must_use]
+    #[inline]
     pub fn key(&self) -> &[u8] {
-        self.left.key()
+        match self.left.key() {
+            [] => self.before.as_ref().map_or(&[], KeyVersion::key),
+            key => key,
+        }
     }
 
     /// The revision that changed it.
@@ -194,7 +226,7 @@ impl Change {
     /// A copy that does not keep in memory what the key held before.
     #[must_use]
     pub fn without_before(&self) -> Self {
-        Self { left: self.left.clone(), before: None }
+        Self { left: self.left_with_key(), before: None }
     }
 
     /// Bytes of the values before and after it.
@@ -205,8 +237,26 @@ impl Change {
 
     /// Takes over what a later change of the same key by the same revision left.
     pub fn end_as(&mut self, later: &Self) {
-        self.left = later.left.clone();
+        self.left = later.left_with_key();
     }
+}
+
+/// Whether the changes of a log entry delete so much that they must be shared instead of copied: they may be the whole
+/// store, on a node whose memory is full.
+pub(crate) fn is_mass_deletion(changes: &[Change]) -> bool {
+    let mut bytes = 0;
+    changes.iter().filter(|change| change.left.is_deletion()).any(|change| {
+        bytes += change.before.as_ref().map_or(0, KeyVersion::memory_bytes);
+        bytes > MASS_DELETION_BYTES
+    })
+}
+
+/// Divides the changes of a log entry by revision, without visiting each change.
+pub(crate) fn by_revision(mut changes: &[Change]) -> impl Iterator<Item = &[Change]> {
+    std::iter::from_fn(move || {
+        let revision = changes.first()?.revision();
+        changes.split_off(..changes.partition_point(|change| change.revision() == revision))
+    })
 }
 
 #[cfg(test)]

@@ -7,14 +7,14 @@ use d_engine_proto::Revision;
 use rocksdb::ReadOptions;
 
 use super::database::Database;
-use super::history::{ChangesQuery, ENTRY_OVERHEAD_BYTES, read_failed};
+use super::history::{ChangesQuery, ENTRY_OVERHEAD_BYTES, Found, read_failed};
 use super::{Change, KeyVersion, encoding};
 use crate::storage::StorageError;
 
 impl ChangesQuery<'_> {
     /// As [`run`](Self::run), but only the changes returned count towards `bytes_max`. `None` if the interval is so large
     /// that the index is cheaper.
-    pub(super) fn run_by_key(&self, database: &Database) -> Result<Option<(Vec<Change>, Revision)>, StorageError> {
+    pub(super) fn run_by_key(&self, database: &Database) -> Result<Option<Found>, StorageError> {
         let (first, mut covered) = (*self.revisions.start(), *self.revisions.end());
         let (estimate, step_bytes) = (database.version_bytes(self.start, self.end), self.bytes_max.max(1) as u64);
         // Each step reads the whole interval, and at worst all of it is to be returned.
@@ -56,7 +56,7 @@ impl ChangesQuery<'_> {
             iterator.next();
         }
         iterator.status().map_err(|error| read_failed(database, &error))?;
-        Ok(Some((found.into_values().flatten().collect(), covered)))
+        Ok(Some(Found::new(found.into_values().flatten().collect(), covered)))
     }
 }
 

@@ -13,7 +13,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::database::Database;
 use super::encoding::IndexEntry;
-use super::history::{self, ChangesQuery};
+use super::history::{self, ChangesQuery, Found};
 use super::write_behind::{Bounds, WriteBehind};
 use super::{Change, Cursor, KeyVersion, RecordKey, ScanOrder, StoreState, Submission, generations, loader};
 use crate::storage::space::HistoryUsage;
@@ -177,11 +177,16 @@ impl VersionStore {
         before: bool,
         bytes_max: usize,
     ) -> Result<(Vec<Change>, Revision), StorageError> {
+        let query = ChangesQuery { start, end, revisions: first..=last, before, bytes_max, has_memory: &|| true };
+        self.find_changes(query).map(|found| (found.changes, found.through))
+    }
+
+    /// As [`changes`](Self::changes), but stops before memory runs out.
+    pub(crate) fn find_changes(&self, mut query: ChangesQuery<'_>) -> Result<Found, StorageError> {
         let Open { write_behind, database } = self.parts()?;
         // Before the database is read: what is written later must not count as covered.
-        let last = last.min(write_behind.written());
-        let query = ChangesQuery { start, end, revisions: first..=last, before, bytes_max };
-        let is_everything = start.is_empty() && end.is_none();
+        query.revisions = *query.revisions.start()..=write_behind.written().min(*query.revisions.end());
+        let is_everything = query.start.is_empty() && query.end.is_none();
         let by_key = if is_everything { None } else { query.run_by_key(database)? };
         by_key.map_or_else(|| query.run(database), Ok)
     }

@@ -68,7 +68,7 @@ async fn previous_values_are_kept_only_for_watches_that_ask_for_them() {
                 break delivery;
             }
         };
-        assert_eq!(delivery.changes()[0].before.is_some(), previous);
+        assert_eq!(delivery.changes().get(0).unwrap().before.is_some(), previous);
     }
 }
 

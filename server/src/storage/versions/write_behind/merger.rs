@@ -78,7 +78,7 @@ impl WriteBehind {
         let unwritten_bytes = pending_bytes + database.memtable_bytes();
         let table_bytes = database.table_bytes();
         let temporary_bytes = disk_bytes(database.path()).saturating_sub(table_bytes);
-        HistoryUsage { table_bytes, unwritten_bytes, temporary_bytes }
+        HistoryUsage { table_bytes, unwritten_bytes, temporary_bytes, deletion_bytes: 0 }
     }
 }
 

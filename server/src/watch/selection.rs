@@ -1,0 +1,69 @@
+//! The changes of a delivery: copies, or positions in a mass deletion, which all its watches share.
+
+use std::sync::Arc;
+
+use d_engine_proto::Revision;
+
+use super::interest::Interest;
+use crate::storage::versions::{Change, by_revision};
+
+/// So few changes of a mass deletion are copied, so that a slow watch of a few keys does not keep all others in memory.
+const COPIES_MAX: usize = if cfg!(test) { 2 } else { 64 };
+
+/// Changes in the order of revisions and, within one, of keys.
+#[derive(Debug)]
+pub(super) enum Selection {
+    Copied(Vec<Change>),
+    Shared { entry: Arc<Vec<Change>>, runs: Vec<Run> },
+}
+
+/// Selected changes that are adjacent in their log entry.
+#[derive(Debug)]
+pub(super) struct Run {
+    /// The number of selected changes up to its end.
+    selected: usize,
+    /// The number of other changes before it.
+    skipped: usize,
+}
+
+impl Selection {
+    /// The changes of a mass deletion that match and were made after a revision.
+    pub(super) fn of(entry: &Arc<Vec<Change>>, interest: &Interest, after: Revision) -> Self {
+        let Interest { interval, options } = interest;
+        let (mut runs, mut selected) = (Vec::<Run>::new(), 0);
+        let mut offset = entry.partition_point(|change| change.revision() <= after);
+        for changes in by_revision(&entry[offset..]) {
+            let place = |key: &[u8]| offset + changes.partition_point(|change| change.key() < key);
+            let within = place(&interval.start)..interval.end.as_deref().map_or(offset + changes.len(), place);
+            for position in within.filter(|position| options.wants(&entry[*position])) {
+                let skipped = position - selected;
+                selected += 1;
+                runs.pop_if(|run| run.skipped == skipped);
+                runs.push(Run { selected, skipped });
+            }
+            offset += changes.len();
+        }
+        let shared = Self::Shared { entry: Arc::clone(entry), runs };
+        if selected > COPIES_MAX { shared } else { Self::Copied(options.select(shared.iter())) }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        match self {
+            Self::Copied(changes) => changes.len(),
+            Self::Shared { runs, .. } => runs.last().map_or(0, |run| run.selected),
+        }
+    }
+
+    pub(super) fn get(&self, number: usize) -> Option<&Change> {
+        match self {
+            Self::Copied(changes) => changes.get(number),
+            Self::Shared { entry, runs } => {
+                entry.get(runs.get(runs.partition_point(|run| run.selected <= number))?.skipped + number)
+            }
+        }
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Change> {
+        (0..self.len()).filter_map(|number| self.get(number))
+    }
+}
