@@ -29,8 +29,8 @@ use crate::work::{cooperate, deliver};
 /// in the background; a later start on the same directory in the same process waits for that shutdown.
 ///
 /// The engine is bound to the tokio runtime that started it. Once that runtime is dropped, every request fails with a
-/// stopped error and the data directory is released. With [`RaftNodeConfig::worker_threads`], the engine has a runtime of
-/// its own instead, so that a task of the application that blocks cannot cause a failover.
+/// stopped error and the data directory is released. With [`RaftNodeConfig::worker_threads`], the engine runs on threads of
+/// its own until then, so that a task of the application that blocks cannot cause a failover.
 ///
 /// ```
 /// use d_engine_server::embedded::EmbeddedEngine;

@@ -59,7 +59,7 @@ fn engine_with_its_own_threads_serves_while_the_runtime_that_started_it_is_block
         client.put("key", "1").await.unwrap();
         client
     });
-    runtime().block_on(async {
+    let task = runtime().block_on(async {
         client.put("key", "2").await.unwrap();
         let mut watch = client.watch("other").await.unwrap();
         let handle = fleet.follower().await.in_process_endpoint().runtime().clone();
@@ -67,8 +67,17 @@ fn engine_with_its_own_threads_serves_while_the_runtime_that_started_it_is_block
         within_patience(fleet.stop()).await;
         assert_eq!(within_patience(watch.next()).await.unwrap().unwrap_err().kind(), ErrorKind::Closed);
         drop((watch, client));
-        until("the engine's runtime to end", || task.is_finished()).await;
+        task.abort_handle()
     });
+    blocked.block_on(until("the engine's runtime to end", || task.is_finished()));
+}
+
+/// As when `main` returns without `stop`: a node that still ran could crash in RocksDB's exit handlers.
+#[test]
+fn engine_with_its_own_threads_ends_with_the_runtime_that_started_it() {
+    let fleet = configured(1, "[runtime]\nworker_threads = 1\n");
+    let engine = runtime().block_on(EmbeddedEngine::start_with(fleet.config(1))).unwrap();
+    assert_eq!(engine.is_stopped().now_or_never(), Some(true));
 }
 
 #[tokio::test]
