@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use d_engine_common::exclusive;
 use d_engine_proto::{Revision, WatchEvent, v1};
 use futures_util::Stream;
 
 use super::LocalClientError;
 use crate::engine::EngineError;
 use crate::watch::{Delivery, Update, Watch, WatchError};
+use crate::work::poll_cooperatively;
 
 /// The keys to watch and the start revision. A plain key converts to a watch of that key's future changes.
 #[derive(Clone, Debug, PartialEq)]
@@ -80,11 +80,12 @@ pub struct EventReceiver {
     /// A delivery, and how many of its events have been returned.
     delivery: Option<(Arc<Delivery>, usize)>,
     reason: Option<LocalClientError>,
+    has_yielded: bool,
 }
 
 impl EventReceiver {
     pub(super) fn new(watch: Watch) -> Self {
-        Self { watch: Some(watch), delivery: None, reason: None }
+        Self { watch: Some(watch), delivery: None, reason: None, has_yielded: false }
     }
 
     /// Returns the next event, or `None` once the watch has ended; [`end_reason`](Self::end_reason) then tells why. It
@@ -94,7 +95,10 @@ impl EventReceiver {
     }
 
     fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Option<v1::WatchEvent>> {
-        exclusive::poll_backlog(context, |context| self.poll_event(context))
+        let mut has_yielded = self.has_yielded;
+        let event = poll_cooperatively(&mut has_yielded, context, |context| self.poll_event(context));
+        self.has_yielded = has_yielded;
+        event
     }
 
     fn poll_event(&mut self, context: &mut Context<'_>) -> Poll<Option<v1::WatchEvent>> {

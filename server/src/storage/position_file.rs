@@ -46,7 +46,7 @@ impl<const N: usize> PositionFile<N> {
         match positions {
             _ if positions == self.positions => {}
             Some(positions) => {
-                descriptors::retry(|| self.write(positions)).map_err(|error| io_error("write", &self.path, &error))?
+                descriptors::retry(|| self.write(positions)).map_err(|error| io_error("write", &self.path, &error))?;
             }
             None => fs::remove_file(&self.path).map_err(|error| io_error("remove", &self.path, &error))?,
         }

@@ -38,11 +38,14 @@ async fn loop_over_calls_that_are_ready_at_once_lets_other_tasks_run() {
     assert_yields("a stopped engine", async || drop(client.put("key", "").await)).await;
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn synchronous_code_in_a_task_reads_without_yielding() {
     let fleet = Fleet::alone().await;
     let client = fleet.leader().await.client();
+    let mut backlog = client.watch("key").await.unwrap();
+    futures::future::try_join_all((0..CALLS).map(|_| client.put("key", ""))).await.unwrap();
     for _ in 0..CALLS {
+        futures::executor::block_on(backlog.recv()).unwrap();
         client.get_eventual("key").now_or_never().unwrap().unwrap();
         futures::executor::block_on(client.get_eventual("key")).unwrap();
     }
