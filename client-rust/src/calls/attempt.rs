@@ -261,7 +261,7 @@ impl Shared {
     }
 
     /// Waits until the deadline, and requests a refresh of the member list as long as the answer is overdue.
-    pub(crate) async fn refresh_until(&self, deadline: Instant) {
+    async fn refresh_until(&self, deadline: Instant) {
         loop {
             let suspect_at = Instant::now() + SUSPECT_AFTER;
             if suspect_at >= deadline {

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::deadline::{Deadline, WaitError};
 use super::shared::{Shared, State};
 use crate::connection::{Address, SUSPECT_AFTER};
-use crate::protocol::Failure;
+use crate::protocol::{Cause, Failure};
 use crate::topology::{Pick, Refusal, Route, ServedBy};
 use crate::types::{Error, ErrorKind, Leader, Outcome};
 
@@ -39,7 +39,6 @@ impl Shared {
         tried: &[Address],
         deadline: &Deadline<'_>,
     ) -> Result<Address, NoRoute> {
-        let mut has_requested_refresh = false;
         loop {
             // Created before the choice, so that no change after it is missed.
             let changed = self.changed.notified();
@@ -59,8 +58,8 @@ impl Shared {
                     }
                 }
             };
-            if !has_requested_refresh {
-                has_requested_refresh = true;
+            // Each round ends with a change, so rounds go on while a request waits. A stream tries the nodes in turn.
+            if served_by != ServedBy::Home {
                 self.network.refresh_requested.notify_one();
             }
             match deadline.sooner(retry_at).wait(changed).await {
@@ -162,9 +161,46 @@ impl Shared {
         news == News::OtherLeader
     }
 
-    /// The same for a failed request for the members. It requests another refresh only after the first failure since
-    /// the node's last answer, as that one may be due to its connection. Otherwise the client would ask for the members
-    /// all the time while a node is down.
+    /// The same for the control stream or a watch. All clients of a member lose those at once, so each only moves on to
+    /// the next member, without asking all of them.
+    pub(crate) fn note_stream_failure(&self, address: &Address, failure: &Failure) {
+        let is_refused =
+            matches!(failure, Failure::WrongCluster(_) | Failure::NotSent(Cause { is_wrong_port: true, .. }));
+        if is_refused || !self.state.lock().control.is_supported {
+            self.note_failure(address, failure);
+            return;
+        }
+        if failure.is_refused_as(ErrorCode::Unavailable) {
+            self.note_leaderless(address);
+        }
+        if matches!(failure.kind(), ErrorKind::Unavailable | ErrorKind::DeadlineExceeded) {
+            let state = &mut *self.state.lock();
+            state.topology.failed(address, failure.message(), Instant::now(), &mut state.rng);
+        }
+        self.look_for_other_members();
+    }
+
+    /// Tries the advertised addresses that have never answered, so that streams can move there.
+    pub(super) fn look_for_other_members(&self) {
+        if self.state.lock().topology.has_unproven_address() {
+            self.network.refresh_requested.notify_one();
+        }
+    }
+
+    /// Records that the node at `address` has no leader. If that lasts, a new connection may lead to one that has.
+    pub(super) fn note_leaderless(&self, address: &Address) {
+        let has_lasted = {
+            let state = &mut *self.state.lock();
+            state.topology.leaderless(address, Instant::now(), &mut state.rng)
+        };
+        if has_lasted {
+            self.network.connections.close(address);
+        }
+    }
+
+    /// As [`note_failure`](Self::note_failure), for a request for the members. It requests another refresh only after
+    /// the first failure since the node's last answer, as that one may be due to its connection. Otherwise the client would
+    /// ask for the members all the time while a node is down.
     pub(super) fn note_members_failure(&self, address: &Address, failure: &Failure) {
         let was_missed = self.state.lock().topology.has_failed(address);
         if self.note(address, failure) == News::OtherLeader {
@@ -176,6 +212,9 @@ impl Shared {
     }
 
     fn note(&self, address: &Address, failure: &Failure) -> News {
+        if matches!(failure.code(), Some(ErrorCode::NotLeader | ErrorCode::Unavailable)) {
+            self.note_leaderless(address);
+        }
         let now = Instant::now();
         let state = &mut *self.state.lock();
         match failure {
@@ -198,7 +237,7 @@ impl Shared {
     pub(crate) fn unserved(&self, operation: &'static str, served_by: ServedBy, timeout: Duration) -> Error {
         let what = match served_by {
             ServedBy::Leader => "no leader was found",
-            ServedBy::PreferLeader | ServedBy::Any => "no node was available",
+            ServedBy::PreferLeader | ServedBy::Any | ServedBy::Home => "no node was available",
         };
         let (mut problems, addresses) = {
             let topology = &self.state.lock().topology;

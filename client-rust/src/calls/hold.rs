@@ -17,7 +17,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use d_engine_common::clock::Moment;
-use d_engine_proto::LeaseId;
+use d_engine_proto::{LeaseId, v1};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -30,12 +30,18 @@ use crate::types::{HoldState, LeaseState, LossReason};
 /// leases cost 4000 checks a second.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The largest key and value that travel with each renewal. The holder of larger ones reads its key instead.
+const HOLDER_BYTES_MAX: usize = 4 << 10;
+
 /// See the module's description.
 #[derive(Debug)]
 pub(crate) struct Hold {
     pub(crate) lease: LeaseId,
     /// Set when a claimant's turn has come. A plain lease has none.
     pub(crate) key: OnceLock<HolderKey>,
+    /// With `begun`, tells this holder from one to which a rolled-back server has given the same lease and key.
+    nonce: u64,
+    begun: Moment,
     validity: Mutex<Validity>,
     states: watch::Sender<LeaseState>,
     /// See [`Claims::ended`](super::Claims::ended).
@@ -46,8 +52,15 @@ impl Hold {
     /// A lease whose last confirmed renewal was sent at `confirmed`.
     pub(crate) fn new(lease: LeaseId, ttl: Duration, confirmed: Moment, closed: CancellationToken) -> Self {
         let validity = Mutex::new(Validity { ttl, confirmed, state: HoldState::Held });
-        let hold =
-            Self { lease, key: OnceLock::new(), validity, states: watch::Sender::new(LeaseState::Alive), closed };
+        let hold = Self {
+            lease,
+            key: OnceLock::new(),
+            nonce: fastrand::u64(..),
+            begun: Moment::now(),
+            validity,
+            states: watch::Sender::new(LeaseState::Alive),
+            closed,
+        };
         hold.read(|_, _| ());
         hold
     }
@@ -89,9 +102,27 @@ impl Hold {
         })
     }
 
-    /// The time until the next renewal is due.
-    pub(crate) fn until_renewal(&self) -> Duration {
-        self.read(|validity, now| (validity.ttl / 3).saturating_sub(now.since(validity.confirmed)))
+    /// The time until the next renewal is due. Renewals are brought forward to a multiple of a twelfth of the TTL after
+    /// `origin`, so that the leases of a client share a few requests.
+    pub(crate) fn until_renewal(&self, origin: Moment) -> Duration {
+        self.read(|validity, now| {
+            let early_ns = validity.confirmed.since(origin).as_nanos().checked_rem((validity.ttl / 12).as_nanos());
+            let early = Duration::from_nanos(early_ns.and_then(|ns| ns.try_into().ok()).unwrap_or(0));
+            (validity.ttl / 3).saturating_sub(early + now.since(validity.confirmed))
+        })
+    }
+
+    /// Its renewal on the control stream.
+    pub(super) fn renewal(&self, id: u64, now: Moment) -> v1::Renewal {
+        let key = self.key.get().filter(|key| key.key.len() + key.value.len() <= HOLDER_BYTES_MAX);
+        let holder = key.map(|key| v1::LockHolder {
+            key: key.key.clone(),
+            create_revision: key.created.get(),
+            value: key.value.clone(),
+            nonce: self.nonce,
+            age_ms: now.since(self.begun).as_millis().try_into().unwrap_or(u64::MAX),
+        });
+        v1::Renewal { id, lease: self.lease.get(), holder }
     }
 
     /// Records that a renewal sent at `sent` was confirmed.

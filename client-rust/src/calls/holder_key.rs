@@ -13,7 +13,6 @@ use tokio::time::Instant;
 use super::call::CallPolicy;
 use super::deadline::Deadline;
 use super::shared::Shared;
-use crate::connection::Address;
 use crate::protocol::{Idempotency, Unary};
 use crate::topology::ServedBy;
 use crate::types::{Error, ErrorKind, LossReason};
@@ -39,13 +38,6 @@ pub(crate) enum KeyState {
 }
 
 impl HolderKey {
-    /// Whether one node has the key. Like a renewal, this waits neither for the log nor in the client's pipeline.
-    /// False proves nothing.
-    pub(crate) async fn is_seen_at(&self, shared: &Shared, address: &Address, deadline: &Deadline<'_>) -> bool {
-        let request = self.request(v1::Consistency::Eventual, Revision(0));
-        shared.ask_node(address, request, deadline, None).await.is_ok_and(|found| self.is_in(&found))
-    }
-
     /// Reads the key. An error leaves the question open.
     pub(crate) async fn verify(&self, shared: &Arc<Shared>, deadline: &Deadline<'_>) -> Result<KeyState, Error> {
         let mut found = read(shared, self.request(v1::Consistency::Linearizable, Revision(0)), deadline).await;

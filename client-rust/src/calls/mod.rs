@@ -12,11 +12,13 @@
 //! `retry` decides whether another attempt may follow; `session` numbers a write so that it is applied only once. Calls
 //! know nothing of what a request means. Nothing here outlives a call except the state that all calls of a client share
 //! (`shared`). That includes what the client holds (`hold`, `holder_key`, `claims`), because closing it releases that.
+//! `control` renews it and learns of changes in the cluster; `refresh` asks for them when that is not enough.
 
 mod attempt;
 mod call;
 mod choose;
 mod claims;
+mod control;
 mod deadline;
 mod fast_path;
 mod hold;
@@ -24,6 +26,7 @@ mod holder_key;
 mod in_flight;
 mod observed;
 mod refresh;
+mod renewals;
 mod retry;
 mod scope;
 mod session;
@@ -36,7 +39,7 @@ pub(crate) use claims::{ClaimId, Claims};
 pub(crate) use deadline::{Deadline, WaitError};
 pub(crate) use hold::{CHECK_INTERVAL, Hold};
 pub(crate) use holder_key::{HolderKey, KeyState};
-pub(crate) use retry::{Decision, decide};
+pub(crate) use renewals::Renewed;
 pub(crate) use scope::Scope;
 pub(crate) use settings::{Settings, bounded};
 pub(crate) use shared::Shared;

@@ -1,6 +1,11 @@
-//! Refreshes what is known of the cluster, in the background.
+//! Asks nodes for the members and the leader, and closes the connections that are no longer needed.
+//!
+//! The [control stream](super::control) announces changes, so a client without requests asks only until it has found the
+//! cluster. It asks again when a request fails, is overdue or waits for a leader. Only servers without that stream are
+//! polled.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine_common::without;
@@ -10,13 +15,13 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::time::Instant;
 
-use super::shared::{CloseOnDrop, Shared};
+use super::shared::{CloseOnDrop, Shared, State};
 use crate::connection::{Address, backoff};
 use crate::protocol::Failure;
 use crate::topology::Refusal;
 use crate::types::ErrorKind;
 
-/// The longest time between two rounds while all is well.
+/// The longest time between two rounds without a control stream.
 const REFRESH_PERIOD: Duration = Duration::from_secs(30);
 /// The same while only one address is known: if its node is lost, no other can tell of members that joined it.
 const REFRESH_PERIOD_ALONE: Duration = Duration::from_secs(1);
@@ -28,25 +33,27 @@ const REFRESH_PERIOD_FORWARDED: Duration = Duration::from_millis(100);
 /// The shortest time between two rounds, however many calls ask for one: with a usable leader, and without.
 const REFRESH_GAP_CALM: Duration = Duration::from_millis(100);
 const REFRESH_GAP: Duration = Duration::from_millis(20);
-/// While there is no usable leader and a node has failed, this many rounds wait only for the gap: the node may have
-/// been the leader, and the others soon elect a new one. These rounds take a few seconds.
-const QUICK_ROUNDS: u32 = 60;
+/// The longest gap while the control stream is expected to announce the next leader. Its member may be partitioned.
+const REFRESH_GAP_INFORMED: Duration = Duration::from_millis(500);
 /// How long the gap stays short without a leader. When a leader dies, the others campaign 625 to 750 ms after its last
 /// message, by default. So the end of a usual fail-over is noticed at once.
 const FAIL_OVER: Duration = Duration::from_secs(1);
-/// Upper bound for the gap after that, which is random: requests of thousands of clients may be what keeps the nodes
-/// from electing a leader.
-const REFRESH_GAP_MAX: Duration = Duration::from_millis(200);
+/// Upper bound for the gap after that, which grows and is random: requests of thousands of clients may be what keeps the
+/// nodes from electing a leader.
+const REFRESH_GAP_MAX: Duration = Duration::from_secs(1);
 /// How long a round waits for more answers after the first.
 const STRAGGLERS: Duration = Duration::from_millis(100);
+/// How often unused connections are closed.
+const SWEEP_PERIOD: Duration = Duration::from_secs(5);
 
-/// Refreshes the member list when a call requests it, as long as there is no usable leader, and from time to time.
+/// Makes a round whenever one is requested or due.
 pub(super) async fn keep_fresh(guard: CloseOnDrop) {
     let CloseOnDrop(shared) = &guard;
     let mut queries = MemberQueries { shared, asked: BTreeSet::new(), answers: FuturesUnordered::new() };
     let (mut leaderless_rounds, mut search_began) = (0, Instant::now());
     let mut forwarded_rounds = 0;
     loop {
+        let calls = shared.counters.calls();
         refresh(shared, &mut queries).await;
         let (gap, delay) = {
             let mut state = shared.state.lock();
@@ -68,27 +75,60 @@ pub(super) async fn keep_fresh(guard: CloseOnDrop) {
                     search_began = Instant::now();
                 }
                 leaderless_rounds += 1;
-                // An embedded engine's client sees no other node fail.
-                let may_fail_over = state.topology.has_failed_node() || shared.settings.in_process.is_some();
-                let is_quick = leaderless_rounds <= QUICK_ROUNDS && may_fail_over;
-                let gap = gap_without_leader(search_began.elapsed(), &mut state.rng);
-                (gap, if is_quick { Duration::ZERO } else { backoff(leaderless_rounds, &mut state.rng) })
+                let mut gap = gap_without_leader(search_began.elapsed(), &mut state.rng);
+                if expects_announcement(&state) {
+                    gap = gap.max(REFRESH_GAP_INFORMED.mul_f64(0.5 + state.rng.f64() / 2.0));
+                }
+                (gap, backoff(leaderless_rounds, &mut state.rng))
             }
         };
-        let pause = async {
+        let mut pause = std::pin::pin!(async {
             tokio::time::sleep(gap).await;
-            tokio::select! {
-                () = shared.network.refresh_requested.notified() => {}
-                () = tokio::time::sleep(delay) => {}
+            let (idle_since, mut delay) = (Instant::now(), delay);
+            while tokio::time::timeout(delay, shared.network.refresh_requested.notified()).await.is_err()
+                && !needs_polling(shared, calls)
+            {
+                delay = REFRESH_PERIOD_MISSING;
             }
-        };
-        let mut pause = std::pin::pin!(pause);
-        loop {
+            idle_since.elapsed()
+        });
+        let idle = loop {
             tokio::select! {
-                () = &mut pause => break,
+                idle = &mut pause => break idle,
                 Some(_) = queries.next() => {}
             }
+        };
+        // An announcement has ended the last search, and the next one begins quickly again.
+        if idle > FAIL_OVER && shared.state.lock().control.is_supported {
+            leaderless_rounds = 0;
         }
+    }
+}
+
+/// Whether to make a round that no request has asked for. With a control stream, that only brings failed nodes back into
+/// use, for a client that has made more than this number of `calls`.
+fn needs_polling(shared: &Shared, calls: u64) -> bool {
+    let State { control, topology, .. } = &*shared.state.lock();
+    !control.is_supported
+        || (shared.counters.calls() != calls && (topology.has_failed_node() || !topology.leader_is_usable()))
+}
+
+/// Whether the control stream will name the next leader. It does not repeat one that has denied leading for a moment.
+fn expects_announcement(State { control, topology, .. }: &State) -> bool {
+    control.open.as_ref().is_some_and(|member| !member.has_led && (topology.leader().is_some() || !member.knows_leader))
+}
+
+/// Closes the connections that carry neither requests nor streams, unless the client needs them for polling.
+pub(super) async fn close_unused_connections(shared: Arc<Shared>) {
+    loop {
+        tokio::time::sleep(SWEEP_PERIOD).await;
+        let mut unused = {
+            let state = shared.state.lock();
+            let Some(member) = &state.control.open else { continue };
+            state.topology.sweep_unused().filter(|address| **address != member.address).cloned().collect::<Vec<_>>()
+        };
+        unused.retain(|address| !shared.network.watches.has_link(address));
+        unused.iter().for_each(|address| shared.network.connections.close(address));
     }
 }
 
@@ -99,7 +139,8 @@ fn period_while_forwarded(round: u32) -> Duration {
 
 /// The gap between two rounds after searching for a leader for this long.
 fn gap_without_leader(searched_for: Duration, rng: &mut fastrand::Rng) -> Duration {
-    if searched_for < FAIL_OVER { REFRESH_GAP } else { REFRESH_GAP_MAX.mul_f64(rng.f64()).max(REFRESH_GAP) }
+    let bound = REFRESH_GAP_MAX.min(searched_for / 5);
+    if searched_for < FAIL_OVER { REFRESH_GAP } else { bound.mul_f64(rng.f64()).max(REFRESH_GAP) }
 }
 
 /// The requests for the member list that are in flight: at most one for each address, with its own deadline.
@@ -110,11 +151,24 @@ struct MemberQueries<'a> {
 }
 
 impl MemberQueries<'_> {
-    /// Asks every known node that has no request in flight, and returns which. Unary calls are used, as they do not
+    /// Asks the nodes that have no request in flight, and returns which. Unary calls are used, as they do not
     /// queue in a pipeline from which the node no longer reads.
     fn ask(&mut self, until: Instant) -> BTreeSet<Address> {
         let shared = self.shared;
-        let mut addresses = shared.state.lock().topology.addresses();
+        let mut addresses = {
+            let state = &mut *shared.state.lock();
+            let mut addresses = state.topology.addresses();
+            // A leader that is merely slow must not make all its clients connect to all members.
+            if expects_announcement(state) && state.topology.leader_is_usable() {
+                let is_connected = |address: &Address| shared.network.connections.ready(address).is_some();
+                addresses.retain(|address| is_connected(address) || !state.topology.has_answered(address));
+                // Its stream may have a connection of its own.
+                addresses.extend(state.control.open.as_ref().map(|member| member.address.clone()));
+            }
+            // The first node that responds gets the client's streams.
+            state.rng.shuffle(&mut addresses);
+            addresses
+        };
         addresses.retain(|address| self.asked.insert(address.clone()));
         for address in addresses.iter().cloned() {
             let query = async move {
@@ -131,6 +185,9 @@ impl MemberQueries<'_> {
     async fn next(&mut self) -> Option<(Address, Result<(), Failure>)> {
         let (address, answer) = self.answers.next().await?;
         self.asked.remove(&address);
+        if answer.as_ref().is_ok_and(|response| response.leader.is_none()) {
+            self.shared.note_leaderless(&address);
+        }
         let answer = answer.map(|response| self.shared.learn(&response));
         if let Err(failure) = &answer {
             tracing::debug!(%address, cause = failure.message(), "could not fetch the member list from a node");
@@ -166,9 +223,11 @@ async fn refresh(shared: &Shared, queries: &mut MemberQueries<'_>) {
                     }
                     failure if failure.is_refused_as(ErrorCode::Unauthenticated) => ErrorKind::Unauthenticated,
                     failure if failure.is_throttled_login() => ErrorKind::ResourceExhausted,
+                    Failure::ServerError(status) if status.is_permission_denied() => failure.kind(),
                     _ => continue,
                 };
-                refusal = Some(Refusal { kind, message: format!("{address}: {}", failure.message()) });
+                let is_denial = matches!(&failure, Failure::ServerError(status) if status.is_permission_denied());
+                refusal = Some(Refusal { kind, is_denial, message: format!("{address}: {}", failure.message()) });
             }
         }
     }
@@ -210,6 +269,6 @@ mod tests {
         };
         assert_eq!(rounds_until(FAIL_OVER, Duration::ZERO), 50);
         let later = rounds_until(FAIL_OVER * 11, FAIL_OVER);
-        assert!((80..130).contains(&later), "seed {seed}: {later} rounds in ten seconds");
+        assert!((20..50).contains(&later), "seed {seed}: {later} rounds in ten seconds");
     }
 }

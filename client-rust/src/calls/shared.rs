@@ -13,9 +13,11 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::claims::Claims;
+use super::control::{ControlState, keep_open};
 use super::deadline::Deadline;
 use super::in_flight::InFlight;
-use super::refresh::keep_fresh;
+use super::refresh::{close_unused_connections, keep_fresh};
+use super::renewals::Renewals;
 use super::retry::Budget;
 use super::session::Sessions;
 use super::settings::Settings;
@@ -33,6 +35,7 @@ pub(crate) struct Shared {
     pub(crate) routes: RouteCache,
     pub(crate) in_flight: Arc<InFlight>,
     pub(crate) claims: Claims,
+    pub(crate) renewals: Renewals,
     pub(crate) sessions: Sessions,
     /// Wakes calls that wait for an available node.
     pub(crate) changed: Notify,
@@ -48,6 +51,7 @@ pub(crate) struct Shared {
 /// What the client learns of the cluster. Its lock is held for a few hundred nanoseconds and never across an await.
 pub(crate) struct State {
     pub(crate) topology: Topology,
+    pub(crate) control: ControlState,
     pub(crate) budget: Budget,
     pub(crate) rng: fastrand::Rng,
 }
@@ -67,7 +71,7 @@ impl Drop for CloseOnDrop {
 }
 
 impl Shared {
-    /// Starts the background task that looks for the cluster.
+    /// Starts the background tasks that find and follow the cluster.
     pub(crate) fn start(seeds: Vec<Address>, settings: Settings, login: Option<Login>, runtime: &Handle) -> Arc<Self> {
         let mut tasks = Tasks::new(runtime);
         let routes = RouteCache::default();
@@ -93,8 +97,14 @@ impl Shared {
                 tasks,
             }),
             in_flight: Arc::new(InFlight::new(settings.calls_in_flight_max, settings.bytes_in_flight_max)),
+            renewals: Renewals::new(),
             sessions: Sessions::default(),
-            state: Mutex::new(State { topology, budget: Budget::new(Instant::now()), rng: fastrand::Rng::new() }),
+            state: Mutex::new(State {
+                topology,
+                control: ControlState::default(),
+                budget: Budget::new(Instant::now()),
+                rng: fastrand::Rng::new(),
+            }),
             routes,
             changed: Notify::new(),
             cluster_replaced: Notify::new(),
@@ -104,6 +114,8 @@ impl Shared {
             settings,
         });
         shared.network.tasks.spawn_until_closed(keep_fresh(CloseOnDrop(Arc::clone(&shared))));
+        shared.network.tasks.spawn_until_closed(keep_open(Arc::clone(&shared)));
+        shared.network.tasks.spawn_until_closed(close_unused_connections(Arc::clone(&shared)));
         shared
     }
 

@@ -30,8 +30,9 @@ use super::transport::{Connector, ReceiveCounter};
 use super::{SUSPECT_AFTER, Security};
 use crate::protocol::{Cause, Failure};
 
-/// A dead connection is noticed after interval plus timeout, even if nothing is in flight.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
+/// A dead connection is noticed after interval plus timeout, even if nothing is in flight. Renewals with the default TTL
+/// come more often, so their connection needs no pings.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(4);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A page of a range fits, so it needs no window update while it is sent.
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
@@ -44,7 +45,7 @@ const FRAME_BYTES_MAX: u32 = 64 << 10;
 
 /// How long several attempts, each shorter than [`SUSPECT_AFTER`], must receive nothing before the connection is
 /// dropped. An overloaded leader is silent for a while too, and new connections would only add to its load.
-const SILENCE_OF_SEVERAL: Duration = Duration::from_secs(1);
+pub(super) const SILENCE_OF_SEVERAL: Duration = Duration::from_secs(1);
 
 type Connecting = Shared<BoxFuture<'static, Result<(UserChannel, ReceiveCounter), Failure>>>;
 
@@ -113,6 +114,12 @@ impl Connection {
 /// The number of bytes received on a connection until some moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ReceivedBytes(pub(super) u64);
+
+impl ReceivedBytes {
+    pub(crate) fn since(self, earlier: Self) -> u64 {
+        self.0.saturating_sub(earlier.0)
+    }
+}
 
 /// The channels of a client.
 pub(crate) struct Connections {
@@ -206,6 +213,13 @@ impl Connections {
         }
     }
 
+    /// A new connection that no other caller gets. It ends when it is dropped.
+    pub(crate) async fn unshared(&self, address: &Address) -> Result<Arc<Connection>, Failure> {
+        let (channel, receive_counter) = self.connect(address).await?;
+        // The generations of shared connections begin at 1.
+        Ok(Connection::new(channel, receive_counter, 0))
+    }
+
     /// Why there is no IP address for `address`, if its DNS lookup is slow or has failed.
     pub(crate) fn unresolved(&self, address: &Address) -> Option<String> {
         self.dialers.lock().get(address).filter(|dialer| !dialer.has_address())?.dns_problem()
@@ -289,6 +303,13 @@ impl Connections {
         }
         (self.on_discard)();
         connection.pipeline.drain();
+    }
+
+    /// [Discards](Self::discard) the connection to `address`, if there is one.
+    pub(crate) fn close(&self, address: &Address) {
+        if let Some(connection) = self.ready(address) {
+            self.discard(address, &connection);
+        }
     }
 
     /// Closes the connections to all addresses for which `keep` returns false.

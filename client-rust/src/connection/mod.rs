@@ -7,6 +7,7 @@
 mod address;
 mod backoff;
 mod channels;
+mod counted;
 mod gate;
 mod in_process;
 mod login;
@@ -53,6 +54,9 @@ const _: () = assert!(limits::ANSWER_BYTES_MAX + (64 << 10) <= REPLY_BYTES_MAX a
 /// for an attempt that was shorter than this. A connection on which an attempt received nothing for this long is
 /// dropped.
 pub(crate) const SUSPECT_AFTER: Duration = Duration::from_millis(300);
+/// How often the control stream and a stream of watches are pinged. An HTTP/2 proxy answers the pings of the connection
+/// itself, and ends streams that are idle for about a minute.
+pub(crate) const PING_PERIOD: Duration = Duration::from_secs(10);
 
 /// All connections of a client, and the tasks and streams on them.
 pub(crate) struct Network {

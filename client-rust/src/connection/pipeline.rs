@@ -32,7 +32,7 @@ use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 
 use super::address::Address;
-use super::channels::{Connection, ReceivedBytes};
+use super::channels::{Connection, ReceivedBytes, SILENCE_OF_SEVERAL};
 use super::throughput::Throughput;
 use super::{Network, REPLY_BYTES_MAX, SUSPECT_AFTER};
 use crate::protocol::frame::{self, ENVELOPE_BYTES, Received};
@@ -87,6 +87,8 @@ struct PipelineState {
     yielded: bool,
     /// When to check the deadlines again. Invariant: not after the earliest deadline of `pending`.
     sweep_at: Option<Instant>,
+    /// When an operation first timed out since the last message of the node.
+    silent_since: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -232,6 +234,7 @@ impl Pipeline {
         });
         let replies: Vec<_> = {
             let mut state = self.state.lock();
+            state.silent_since = None;
             // Answers to operations that were given up or never sent are ignored.
             let replies = answers.into_iter().filter_map(|(id, answer)| Some((state.answered(id)?, answer))).collect();
             self.notify_if_drained(&state);
@@ -282,7 +285,7 @@ impl Pipeline {
 
     /// Times out operations, and requests a refresh of the member list while an answer is overdue. Returns when the
     /// pipeline is drained.
-    async fn enforce_deadlines(&self, network: &Network, connection: &Connection) {
+    async fn enforce_deadlines(&self, network: &Network, address: &Address, connection: &Connection) {
         let mut throughput = Throughput::new(connection.received_bytes(), Instant::now());
         loop {
             let sweep_at = {
@@ -296,7 +299,8 @@ impl Pipeline {
                 None => self.time.notified().await,
                 Some(at) => tokio::select! {
                     () = tokio::time::sleep_until(at) => {
-                        self.sweep(network, throughput.sample(connection.received_bytes(), Instant::now()));
+                        let busy_since = throughput.sample(connection.received_bytes(), Instant::now());
+                        self.sweep(network, address, connection, busy_since);
                         tokio::time::sleep(SWEEP_GAP).await;
                     }
                     () = self.time.notified() => {}
@@ -306,7 +310,7 @@ impl Pipeline {
     }
 
     /// `busy_since`: the result of [`Throughput::sample`].
-    fn sweep(&self, network: &Network, busy_since: Option<Instant>) {
+    fn sweep(&self, network: &Network, address: &Address, connection: &Connection, busy_since: Option<Instant>) {
         let now = Instant::now();
         let Sweep { expired, is_overdue } = {
             let mut state = self.state.lock();
@@ -315,6 +319,13 @@ impl Pipeline {
             }
             state.sweep(now)
         };
+        // A node answers even an operation that times out. Behind an HTTP/2 proxy, the connection outlives the node.
+        if expired.iter().any(|(_, sent)| *sent) && !connection.channel.is_in_process() {
+            let silent_since = *self.state.lock().silent_since.get_or_insert(now);
+            if now >= silent_since + SILENCE_OF_SEVERAL {
+                network.connections.discard(address, connection);
+            }
+        }
         for (pending, sent) in expired {
             // The time that the operation had. That this process checked late says nothing about the node.
             let after = pending.deadline.saturating_duration_since(pending.begun);
@@ -585,7 +596,7 @@ impl PipelineTask {
                 return pipeline.fail(&Failure::Closed { sent: false }, &Failure::Closed { sent: true });
             }
             end = self.run_stream() => end,
-            () = pipeline.enforce_deadlines(network, connection) => End::Lost(Cause::text("the stream was drained")),
+            () = pipeline.enforce_deadlines(network, address, connection) => End::Lost(Cause::text("the stream was drained")),
         };
         match end {
             End::Unary => {

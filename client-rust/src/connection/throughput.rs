@@ -33,7 +33,7 @@ impl Throughput {
         let passed = now.saturating_duration_since(self.sampled_at);
         // The rate over a very short time says little.
         if passed >= SUSPECT_AFTER / 2 {
-            let bytes = received_bytes.0.saturating_sub(self.received_bytes.0);
+            let bytes = received_bytes.since(self.received_bytes);
             if u128::from(bytes) * 1000 >= BYTES_PER_SECOND_MIN * passed.as_millis() {
                 self.busy_since = Some(self.sampled_at);
             }

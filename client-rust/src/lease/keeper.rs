@@ -5,30 +5,22 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use d_engine_common::clock::Moment;
-use d_engine_common::without;
-use d_engine_proto::{DetailedStatus, ErrorCode, LeaseId, v1};
+use d_engine_proto::{LeaseId, v1};
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use futures_util::{FutureExt, Stream, stream};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
-use tonic::client::Grpc;
-use tonic::codegen::http::uri::PathAndQuery;
-use tonic_prost::ProstCodec;
 use tracing::Instrument;
 
 use super::requests::LeaseRevokeResponse;
 use super::{RenewLease, RevokeLease};
-use crate::calls::{CHECK_INTERVAL, CallPolicy, Decision, Hold, KeyState, NoRoute, Shared, WaitError, decide};
+use crate::calls::{CHECK_INTERVAL, CallPolicy, Hold, KeyState, Renewed, Shared};
 use crate::client::Client;
-use crate::connection::{Address, UserChannel};
 use crate::observe::Notice;
-use crate::protocol::{Cause, Failure, Idempotency};
+use crate::protocol::Idempotency;
 use crate::topology::ServedBy;
 use crate::types::{Error, ErrorKind, Header, HoldState, LeaseState, LossReason};
-
-/// A node has at least this much time to answer a renewal.
-const PATIENCE_MIN: Duration = Duration::from_millis(25);
 
 /// Keeps a lease alive until it is dropped.
 ///
@@ -327,79 +319,49 @@ async fn keep(shared: Arc<Shared>, guard: LoseOnDrop) {
     }
 }
 
-/// Renews the lease, through the next leader if there is a new one. Returns when a response shows that it is lost.
-async fn renew(shared: &Arc<Shared>, hold: &Hold) -> LossReason {
-    let mut failures = 0;
+/// Renews the lease whenever that is due. Returns when a response shows that it is lost.
+async fn renew(shared: &Arc<Shared>, hold: &Arc<Hold>) -> LossReason {
     loop {
-        // This task ends with the lease, so choosing a node needs no real deadline.
-        let far = Instant::now() + Duration::from_secs(60);
-        let (redirected, at_least) = match shared.choose(ServedBy::Leader, &[], &shared.deadline(far)).await {
-            Err(NoRoute::Ended(WaitError::Closed | WaitError::Cancelled)) => return LossReason::ClientClosed,
-            Err(NoRoute::Ended(WaitError::Deadline) | NoRoute::Refused(_)) => (false, Duration::ZERO),
-            // An embedded node forwards the stream, so that renewals never queue behind this client's writes.
-            Ok(address) if shared.settings.in_process.is_none() && !shared.state.lock().topology.leads_at(&address) => {
-                match renew_by_call(shared, hold).await {
-                    Some(reason) => return reason,
-                    None => continue,
-                }
-            }
-            Ok(address) => {
-                let failure = match renew_through(shared, &address, hold, &mut failures).await {
-                    Ok(reason) => return reason,
-                    Err(failure) => failure,
-                };
-                tracing::debug!(%address, cause = failure.message(), "a renewal failed");
-                let at_least = match decide(&failure, Idempotency::NoSideEffects) {
-                    Decision::Retry { at_least, .. } => at_least,
-                    Decision::GiveUp => Duration::ZERO,
-                };
-                let redirected = shared.note_failure(&address, &failure);
-                let is_other_cluster =
-                    matches!(failure, Failure::WrongCluster(_)) || failure.is_refused_as(ErrorCode::WrongCluster);
-                if is_other_cluster && !without!("restore-lock") {
-                    return LossReason::ClusterRestored;
-                }
-                (redirected, at_least)
-            }
-        };
-        if !redirected {
-            let pause = at_least.max(shared.backoff(failures));
-            tokio::time::sleep(pause.min(hold.ttl() / 8)).await;
+        let due = hold.until_renewal(shared.renewals.origin);
+        if !due.is_zero() {
+            tokio::time::sleep(due.min(CHECK_INTERVAL)).await;
+            continue;
         }
-        failures += 1;
+        let loss = match shared.renewals.renew(hold).await {
+            Renewed::Answered(sent, result) => confirm(shared, hold, sent, result).await,
+            Renewed::NoStream => Box::pin(renew_by_call(shared, hold)).await,
+        };
+        if let Some(reason) = loss {
+            return reason;
+        }
     }
 }
 
-/// Renews the lease once, when that is due, with a call that another node forwards to the leader: streams are not
-/// forwarded. Returns `None` if it has to be renewed again.
+/// Renews the lease once, with a request that every version serves. Returns `None` unless the lease is lost.
 async fn renew_by_call(shared: &Arc<Shared>, hold: &Hold) -> Option<LossReason> {
-    let ttl = until_due(hold).await;
-    let timeout = (ttl / 3).max(PATIENCE_MIN);
+    // A response counts for as long as the lease is held.
+    let timeout = hold.ttl() * 2 / 3;
     let policy = CallPolicy { served_by: ServedBy::Leader, idempotency: Idempotency::NoSideEffects, timeout };
     let request = v1::LeaseRenewRequest { lease: hold.lease.get() };
     match shared.own_call(request, policy, &shared.deadline(Instant::now() + timeout)).await {
-        Ok((answer, sent)) => confirm(shared, hold, None, sent, Duration::from_millis(answer.ttl_ms)).await,
+        Ok((answer, sent)) => {
+            confirm(shared, hold, sent, v1::RenewalResult { ttl_ms: answer.ttl_ms, ..Default::default() }).await
+        }
         Err(error) => failed(shared, &error).await,
     }
 }
 
-/// Counts a renewal that was sent at `sent`, through the node at `address` if that is known. The lease of a lock may
-/// outlive the holder's key, so its renewal counts only if the key is still there.
-async fn confirm(
-    shared: &Arc<Shared>,
-    hold: &Hold,
-    address: Option<&Address>,
-    sent: Moment,
-    ttl: Duration,
-) -> Option<LossReason> {
-    if let Some(key) = hold.key.get() {
-        let deadline = |timeout| shared.deadline(Instant::now() + timeout);
-        let is_seen = match address {
-            Some(address) => Box::pin(key.is_seen_at(shared, address, &deadline(ttl / 3))).await,
-            None => false,
-        };
-        if !is_seen {
-            match Box::pin(key.verify(shared, &deadline(ttl))).await {
+/// Counts a renewal that was sent at `sent`, or returns the loss that it shows. The lease of a lock may outlive the
+/// holder's key, so its renewal counts only if the key is still there.
+async fn confirm(shared: &Arc<Shared>, hold: &Hold, sent: Moment, result: v1::RenewalResult) -> Option<LossReason> {
+    let ttl = Duration::from_millis(result.ttl_ms);
+    match (result.holder(), hold.key.get()) {
+        _ if result.denied => return Some(LossReason::PermissionLost),
+        _ if ttl.is_zero() => return Some(LossReason::Revoked),
+        (v1::HolderState::Superseded, _) => return Some(LossReason::ClusterRestored),
+        (v1::HolderState::Confirmed, _) | (_, None) => {}
+        (v1::HolderState::Unspecified, Some(key)) => {
+            match Box::pin(key.verify(shared, &shared.deadline(Instant::now() + ttl))).await {
                 Ok(KeyState::Present(_)) => {}
                 Ok(KeyState::Lost(reason)) => return Some(reason),
                 Err(error) => return failed(shared, &error).await,
@@ -418,100 +380,6 @@ async fn failed(shared: &Shared, error: &Error) -> Option<LossReason> {
         tokio::time::sleep(shared.backoff(0)).await;
     }
     loss
-}
-
-/// Waits until the lease has to be renewed, and returns its time to live.
-async fn until_due(hold: &Hold) -> Duration {
-    loop {
-        let due = hold.until_renewal();
-        if due.is_zero() {
-            return hold.ttl();
-        }
-        tokio::time::sleep(due.min(CHECK_INTERVAL)).await;
-    }
-}
-
-/// Opens the stream for renewals.
-async fn open(
-    channel: UserChannel,
-    requests: impl Stream<Item = v1::LeaseRenewRequest> + Send + 'static,
-) -> Result<tonic::Streaming<v1::LeaseRenewResponse>, tonic::Status> {
-    let mut grpc = Grpc::new(channel);
-    grpc.ready().await.map_err(|error| tonic::Status::unavailable(Cause::of(&error).message))?;
-    let path = PathAndQuery::from_static("/d_engine.v1.Lease/KeepAlive");
-    let codec = ProstCodec::<v1::LeaseRenewRequest, v1::LeaseRenewResponse>::default();
-    grpc.streaming(tonic::Request::new(requests), path, codec).await.map(tonic::Response::into_inner)
-}
-
-/// Renews the lease over one stream to one node, until that fails.
-async fn renew_through(
-    shared: &Arc<Shared>,
-    address: &Address,
-    hold: &Hold,
-    failures: &mut u32,
-) -> Result<LossReason, Failure> {
-    let connection = shared.network.connections.get(address).await?;
-    // Only one renewal is in flight at a time.
-    let (renewals, mut queue) = mpsc::channel(1);
-    let requests = stream::poll_fn(move |context| queue.poll_recv(context));
-    let broken = |status: tonic::Status| match DetailedStatus::from_status(&status) {
-        Some(detailed) => Failure::ServerError(Box::new(detailed)),
-        None => {
-            shared.network.connections.discard(address, &connection);
-            Failure::Lost(Cause::of_status(status))
-        }
-    };
-    let ended = || Failure::Lost(Cause::text("the server ended the stream of renewals"));
-
-    let mut opening = std::pin::pin!(open(connection.channel.clone(), requests));
-    let mut answers = None;
-    loop {
-        let ttl = until_due(hold).await;
-        let (received_bytes, sent, started) = (connection.received_bytes(), Moment::now(), Instant::now());
-        renewals.try_send(v1::LeaseRenewRequest { lease: hold.lease.get() }).map_err(|_| ended())?;
-        let exchange = async {
-            // A server may accept the stream only together with its first answer.
-            let answers = match &mut answers {
-                Some(answers) => answers,
-                None => answers.insert((&mut opening).await?),
-            };
-            answers.message().await
-        };
-        // The time doubles with the first failures: a slow leader gets more of it, and a dead one costs little.
-        let patience = (ttl / 6 * (1 << (*failures).min(2))).max(PATIENCE_MIN);
-        let answer = tokio::select! {
-            biased;
-            answer = exchange => answer,
-            () = shared.refresh_until(started + patience) => {
-                let failure = Failure::TimedOut { sent: true, after: started.elapsed() };
-                // If nothing was received on the connection, the next renewal uses another one.
-                shared.mend_connection(address, &connection, received_bytes, &failure).await;
-                return Err(failure);
-            }
-        };
-        let answer = match answer {
-            Ok(Some(answer)) => answer,
-            Ok(None) => return Err(ended()),
-            Err(status) => match broken(status) {
-                Failure::ServerError(status) if status.code() == Some(ErrorCode::LeaseNotFound) => {
-                    return Ok(LossReason::Revoked);
-                }
-                Failure::ServerError(status) if status.is_permission_denied() => return Ok(LossReason::PermissionLost),
-                failure => {
-                    shared.mend_connection(address, &connection, received_bytes, &failure).await;
-                    return Err(failure);
-                }
-            },
-        };
-        shared.record_answer(address, answer.header.as_ref(), started.elapsed())?;
-        if answer.ttl_ms == 0 {
-            return Ok(LossReason::Revoked);
-        }
-        *failures = 0;
-        if let Some(reason) = confirm(shared, hold, Some(address), sent, Duration::from_millis(answer.ttl_ms)).await {
-            return Ok(reason);
-        }
-    }
 }
 
 #[cfg(test)]

@@ -7,4 +7,4 @@ mod routes;
 mod view;
 
 pub(crate) use routes::{Route, RouteCache, ServedBy};
-pub(crate) use view::{Pick, Refusal, Topology};
+pub(crate) use view::{LEADERLESS_MAX, Pick, Refusal, Topology};

@@ -26,12 +26,16 @@ pub(crate) enum ServedBy {
     PreferLeader,
     /// The nearest, least loaded node: eventual reads.
     Any,
+    /// One node for as long as it works, so that one connection is enough: the control stream and watches.
+    Home,
 }
 
 /// What all attempts at one node share, for as long as the topology knows its address.
 #[derive(Debug, Default)]
 pub(crate) struct EndpointStats {
     in_flight: AtomicU32,
+    /// Sweeps for unused connections since the last attempt ended.
+    idle_sweeps: AtomicU32,
     /// Smoothed latency of answers; 0 before the first one.
     latency_ns: AtomicU64,
     /// The longest recent wait for an answer that did not come; 0 if there was none.
@@ -49,6 +53,12 @@ impl EndpointStats {
     /// Counts an attempt as over.
     pub(crate) fn end(&self) {
         self.in_flight.fetch_sub(1, Ordering::Relaxed);
+        self.idle_sweeps.store(0, Ordering::Relaxed);
+    }
+
+    /// Counts a sweep, and returns for how many whole periods between sweeps there was no attempt.
+    pub(super) fn sweep(&self) -> u32 {
+        if self.is_in_use() { 0 } else { self.idle_sweeps.fetch_add(1, Ordering::Relaxed) }
     }
 
     pub(crate) fn is_in_use(&self) -> bool {
@@ -132,7 +142,7 @@ pub(crate) struct Routes {
     pub(crate) leader: Option<Arc<Route>>,
     /// The node that forwards to a leader which cannot be reached.
     pub(crate) forwarder: Option<Arc<Route>>,
-    /// All nodes that have not failed; empty if one of them has no connection yet.
+    /// All nodes that have not failed.
     pub(crate) any: Vec<Arc<Route>>,
 }
 
@@ -158,6 +168,7 @@ impl RouteCache {
             ServedBy::Leader => routes.leader.clone().or_else(|| routes.forwarder.clone()),
             ServedBy::PreferLeader => routes.leader.clone(),
             ServedBy::Any => routes.any.iter().min_by_key(|route| route.stats.load()).cloned(),
+            ServedBy::Home => None,
         }
     }
 }

@@ -7,6 +7,9 @@
 //! If the leader cannot be reached from here, it may still lead: then another node forwards to it what only the leader
 //! can do. While a new leader is elected, no node can. So until one has done it, only a few calls try it.
 //!
+//! An address stands for one member only if that member alone advertises it. Any other may be a balancer, which leads
+//! to another member with each connection or stream.
+//!
 //! The client of an embedded engine asks only its own node, which forwards to the leader. It never backs off from that
 //! node, which may still serve eventual reads and watches. Only its writes wait, until a leader is known.
 //!
@@ -45,6 +48,8 @@ struct Node {
     avoid_until: Option<Instant>,
     /// Why the last attempt failed; empty after an answer.
     problem: String,
+    /// When the node last said that it has no leader, and from when on that has lasted too long.
+    leaderless: Option<(Instant, Instant)>,
 }
 
 impl Node {
@@ -85,6 +90,8 @@ pub(crate) struct Topology {
     forwarder: Option<Address>,
     /// No other call tries before this moment whether a node forwards it.
     next_trial: Option<Instant>,
+    /// The last choice for [`ServedBy::Home`].
+    home: Option<Address>,
     routes: RouteCache,
 }
 
@@ -92,12 +99,14 @@ pub(crate) struct Topology {
 #[derive(Clone, Debug)]
 pub(crate) struct Refusal {
     pub(crate) kind: ErrorKind,
+    /// Whether the client lacks a permission.
+    pub(crate) is_denial: bool,
     pub(crate) message: String,
 }
 
 impl Refusal {
     pub(crate) fn error(self, operation: &'static str) -> Error {
-        Error::new(operation, self.kind, Outcome::NotApplied, self.message)
+        Error::new(operation, self.kind, Outcome::NotApplied, self.message).with_permission_denied(self.is_denial)
     }
 }
 
@@ -111,6 +120,15 @@ const DENIAL: Duration = Duration::from_millis(100);
 
 /// Time between two calls that try whether a node forwards them to the leader.
 const TRIAL_GAP: Duration = Duration::from_millis(100);
+
+/// How long a node may be without a leader before the client tries another, at least. An election takes less.
+pub(crate) const LEADERLESS_MAX: Duration = Duration::from_secs(2);
+
+/// Nodes whose latencies differ by less are about equally near, and share the streams of a fleet.
+const EQUALLY_NEAR_NS: u64 = 20_000_000;
+
+/// For how many sweeps an unused connection to the leader is kept, for a client that writes now and then.
+const LEADER_IDLE_SWEEPS: u32 = 4;
 
 impl Topology {
     pub(crate) fn new(seeds: Vec<Address>, only_seeds: bool, routes: RouteCache) -> Self {
@@ -130,6 +148,7 @@ impl Topology {
             leader_changes: 0,
             forwarder: None,
             next_trial: None,
+            home: None,
             routes,
         }
     }
@@ -173,6 +192,11 @@ impl Topology {
         !self.members.is_empty()
     }
 
+    /// Whether any node has named the members or a leader.
+    pub(crate) fn is_discovered(&self) -> bool {
+        self.has_members() || self.leader.is_some()
+    }
+
     /// Whether a leader is known that has not failed, or has answered since, or that another node forwards to.
     pub(crate) fn leader_is_usable(&self) -> bool {
         self.own_with_leader().is_some() || self.leader_answers() || self.usable_forwarder().is_some()
@@ -194,7 +218,15 @@ impl Topology {
 
     /// Whether a call to `address` reaches the leader itself.
     pub(crate) fn leads_at(&self, address: &Address) -> bool {
-        (!self.only_seeds || self.own.is_some()) && self.leader_addresses().any(|known| known == address)
+        let is_direct = (!self.only_seeds || self.own.is_some()) && !self.may_be_balancer(address);
+        is_direct && self.leader_addresses().any(|known| known == address)
+    }
+
+    /// Whether the next connection or stream to `address` may lead to another member.
+    pub(crate) fn may_be_balancer(&self, address: &Address) -> bool {
+        let is_hinted = self.leader.as_ref().is_some_and(|(_, hinted)| hinted.as_ref() == Some(address));
+        let advertisers = self.members.values().flatten().filter(|listed| *listed == address).count();
+        self.own.is_none() && advertisers.max(usize::from(is_hinted)) != 1
     }
 
     /// Whether a node at another address than `address` is known to lead.
@@ -224,7 +256,33 @@ impl Topology {
                 _ => self.pick_any(tried, now, rng),
             },
             ServedBy::Any => self.pick_any(tried, now, rng),
+            ServedBy::Home => self.pick_home(tried, now, rng),
         }
+    }
+
+    /// The same node as before, unless it has failed or was tried. Otherwise a random one of the nearest members.
+    fn pick_home(&mut self, tried: &[Address], now: Instant, rng: &mut fastrand::Rng) -> Pick {
+        let proven = || self.nodes.iter().filter(|(address, node)| self.is_proven(address, node));
+        let best = proven().filter(|(_, node)| node.available(now)).min_by_key(|(address, node)| {
+            let is_member = node.id.is_some_and(|id| self.members.contains_key(&id));
+            let distance = node.stats.load().1 + rng.u64(..EQUALLY_NEAR_NS);
+            (tried.contains(address), node.has_failed(), !is_member, self.home.as_ref() != Some(*address), distance)
+        });
+        match best.map(|(address, _)| address.clone()) {
+            Some(address) => Pick::Node(self.home.insert(address).clone()),
+            None => Pick::Wait(proven().filter_map(|(_, node)| node.avoid_until).min()),
+        }
+    }
+
+    /// Whether an address is a seed, or a member's that has answered. Members may advertise addresses that this client
+    /// cannot reach, and a lease has no time to wait for each of them.
+    fn is_proven(&self, address: &Address, node: &Node) -> bool {
+        self.seeds.contains(address) || (node.id.is_some() && self.is_listed(address))
+    }
+
+    /// Whether a member advertises an address that streams do not use yet.
+    pub(crate) fn has_unproven_address(&self) -> bool {
+        self.nodes.iter().any(|(address, node)| self.is_listed(address) && !self.is_proven(address, node))
     }
 
     fn pick_leader(&self, now: Instant) -> Pick {
@@ -352,6 +410,11 @@ impl Topology {
         self.nodes.get(address).is_some_and(Node::has_failed)
     }
 
+    /// Whether the node at `address` has answered, and has not failed since.
+    pub(crate) fn has_answered(&self, address: &Address) -> bool {
+        self.nodes.get(address).is_some_and(|node| node.id.is_some() && !node.has_failed())
+    }
+
     /// Whether any member or seed has failed, and has not answered since.
     pub(crate) fn has_failed_node(&self) -> bool {
         self.addresses().iter().any(|address| self.has_failed(address))
@@ -382,7 +445,8 @@ impl Topology {
         let any: Vec<Address> = any.map(|(address, _)| address.clone()).collect();
         let mut route = |address: Address| Some(Arc::new(self.route_to(&address, Some(connection(&address)?))));
         let (leader, forwarder) = (leader.and_then(&mut route), forwarder.and_then(&mut route));
-        let any = any.into_iter().map(route).collect::<Option<_>>().unwrap_or_default();
+        // Also those without a connection, which is closed while reads go to a nearer node.
+        let any = any.iter().map(|address| Arc::new(self.route_to(address, connection(address)))).collect();
         self.routes.set(Routes { leader, forwarder, any });
     }
 
@@ -411,7 +475,7 @@ impl Topology {
 
     /// Compares the cluster that a header names with the one that is known, as far as the node itself knows it: not at
     /// all before it has joined, and without the epoch until its data has arrived.
-    fn identify(&mut self, header: &v1::ResponseHeader) -> Result<(), WrongCluster> {
+    pub(crate) fn identify(&mut self, header: &v1::ResponseHeader) -> Result<(), WrongCluster> {
         if header.cluster_id == 0 {
             return Ok(());
         }
@@ -447,6 +511,24 @@ impl Topology {
     }
 
     const AVOID_MIN: Duration = Duration::from_millis(20);
+
+    /// Records that the node at `address` has no leader. Returns whether it is time for a new connection.
+    pub(crate) fn leaderless(&mut self, address: &Address, now: Instant, rng: &mut fastrand::Rng) -> bool {
+        let may_be_balancer = self.may_be_balancer(address);
+        let Some(node) = self.nodes.get_mut(address).filter(|_| may_be_balancer) else { return false };
+        let ongoing = node.leaderless.filter(|(last, _)| now < *last + LEADERLESS_MAX);
+        let end = ongoing.map_or_else(|| now + LEADERLESS_MAX.mul_f64(1.0 + rng.f64() / 2.0), |(_, end)| end);
+        node.leaderless = (now < end).then_some((now, end));
+        now >= end
+    }
+
+    /// Counts a sweep, and yields the addresses to which no request has gone for a while.
+    pub(crate) fn sweep_unused(&self) -> impl Iterator<Item = &Address> {
+        self.nodes.iter().filter_map(|(address, node)| {
+            let takes_writes = self.leader_addresses().chain(&self.forwarder).any(|known| known == address);
+            (node.stats.sweep() >= if takes_writes { LEADER_IDLE_SWEEPS } else { 1 }).then_some(address)
+        })
+    }
 
     /// Records that only nodes answered that refuse this client.
     pub(crate) fn set_refusal(&mut self, refusal: Refusal) {

@@ -435,3 +435,24 @@ fn random_hints_never_move_the_leader_to_an_older_term() {
     }
     assert!(newest > 100, "seed {seed}: the run went nowhere");
 }
+
+#[test]
+fn an_address_that_the_leader_does_not_have_to_itself_is_asked_to_forward() {
+    let Fixture { mut topology, now, .. } = Fixture::three_members();
+    topology.hint(leader(1, 1), now);
+    topology.answered(&address("proxy:9081"), &header(7, 1, 1), Duration::ZERO).unwrap();
+    assert!(topology.leads_at(&address("n1:9081")) && !topology.leads_at(&address("proxy:9081")));
+    topology.learn([1, 2, 3].map(|id| Member { id: NodeId(id), ..member(1) }));
+    assert!(!topology.leads_at(&address("n1:9081")), "all members advertise it");
+}
+
+#[test]
+fn streams_stay_on_one_node_and_move_only_to_an_address_that_has_answered() {
+    let mut fixture = Fixture::three_members();
+    let (seed, other) = ([address("n1:9081")], address("n2:9081"));
+    assert_eq!(fixture.pick(ServedBy::Home, &seed), Pick::Node(seed[0].clone()));
+    fixture.topology.answered(&seed[0], &header(7, 1, 1), Duration::ZERO).unwrap();
+    fixture.topology.answered(&other, &header(7, 1, 2), Duration::ZERO).unwrap();
+    assert_eq!(fixture.pick(ServedBy::Home, &seed), Pick::Node(other.clone()));
+    assert!((0..20).all(|_| fixture.pick(ServedBy::Home, &[]) == Pick::Node(other.clone())));
+}

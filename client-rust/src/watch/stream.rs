@@ -366,7 +366,9 @@ impl Resumable {
             _ if shared.closed().is_cancelled() => return Err(Error::closed(OPERATION)),
             Some(address) => address,
             None => {
-                match shared.choose(ServedBy::Any, &self.tried, &shared.deadline(Instant::now() + SEARCH_TIMEOUT)).await
+                match shared
+                    .choose(ServedBy::Home, &self.tried, &shared.deadline(Instant::now() + SEARCH_TIMEOUT))
+                    .await
                 {
                     Ok(address) => address,
                     Err(NoRoute::Ended(WaitError::Deadline)) => return Ok(None),
@@ -413,7 +415,7 @@ impl Resumable {
         let served = *self.live.borrow();
         let Some(active) = self.detach() else { return Ok(()) };
         let shared = self.client.shared();
-        shared.note_failure(&active.address, &failure);
+        shared.note_stream_failure(&active.address, &failure);
         let logs_in = shared.can_log_in_after(&failure, &mut self.logged_in);
         let Some(at_least) = resume_after(&failure).or(logs_in.then_some(Duration::ZERO)) else {
             return Err(failure.into_error(OPERATION, Idempotency::NoSideEffects, active.address.as_str()));

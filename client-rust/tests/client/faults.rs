@@ -309,21 +309,6 @@ async fn a_lease_outlives_a_connection_on_which_nothing_is_heard() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_slow_to_renew_a_lease_keeps_its_connection() {
-    let (mut nodes, muffler, client) = muffled_node(PATIENCE).await;
-    // A client that knows two nodes seldom asks for the members, unless an answer is overdue.
-    nodes.push(FakeNode::start(2));
-    introduce(&nodes);
-    eventually("both are known", || format!("{client:?}").contains(&nodes[1].address)).await;
-    // A renewal times out before the keep-alive of the connection fails.
-    let _keeper = client.keep_lease(Duration::from_secs(5)).await.unwrap();
-    eventually("the stream of renewals is open", || nodes[0].renewals() > 0).await;
-    nodes[0].behave(Behaviour::Silent);
-    eventually("the second renewal was repeated", || nodes[0].renewals() > 2).await;
-    assert_eq!(muffler.connections(), 1, "the client asked for news over it, and was answered");
-}
-
-#[tokio::test]
 async fn a_node_that_is_slow_to_answer_keeps_its_connection() {
     virtual_time::start();
     let (nodes, muffler, client) = muffled_node(Duration::from_secs(8)).await;

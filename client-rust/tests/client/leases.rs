@@ -72,8 +72,9 @@ async fn a_lease_lives_although_there_was_no_leader_for_longer_than_that() {
 }
 
 #[tokio::test]
-async fn a_keeper_renews_through_whoever_leads() {
+async fn without_a_control_stream_a_keeper_renews_through_whoever_leads() {
     let nodes = cluster(3);
+    nodes[0].store().lock().lacks_control_stream = true;
     let client = client(&[&nodes[0]], PATIENCE);
     let keeper = keeper(&client).await;
     assert_eq!(keeper.ttl(), TTL);
@@ -105,9 +106,9 @@ async fn a_lease_is_lost_when_another_cluster_responds_to_its_renewal_and_not_fo
     let client = client(&[&nodes[0]], PATIENCE);
     let keeper = keeper(&client).await;
     nodes[2].set(|script| script.header.cluster_id += 1);
-    let refreshes = client.stats().refreshes;
     elect(&nodes, 1, 2);
-    eventually("the next leader was asked", || nodes[1].renewals() > 0 && client.stats().refreshes > refreshes).await;
+    nodes[0].behave(Behaviour::Garble);
+    eventually("the next leader was asked", || nodes[1].renewals() > 0).await;
     assert!(keeper.is_alive());
 
     nodes[1].set(|script| script.header.cluster_id += 1);

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod cache;
+mod control;
 mod exactly_once;
 mod fake_store;
 mod faults;

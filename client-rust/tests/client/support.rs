@@ -11,5 +11,6 @@ pub(crate) fn client(seeds: &[&FakeNode], timeout: Duration) -> Client {
 }
 
 pub(crate) fn builder(seeds: &[&FakeNode], timeout: Duration) -> ClientBuilder {
+    seeds.iter().for_each(|node| node.store().lock().lacks_control_stream |= !super::PIPELINED);
     d_engine_fake_nodes::builder(seeds, timeout).pipelined(super::PIPELINED)
 }

@@ -225,10 +225,9 @@ async fn a_watch_outlasts_the_death_of_every_node() {
     validator.read_to(&mut watch, 8).await;
     let addresses: Vec<_> = running.iter().map(|node| node.address.clone()).collect();
     running.clear();
-    let refreshes = client.stats().refreshes;
     tokio::select! {
         update = watch.next() => panic!("{update:?} from nobody"),
-        () = eventually("the outage was noticed", || client.stats().refreshes > refreshes + 3) => {}
+        () = async { while client.get("k").timeout(Duration::from_secs(1)).await.is_ok() {} } => {}
     }
     let end = store.apply(&[put("k/a", "after the outage")]);
     let mut restarted: Vec<_> = (1..).zip(&addresses).map(|(id, address)| start_at(id, &store, address)).collect();

@@ -153,7 +153,7 @@ mod tests {
         let code: Vec<u8> = super::generated_files().into_iter().flat_map(|(_, code)| code).collect();
         let has_no_body = |line: &&str| line.ends_with("tonic::Status>;") && !line.contains("type Future");
         let required = String::from_utf8_lossy(&code).lines().filter(has_no_body).count();
-        assert_eq!(required, 84, "add the new method to `with_default_methods`");
+        assert_eq!(required, 85, "add the new method to `with_default_methods`");
     }
 
     #[test]

@@ -4698,6 +4698,343 @@ impl Denial {
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ControlRequest {
+    /// A request without renewals is a ping, whose response has `members`.
+    #[prost(message, repeated, tag = "1")]
+    pub renewals: ::prost::alloc::vec::Vec<Renewal>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ControlResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<ResponseHeader>,
+    /// One result for each renewal, in any order and in any number of responses.
+    #[prost(message, repeated, tag = "2")]
+    pub results: ::prost::alloc::vec::Vec<RenewalResult>,
+    /// Set after a ping, and when the leader or the members have changed.
+    #[prost(message, optional, tag = "3")]
+    pub members: ::core::option::Option<MembersResponse>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Renewal {
+    /// An id chosen by the client, which the result repeats.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(uint64, tag = "2")]
+    pub lease: u64,
+    /// Set if the lease is that of a lock, a permit or a leadership that the client holds.
+    #[prost(message, optional, tag = "3")]
+    pub holder: ::core::option::Option<LockHolder>,
+}
+/// The holder of a lock, and its key as it was created.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LockHolder {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub create_revision: u64,
+    /// Compared only while the key has its first version.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub value: ::prost::bytes::Bytes,
+    /// A random number, the same in all renewals of this holder.
+    #[prost(fixed64, tag = "4")]
+    pub nonce: u64,
+    /// How long ago the holder asked for the lock, in milliseconds.
+    #[prost(uint64, tag = "5")]
+    pub age_ms: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RenewalResult {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// The TTL, counted from when the leader accepted the renewal; 0 if the lease does not exist or the renewal is denied.
+    #[prost(uint64, tag = "2")]
+    pub ttl_ms: u64,
+    /// Whether the caller lacks the permission to renew this lease.
+    #[prost(bool, tag = "3")]
+    pub denied: bool,
+    #[prost(enumeration = "HolderState", tag = "4")]
+    pub holder: i32,
+}
+/// Whether a key was still its holder's on the leader, after the renewal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum HolderState {
+    /// The key is gone or was not checked. Read it before you rely on the renewal.
+    Unspecified = 0,
+    Confirmed = 1,
+    /// A younger holder has the same lease, key and revision, so the cluster was rolled back. Do not revoke the lease.
+    Superseded = 2,
+}
+impl HolderState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "HOLDER_STATE_UNSPECIFIED",
+            Self::Confirmed => "HOLDER_STATE_CONFIRMED",
+            Self::Superseded => "HOLDER_STATE_SUPERSEDED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "HOLDER_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "HOLDER_STATE_CONFIRMED" => Some(Self::Confirmed),
+            "HOLDER_STATE_SUPERSEDED" => Some(Self::Superseded),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod control_client {
+    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    use tonic::codegen::http::Uri;
+    use tonic::codegen::*;
+    #[derive(Debug, Clone)]
+    pub struct ControlClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl ControlClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> ControlClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(inner: T, interceptor: F) -> ControlClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                    http::Request<tonic::body::Body>,
+                    Response = http::Response<<T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody>,
+                >,
+            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
+                Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ControlClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Renews leases, and announces each change of the leader or the members. Once the client has closed its side, the
+        /// stream ends after the last result. Older servers return UNIMPLEMENTED.
+        pub async fn exchange(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::ControlRequest>,
+        ) -> std::result::Result<tonic::Response<tonic::codec::Streaming<super::ControlResponse>>, tonic::Status>
+        {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| tonic::Status::unknown(format!("Service was not ready: {}", e.into())))?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/d_engine.v1.Control/Exchange");
+            let mut req = request.into_streaming_request();
+            req.extensions_mut().insert(GrpcMethod::new("d_engine.v1.Control", "Exchange"));
+            self.inner.streaming(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "server")]
+pub mod control_server {
+    #![allow(unused_variables, dead_code, missing_docs, clippy::wildcard_imports, clippy::let_unit_value)]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with ControlServer.
+    #[async_trait]
+    pub trait Control: std::marker::Send + std::marker::Sync + 'static {
+        /// Server streaming response type for the Exchange method.
+        type ExchangeStream: tonic::codegen::tokio_stream::Stream<Item = std::result::Result<super::ControlResponse, tonic::Status>>
+            + std::marker::Send
+            + 'static;
+        /// Renews leases, and announces each change of the leader or the members. Once the client has closed its side, the
+        /// stream ends after the last result. Older servers return UNIMPLEMENTED.
+        async fn exchange(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::ControlRequest>>,
+        ) -> std::result::Result<tonic::Response<Self::ExchangeStream>, tonic::Status>;
+    }
+    #[derive(Debug)]
+    pub struct ControlServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> ControlServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for ControlServer<T>
+    where
+        T: Control,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/d_engine.v1.Control/Exchange" => {
+                    #[allow(non_camel_case_types)]
+                    struct ExchangeSvc<T: Control>(pub Arc<T>);
+                    impl<T: Control> tonic::server::StreamingService<super::ControlRequest> for ExchangeSvc<T> {
+                        type Response = super::ControlResponse;
+                        type ResponseStream = T::ExchangeStream;
+                        type Future = BoxFuture<tonic::Response<Self::ResponseStream>, tonic::Status>;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<tonic::Streaming<super::ControlRequest>>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move { <T as Control>::exchange(&inner, request).await };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ExchangeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(accept_compression_encodings, send_compression_encodings)
+                            .apply_max_message_size_config(max_decoding_message_size, max_encoding_message_size);
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => Box::pin(async move {
+                    let mut response = http::Response::new(tonic::body::Body::default());
+                    let headers = response.headers_mut();
+                    headers.insert(tonic::Status::GRPC_STATUS, (tonic::Code::Unimplemented as i32).into());
+                    headers.insert(http::header::CONTENT_TYPE, tonic::metadata::GRPC_CONTENT_TYPE);
+                    Ok(response)
+                }),
+            }
+        }
+    }
+    impl<T> Clone for ControlServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "d_engine.v1.Control";
+    impl<T> tonic::server::NamedService for ControlServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct OperationBatch {
     #[prost(message, repeated, tag = "1")]
     pub operations: ::prost::alloc::vec::Vec<Operation>,
@@ -5130,7 +5467,7 @@ pub struct ForwardedCall {
     /// 0.4.0 do not set it: their `author` counts only for an `operation`, which they leave to the leader's audit log.
     #[prost(bool, tag = "10")]
     pub names_caller: bool,
-    #[prost(oneof = "forwarded_call::Call", tags = "1, 2, 3, 4, 7, 8, 9")]
+    #[prost(oneof = "forwarded_call::Call", tags = "1, 2, 3, 4, 7, 8, 9, 11")]
     pub call: ::core::option::Option<forwarded_call::Call>,
 }
 /// Nested message and enum types in `ForwardedCall`.
@@ -5158,11 +5495,14 @@ pub mod forwarded_call {
         /// The response is an empty `answered`. A leader of version 0.3.0 or older rejects it as unsupported.
         #[prost(message, tag = "9")]
         Placement(super::MemberPlacement),
+        /// Leases to be renewed, with holders to be checked. An older leader rejects it as unsupported.
+        #[prost(message, tag = "11")]
+        HolderRenewals(super::ControlRequest),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ForwardedAnswer {
-    #[prost(oneof = "forwarded_answer::Answer", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "forwarded_answer::Answer", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub answer: ::core::option::Option<forwarded_answer::Answer>,
 }
 /// Nested message and enum types in `ForwardedAnswer`.
@@ -5184,6 +5524,9 @@ pub mod forwarded_answer {
         Answered(super::Answer),
         #[prost(message, tag = "6")]
         FullDisks(super::FullDisks),
+        /// Only its results count.
+        #[prost(message, tag = "7")]
+        HoldersRenewed(super::ControlResponse),
     }
 }
 /// Records the peer address of a member that does not run there yet: etcd's MemberAdd and MemberUpdate.
@@ -6544,6 +6887,7 @@ pub struct StoredUser {
     #[prost(uint64, tag = "4")]
     pub since: u64,
 }
+/// A request with an unused id and no action serves as a ping: its response is `ended` with INVALID_ARGUMENT.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchRequest {
     /// An id chosen by the client, unique among the stream's active watches.

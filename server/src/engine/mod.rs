@@ -63,6 +63,7 @@ use auth::audit::Audit;
 use auth::login::Logins;
 use headroom::Headroom;
 use lease::expiry::Expirer;
+use lease::holders::Holders;
 use lease::keeper::LeaseKeeper;
 use lease::renewals::Renewals;
 use read::joining::Joined;
@@ -147,6 +148,7 @@ struct Inner {
     expirer: Expirer,
     lease_keeper: Arc<LeaseKeeper>,
     renewals: Renewals,
+    holders: Mutex<Holders>,
     /// Bounds the reads under way whose answers may be large.
     ranges: Arc<Semaphore>,
     /// The same for reads of past revisions, which may wait for the disk.
@@ -242,6 +244,7 @@ impl Engine {
                 expirer,
                 lease_keeper,
                 renewals,
+                holders: Mutex::default(),
                 ranges: Arc::new(Semaphore::new(RANGES_AT_ONCE_MAX)),
                 past_plans: Semaphore::new(RANGES_AT_ONCE_MAX),
                 past_ranges: Arc::new(Semaphore::new(RANGES_AT_ONCE_MAX)),

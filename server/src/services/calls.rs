@@ -22,7 +22,7 @@ use super::error::to_status;
 use super::gate::Gate;
 use super::methods::METHODS;
 use super::server::Charge;
-use super::{clients, pipeline, watch};
+use super::{clients, control, pipeline, watch};
 use crate::engine::{Cost, decode, encode};
 use crate::limits::CLIENT_MESSAGE_BYTES_MAX;
 use crate::metrics::Metrics;
@@ -55,6 +55,10 @@ impl Calls {
         match method {
             "Clients/Top" => grpc.unary(service_fn(|request| clients::top(&self.gate, request)), request).await,
             "Maintenance/Check" => grpc.unary(service_fn(|request| self.check(request)), request).await,
+            "Control/Exchange" => {
+                grpc.streaming(service_fn(|request| ready(Ok::<_, Status>(control::serve(self, request)))), request)
+                    .await
+            }
             "Lease/KeepAlive" => grpc.streaming(service_fn(|request| ready(self.keep_alive(request))), request).await,
             "Maintenance/Snapshot" => {
                 grpc.server_streaming(service_fn(|request| self.snapshot(request)), request).await
@@ -104,14 +108,7 @@ impl Calls {
         let read = |request: Result<Bytes, Status>| v1::LeaseRenewRequest::decode(request.ok()?).ok();
         let engine = self.gate.engine_for(&request);
         let requests = request.into_inner().scan((), move |(), request| ready(read(request)));
-        let answers = if self.gate.is_in_process() {
-            // The client in this process cannot go to the leader.
-            let renewed = engine.keep_leases_anywhere(requests.map(|request| request.lease));
-            let response = |lease, ttl_ms| v1::LeaseRenewResponse { header: None, lease, ttl_ms };
-            renewed.map(move |(lease, renewed)| renewed.map(|ttl_ms| response(lease, ttl_ms))).left_stream()
-        } else {
-            engine.keep_leases(requests).right_stream()
-        };
+        let answers = engine.keep_leases(requests);
         Ok(Response::new(answers.map(|answer| answer.map(|answer| answer.encode_to_vec()).map_err(to_status))))
     }
 

@@ -6,6 +6,7 @@ use axum::http::{Extensions, HeaderMap, HeaderValue, header};
 use tonic::Request;
 
 use super::clients::Clients;
+use super::turns::Crowd;
 use crate::engine::{Caller, Engine, EngineError};
 use crate::tls::{AccessFile, Caller as Connection, Permissions};
 
@@ -19,6 +20,7 @@ pub(super) struct Gate {
     /// `None`: there is no `tls.access_file`.
     file: Option<Arc<AccessFile>>,
     clients: Arc<Clients>,
+    announcements: Crowd,
     /// Whether all requests come from the application that embeds the node. Never true for the gate of a port.
     is_in_process: bool,
 }
@@ -37,7 +39,7 @@ impl Credentials {
 
 impl Gate {
     pub(super) fn new(engine: Engine, file: Option<Arc<AccessFile>>) -> Self {
-        Self { engine, file, clients: Arc::default(), is_in_process: false }
+        Self { engine, file, clients: Arc::default(), announcements: Crowd::default(), is_in_process: false }
     }
 
     /// The gate for the application that embeds the node, which has every permission.
@@ -47,6 +49,11 @@ impl Gate {
 
     pub(super) fn is_in_process(&self) -> bool {
         self.is_in_process
+    }
+
+    /// The control streams that wait to announce a change.
+    pub(super) fn announcements(&self) -> &Crowd {
+        &self.announcements
     }
 
     /// The connections whose requests have passed here.

@@ -9,8 +9,15 @@ use prost_reflect::{DescriptorPool, MethodDescriptor};
 use crate::engine::OPERATIONS;
 
 /// Methods of d-engine that are no operations.
-const OTHERS: [&str; 6] =
-    ["Clients/Top", "Lease/KeepAlive", "Maintenance/Check", "Maintenance/Snapshot", "Pipeline/Exchange", "Watch/Watch"];
+const OTHERS: [&str; 7] = [
+    "Clients/Top",
+    "Control/Exchange",
+    "Lease/KeepAlive",
+    "Maintenance/Check",
+    "Maintenance/Snapshot",
+    "Pipeline/Exchange",
+    "Watch/Watch",
+];
 
 /// d-engine's own, such as `Kv/Put`.
 pub(super) static METHODS: LazyLock<Vec<&'static str>> = LazyLock::new(|| [OPERATIONS, &OTHERS].concat());

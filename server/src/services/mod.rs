@@ -8,6 +8,7 @@ mod authority;
 mod calls;
 mod clients;
 mod compression;
+mod control;
 mod deadline;
 mod decoding;
 mod error;

@@ -16,10 +16,11 @@ use crate::limits::SLOW_CALL_LOG_PAUSE;
 use crate::tls::Caller;
 
 /// Calls that take long by design: they wait for something to happen, or last as long as their client listens.
-const PATIENT: [&str; 19] = [
+const PATIENT: [&str; 20] = [
     "Clients/Top",
     "Cluster/ChangeMember",
     "Cluster/TransferLeadership",
+    "Control/Exchange",
     "Lease/KeepAlive",
     "Maintenance/Check",
     "Maintenance/Snapshot",

@@ -1,4 +1,5 @@
-//! Keeps a connection with thousands of concurrent requests from filling the runtime's queue of tasks.
+//! Keeps a connection with thousands of concurrent requests, or thousands of clients at once, from filling the runtime's
+//! queue of tasks.
 //!
 //! Each unary request is a task, and tasks run in the order in which they wake. Every step of another client's write,
 //! and every heartbeat, would wait for a thousand of them. So a busy connection starts only a few requests in each pass
@@ -7,10 +8,33 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use tokio::sync::Semaphore;
+
 use crate::tls::Traffic;
 
 /// A connection with more requests in progress is busy.
 const REQUESTS_MAX: usize = 128;
+
+/// How many of a [`Crowd`] go on in one pass of the scheduler.
+const CROWD_PER_PASS_MAX: usize = 16;
+
+/// Work that all clients cause at the moment of a failover, when the members most need to hear each other.
+#[derive(Clone)]
+pub(super) struct Crowd(Arc<Semaphore>);
+
+impl Default for Crowd {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(CROWD_PER_PASS_MAX)))
+    }
+}
+
+impl Crowd {
+    /// Returns when it is the caller's turn, in the order of arrival.
+    pub(super) async fn wait(self) {
+        let _turn = self.0.acquire().await;
+        tokio::task::yield_now().await;
+    }
+}
 
 /// A request that counts as in progress until this is dropped.
 pub(super) struct Turn(Arc<Traffic>);

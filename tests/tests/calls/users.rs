@@ -15,16 +15,16 @@ use d_engine_tests::wait;
 /// Longer than a restart of all servers takes.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-fn user(name: &str, password: &str) -> v1::UserPassword {
+pub(crate) fn user(name: &str, password: &str) -> v1::UserPassword {
     let password = Some(v1::Password { form: Some(Form::Text(password.to_owned())) });
     v1::UserPassword { user: name.to_owned(), password, keep_old: false }
 }
 
-fn role_of(user: &str, role: &str) -> Change {
+pub(crate) fn role_of(user: &str, role: &str) -> Change {
     Change::GiveRole(v1::UserRole { user: user.to_owned(), role: role.to_owned() })
 }
 
-async fn change(client: &Client, change: Change) {
+pub(crate) async fn change(client: &Client, change: Change) {
     let change = Some(v1::AccessChange { change: Some(change) });
     client.request(operation::Request::ChangeAccess(v1::ChangeAccessRequest { change })).await.unwrap();
 }

@@ -2,7 +2,7 @@
 //!
 //! A link is opened by its first watch and ends with its last. Its task reads messages as they arrive. A message for
 //! several watches is decoded once and shared by them. If several messages for the same watches have arrived, they are
-//! joined.
+//! joined. A link that does not answer a ping ends, and its watches resume elsewhere.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::future::poll_fn;
@@ -21,11 +21,15 @@ use tonic_prost::ProstCodec;
 
 use super::assembler::Assembler;
 use super::mailbox::{EndReason, Mailbox, WakeBatch, WatchMessage};
-use crate::connection::{Address, Network, REPLY_BYTES_MAX, UserChannel};
+use crate::connection::counted::Counted;
+use crate::connection::transport::ReceiveCounter;
+use crate::connection::{Address, Network, PING_PERIOD, REPLY_BYTES_MAX, UserChannel};
 use crate::protocol::{Cause, Failure, Namespace, stream_failure};
 use crate::types::WatchUpdate;
 
 const METHOD: &str = "/d_engine.v1.Watch/Watch";
+/// Servers of all versions reject this request, and so show that they are there. No watch has its id.
+const PING: v1::WatchRequest = v1::WatchRequest { watch_id: 0, action: None };
 /// How many watches share one decoded message. Each changes its reference count, and if all did so for one count, the
 /// cores of the processor would contend for its cache line.
 const SHARERS_MAX: usize = 256;
@@ -42,6 +46,10 @@ impl WatchLinks {
         let links = self.0.lock();
         let mut working = links.iter().filter(|(_, link)| link.state.lock().phase == Phase::Established);
         working.find(|(address, _)| !tried.contains(address)).map(|(address, _)| address.clone())
+    }
+
+    pub(crate) fn has_link(&self, address: &Address) -> bool {
+        self.0.lock().contains_key(address)
     }
 
     /// Starts a watch on the node at `address`. The prefix of `namespace` is stripped from its keys.
@@ -102,7 +110,8 @@ struct LinkState {
     recipients: Recipients,
     /// How many watches have ended. Recipients are cached only if none ended while the message was delivered.
     ended_watches: u64,
-    /// Requests that were not sent yet: at most one creation per watch, and one cancellation for each that was created.
+    /// Requests that were not sent yet: at most a ping, one creation per watch, and one cancellation for each that was
+    /// created.
     requests: VecDeque<v1::WatchRequest>,
 }
 
@@ -199,19 +208,49 @@ impl Link {
             Err(failure) => return failure,
         };
         let on_refusal = || network.log_in(address, &connection);
-        let status = match self.run_stream(connection.channel.clone(), on_refusal).await {
-            Ok(()) => return Failure::Lost(Cause::text("the node closed the stream of watches")),
-            Err(status) => status,
+        let received = ReceiveCounter::default();
+        let failure = tokio::select! {
+            biased;
+            ended = self.run_stream(Counted(connection.channel.clone(), received.clone()), on_refusal) => match ended {
+                Ok(()) => return Failure::Lost(Cause::text("the node closed the stream of watches")),
+                Err(status) => stream_failure(status),
+            },
+            () = self.until_silent(&received), if !connection.channel.is_in_process() => {
+                Failure::Lost(Cause::text("the node does not respond on the stream of watches"))
+            }
         };
-        let failure = stream_failure(status);
         if matches!(failure, Failure::Lost(_)) {
             network.connections.discard(address, &connection);
         }
         failure
     }
 
+    /// Pings the node, and returns once nothing at all follows a ping. Bookmarks would not do: they come only while keys
+    /// change.
+    async fn until_silent(&self, received: &ReceiveCounter) {
+        loop {
+            tokio::time::sleep(PING_PERIOD / 2).await;
+            let before = received.bytes();
+            {
+                let requests = &mut self.state.lock().requests;
+                if requests.front() != Some(&PING) {
+                    requests.push_front(PING);
+                }
+            }
+            self.requests.notify_one();
+            tokio::time::sleep(PING_PERIOD / 2).await;
+            if received.bytes() == before {
+                return;
+            }
+        }
+    }
+
     /// `on_refusal` is called before a watch learns that the client needs a new login.
-    async fn run_stream(self: &Arc<Self>, channel: UserChannel, on_refusal: impl Fn()) -> Result<(), tonic::Status> {
+    async fn run_stream(
+        self: &Arc<Self>,
+        channel: Counted<UserChannel>,
+        on_refusal: impl Fn(),
+    ) -> Result<(), tonic::Status> {
         let mut grpc = Grpc::new(channel).max_decoding_message_size(REPLY_BYTES_MAX);
         grpc.ready().await.map_err(|error| tonic::Status::unavailable(Cause::of(&error).message))?;
         let requests = stream::unfold(Arc::clone(self), |link| async move { Some((link.next_request().await?, link)) });

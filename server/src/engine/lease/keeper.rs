@@ -172,7 +172,7 @@ struct Memory {
 }
 
 /// Fewer are not worth a search for leases that have ended.
-const REMEMBERED_MIN: usize = 1024;
+pub(super) const REMEMBERED_MIN: usize = 1024;
 
 impl Memory {
     /// Forgets everything when another reign has begun, or this one has ended.

@@ -7,8 +7,8 @@ use std::time::Duration;
 use d_engine_proto::fields::bytes_len;
 use d_engine_proto::v1;
 use d_engine_proto::{LeaseId, limits};
-use futures_util::future::{Either, join_all, ready};
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::future::{BoxFuture, Either, join_all, ready};
+use futures_util::{FutureExt, Stream, StreamExt, stream};
 use tokio::sync::Semaphore;
 
 use super::denials::{KeepAliveDenials, is_for_some_leases};
@@ -19,7 +19,7 @@ use crate::state_machine::StoreTime;
 use crate::state_machine::kv::{KvError, LeaseView, Need, ReadPoint, Store};
 use crate::work::{cooperate, deliver};
 
-/// How long a keep-alive of etcd's API waits for other leases of its stream. Well below etcd's shortest TTL, 2 s.
+/// How long a renewal waits for other leases of its stream. Well below etcd's shortest TTL, 2 s.
 const BATCH_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The method in the audit log.
@@ -27,6 +27,10 @@ const KEEP_ALIVE: &str = "Lease/KeepAlive";
 
 /// The responses to a batch of renewals: one for each, or an error.
 type Batch = Vec<Result<v1::LeaseRenewResponse, EngineError>>;
+
+/// Renews a batch of leases, and returns a result for each, in their order.
+type Renew<Lease, Renewed> = fn(Engine, Vec<Lease>, Deadline) -> Renewing<Renewed>;
+type Renewing<Renewed> = BoxFuture<'static, Result<Vec<Renewed>, EngineError>>;
 
 impl Engine {
     /// Renews a lease for its full time to live from now on.
@@ -102,10 +106,6 @@ impl Engine {
 
     /// Renews leases on any member, and yields each with an error or its TTL in milliseconds; 0:
     /// there is no such lease.
-    ///
-    /// Responses keep the order of the requests, unless a batch takes longer than [`BATCH_TIMEOUT`]. Its leases are then
-    /// renewed one by one, because etcd's clients give up a lease whose response is late. So are those of a batch
-    /// that is denied, which may be due to only one of them.
     pub(crate) fn keep_leases_anywhere<Leases>(
         &self,
         leases: Leases,
@@ -113,21 +113,64 @@ impl Engine {
     where
         Leases: Stream<Item = u64> + Send + 'static,
     {
+        self.in_batches(leases, |engine, leases, deadline| {
+            async move { engine.renew_anywhere(leases, deadline).await }.boxed()
+        })
+    }
+
+    /// Renews leases and checks their [holders](super::holders), on any member. A denial is a result, and no error.
+    pub(crate) fn keep_holders<Renewals>(
+        &self,
+        renewals: Renewals,
+    ) -> impl Stream<Item = Result<v1::RenewalResult, EngineError>> + Send + use<Renewals>
+    where
+        Renewals: Stream<Item = v1::Renewal> + Send + 'static,
+    {
         let engine = self.clone();
-        let batches = leases.ready_chunks(KEEP_ALIVES_TOGETHER_MAX).map(move |leases| {
+        let results =
+            self.in_batches(renewals, |engine, batch, deadline| engine.renew_holders_anywhere(batch, deadline).boxed());
+        results.map(move |(renewal, result)| match engine.audit(KEEP_ALIVE, result) {
+            Err(error) if is_for_some_leases(&engine, &error) => {
+                Ok(v1::RenewalResult { id: renewal.id, denied: true, ..Default::default() })
+            }
+            result => result,
+        })
+    }
+
+    /// Renews the leases that have arrived as one batch, and yields each with its result.
+    ///
+    /// Results keep the order of the requests, unless a batch takes longer than [`BATCH_TIMEOUT`]. Its leases are then
+    /// renewed one by one, because clients give up a lease whose response is late. So are those of a batch that is
+    /// denied, which may be due to only one of them.
+    fn in_batches<Leases, Lease, Renewed>(
+        &self,
+        leases: Leases,
+        renew: Renew<Lease, Renewed>,
+    ) -> impl Stream<Item = (Lease, Result<Renewed, EngineError>)> + Send + use<Leases, Lease, Renewed>
+    where
+        Leases: Stream<Item = Lease> + Send + 'static,
+        Lease: Clone + Send + 'static,
+        Renewed: Send + 'static,
+    {
+        let engine = self.clone();
+        let batches = leases.ready_chunks(KEEP_ALIVES_TOGETHER_MAX).map(move |mut leases| {
+            // Most clients have one lease, and thousands of them may wait for a leader.
+            leases.shrink_to_fit();
             let (engine, deadline) = (engine.clone(), Deadline::now() + CALL_TIMEOUT_DEFAULT);
             async move {
-                let renewed =
-                    tokio::time::timeout(BATCH_TIMEOUT, engine.renew_anywhere(leases.clone(), deadline)).await;
+                let mut batch = renew(engine.clone(), leases.clone(), deadline);
                 let done = |lease, renewed| Either::Left(ready((lease, renewed)));
-                let responses: Vec<_> = match renewed {
-                    Ok(Ok(ttls_ms)) => leases.into_iter().zip(ttls_ms).map(|(lease, ms)| done(lease, Ok(ms))).collect(),
+                let responses: Vec<_> = match tokio::time::timeout(BATCH_TIMEOUT, &mut batch).await {
+                    Ok(Ok(all)) => leases.into_iter().zip(all).map(|(lease, one)| done(lease, Ok(one))).collect(),
                     Ok(Err(error)) if !is_for_some_leases(&engine, &error) => {
                         leases.into_iter().map(|lease| done(lease, Err(error.clone()))).collect()
                     }
+                    // Sending it again would only add to the load of a slow leader.
+                    Err(_) if leases.len() == 1 => vec![Either::Right(only_result(leases.remove(0), batch))],
                     Ok(Err(_)) | Err(_) => {
-                        let alone = |lease| Either::Right(Box::pin(engine.clone().renew_alone(lease, deadline)));
-                        leases.into_iter().map(alone).collect()
+                        let alone =
+                            |lease: Lease| only_result(lease.clone(), renew(engine.clone(), vec![lease], deadline));
+                        leases.into_iter().map(alone).map(Either::Right).collect()
                     }
                 };
                 stream::iter(responses)
@@ -135,11 +178,6 @@ impl Engine {
         });
         let responses = batches.buffered(KEEP_ALIVES_PER_STREAM_MAX / KEEP_ALIVES_TOGETHER_MAX).flatten();
         responses.buffer_unordered(KEEP_ALIVES_PER_STREAM_MAX)
-    }
-
-    async fn renew_alone(self, lease: u64, deadline: Deadline) -> (u64, Result<u64, EngineError>) {
-        let ttls_ms = self.renew_anywhere(vec![lease], deadline).await;
-        (lease, ttls_ms.and_then(|ttls_ms| ttls_ms.first().copied().ok_or_else(EngineError::unexpected_reply)))
     }
 
     async fn next_batch<Answers>(&self, answers: &mut Pin<Box<Answers>>) -> Option<Batch>
@@ -251,4 +289,9 @@ impl Engine {
             key_count: lease.key_count,
         }
     }
+}
+
+/// The result of a batch of one lease.
+async fn only_result<Lease, Renewed>(lease: Lease, batch: Renewing<Renewed>) -> (Lease, Result<Renewed, EngineError>) {
+    (lease, batch.await.and_then(|mut results| results.pop().ok_or_else(EngineError::unexpected_reply)))
 }

@@ -26,6 +26,7 @@ use super::admission::{Admitted, Source};
 use super::{OnFollower, Replied};
 use crate::consensus::{FeatureLevel, Flow, ForwardError, ForwardHandler, Load, Role, Unsupported};
 use crate::engine::auth::caller::Caller;
+use crate::engine::lease::holders::leases_of;
 use crate::engine::operation::method_of;
 use crate::engine::write::pacing::Permit;
 use crate::engine::{Deadline, Engine, EngineError, Inner, TURN, deadline_exceeded};
@@ -37,6 +38,14 @@ use crate::work::{cooperate, deliver};
 /// Random lease ids are below this. They, and the ids that are counted up from the greatest, stay exact as numbers in
 /// JSON.
 const DRAWN_LEASE_END: u64 = 1 << 52;
+
+/// The pause between retries doubles up to this, since thousands of requests may wait for an election. A new leader ends
+/// it at once.
+const RETRY_PAUSE_MAX: Duration = Duration::from_millis(320);
+
+fn is_renewal(call: &Call) -> bool {
+    matches!(call, Call::Renewals(_) | Call::HolderRenewals(_))
+}
 
 impl Engine {
     /// Serves the calls that other members forward to this node. Must be called once.
@@ -325,7 +334,7 @@ impl Engine {
     }
 
     /// Has the leader serve a call that is no command, on behalf of the caller.
-    async fn ask_leader(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
+    pub(in crate::engine) async fn ask_leader(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
         let attempt = || async { self.as_author_of(&call)?.run_on_leader(call.clone(), deadline).await };
         self.recheck_denial(deadline, attempt).await
     }
@@ -340,6 +349,7 @@ impl Engine {
     fn as_author_of(&self, call: &Call) -> Result<Self, EngineError> {
         let author = match call {
             Call::Renewals(renewals) => self.permit_renewal(&renewals.leases),
+            Call::HolderRenewals(request) => self.permit_renewal(&leases_of(&request.renewals)),
             Call::TimeToLive(_) => self.permit_need(Need::Name),
             Call::Operation(v1::Operation { request: Some(request), .. }) => self.permit_request(request),
             _ => self.permit_need(Need::Admin),
@@ -372,14 +382,24 @@ impl Engine {
     async fn run_on_leader(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
         // Retried whatever became of the last attempt. A change that may have been made must not end as "not applied".
         // Clients rely on nothing after a failed renewal or read, and etcd's act on "no leader".
-        let is_change = !matches!(call, Call::Renewals(_) | Call::TimeToLive(_));
-        let mut unknown = None;
+        let is_change = !is_renewal(&call) && !matches!(call, Call::TimeToLive(_));
+        let (mut unknown, mut pause) = (None, FORWARD_RETRY_PAUSE);
         loop {
-            let error = match self.attempt_on_leader(call.clone(), deadline).await {
+            let mut leader = self.inner.consensus.leader_changes();
+            let asked = *leader.borrow();
+            let replaced =
+                leader.wait_for(|leader| leader.is_some() && *leader != asked).map(|changed| changed.is_ok());
+            let attempt = tokio::select! {
+                biased;
+                attempt = self.attempt_on_leader(call.clone(), deadline) => attempt,
+                // A leader that hangs would use up the time in which its successor can renew a lease.
+                true = replaced, if !is_change => continue,
+            };
+            let error = match attempt {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
-            if !self.should_retry(&error, deadline).await {
+            if !self.should_retry(&error, &mut pause, deadline).await {
                 return Err(unknown.unwrap_or(error));
             }
             if is_change && error.detail().outcome() != v1::Outcome::NotApplied && !without!("change-outcome") {
@@ -394,18 +414,19 @@ impl Engine {
         deadline: Deadline,
         attempt: impl Fn() -> F,
     ) -> Result<T, EngineError> {
+        let mut pause = FORWARD_RETRY_PAUSE;
         loop {
             match attempt().await {
                 Err(error)
                     if error.detail().outcome() == v1::Outcome::NotApplied
-                        && self.should_retry(&error, deadline).await => {}
+                        && self.should_retry(&error, &mut pause, deadline).await => {}
                 done => return done,
             }
         }
     }
 
     /// Whether a retry may help, on another leader or a little later. Returns when it is time for it.
-    async fn should_retry(&self, error: &EngineError, deadline: Deadline) -> bool {
+    async fn should_retry(&self, error: &EngineError, pause: &mut Duration, deadline: Deadline) -> bool {
         let temporary =
             [ErrorCode::NotLeader, ErrorCode::Unavailable, ErrorCode::LeadershipLost].map(ErrorCode::number);
         let is_temporary = temporary.contains(&error.detail().code);
@@ -417,7 +438,9 @@ impl Engine {
         let mut leader = self.inner.consensus.leader_changes();
         leader.mark_unchanged();
         // Retried when the leader changes, and else after the pause.
-        let _ = tokio::time::timeout(FORWARD_RETRY_PAUSE, leader.changed()).await;
+        let left = deadline.saturating_duration_since(Deadline::now());
+        let changed = tokio::time::timeout((left / 2).clamp(FORWARD_RETRY_PAUSE, *pause), leader.changed()).await;
+        *pause = if changed.is_ok() { FORWARD_RETRY_PAUSE } else { RETRY_PAUSE_MAX.min(*pause * 2) };
         true
     }
 
@@ -427,7 +450,7 @@ impl Engine {
             return Err(deadline_exceeded(TURN));
         }
         let author = self.caller.as_ref().map_or(Author::TRUSTED, |caller| caller.checked_author());
-        let flow = if matches!(call, Call::Renewals(_)) { Flow::Leases } else { self.flow() };
+        let flow = if is_renewal(&call) { Flow::Leases } else { self.flow() };
         let client = if let Flow::Connection(address) = flow { address.to_string() } else { String::new() };
         let call = v1::ForwardedCall { call: Some(call), author: author.0, client, names_caller: true }.encode_to_vec();
         let answer = match self.inner.consensus.forward_in(flow, call.into(), patience).await {
@@ -470,6 +493,10 @@ impl Engine {
                 Answer::Renewed(v1::LeaseRenewed {
                     ttl_ms: renewed.into_iter().map(|renewed| renewed.ttl_ms).collect(),
                 })
+            }
+            Call::HolderRenewals(request) => {
+                let results = self.renew_holders(request.renewals, deadline).await?;
+                Answer::HoldersRenewed(v1::ControlResponse { results, ..Default::default() })
             }
             // Only clients of etcd's API ask for it, and they accept answers as large as those to plans.
             Call::TimeToLive(request) => {

@@ -70,6 +70,9 @@ fn error_in(path: &str, response: &[u8]) -> Option<Status> {
             v1::watch_response::Kind::Ended(ended) => status(ended.error, ended.message),
             _ => None,
         },
+        "/d_engine.v1.Control/Exchange" => {
+            v1::ControlResponse::decode(response).unwrap().results.pop()?.denied.then(|| Status::permission_denied(""))
+        }
         "/etcdserverpb.Watch/Watch" => {
             let response = etcd::WatchResponse::decode(response).unwrap();
             response.canceled.then(|| Status::cancelled(response.cancel_reason))

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use d_engine_proto::v1::lease_server::Lease;
 use d_engine_proto::v1::session_server::Session;
 use d_engine_proto::{ErrorCode, v1};
-use futures_util::{Stream, TryStreamExt, future};
+use futures_util::Stream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::Service;
@@ -25,7 +25,7 @@ impl Lease for Service {
     }
 
     async fn renew(&self, request: Request<v1::LeaseRenewRequest>) -> Result<Response<v1::LeaseRenewResponse>, Status> {
-        self.behave_as(self.receive(|script| script.renewals += 1), |store, header| {
+        self.behave_as(self.receive_renewal(), |store, header| {
             let lease = request.into_inner().lease;
             let ttl_ms = *store.leases.get(&lease).ok_or_else(|| refused(ErrorCode::LeaseNotFound))?;
             Ok(v1::LeaseRenewResponse { header: Some(header), lease, ttl_ms })
@@ -37,26 +37,9 @@ impl Lease for Service {
 
     async fn keep_alive(
         &self,
-        requests: Request<Streaming<v1::LeaseRenewRequest>>,
+        _: Request<Streaming<v1::LeaseRenewRequest>>,
     ) -> Result<Response<Self::KeepAliveStream>, Status> {
-        let service = self.clone();
-        let heard = requests.into_inner().try_filter_map(move |request| {
-            let mut script = service.0.lock();
-            script.renewals += 1;
-            future::ready(Ok((!script.deaf).then(|| (request.lease, script.behaviour.clone()))))
-        });
-        let service = self.clone();
-        let answers = heard.and_then(move |(lease, behaviour)| {
-            let service = service.clone();
-            async move {
-                let answer = service.behave_as(behaviour, |store, header| {
-                    let ttl_ms = store.leases.get(&lease).copied().unwrap_or_default();
-                    Ok(v1::LeaseRenewResponse { header: Some(header), lease, ttl_ms })
-                });
-                answer.await.map(Response::into_inner)
-            }
-        });
-        Ok(Response::new(Box::pin(answers)))
+        Err(Status::unimplemented(""))
     }
 
     async fn time_to_live(

@@ -9,6 +9,7 @@
     reason = "only tests use this crate"
 )]
 
+mod control;
 pub mod fake_store;
 mod leases;
 pub mod pipeline;
@@ -23,6 +24,7 @@ use std::time::Duration;
 
 use d_engine_client::{Client, ClientBuilder};
 use d_engine_proto::v1::cluster_server::{Cluster, ClusterServer};
+use d_engine_proto::v1::control_server::ControlServer;
 use d_engine_proto::v1::kv_server::{Kv, KvServer};
 use d_engine_proto::v1::lease_server::LeaseServer;
 use d_engine_proto::v1::pipeline_server::PipelineServer;
@@ -99,6 +101,7 @@ pub struct Script {
     pub puts: u32,
     pub gets: u32,
     pub renewals: u32,
+    pub control_streams: u32,
     /// Messages of pipelines, and the operations and cancellations in them.
     pub messages: u32,
     pub operations: u32,
@@ -168,6 +171,7 @@ impl FakeNode {
             .add_service(KvServer::new(service.clone()))
             .add_service(WatchServer::new(service.clone()))
             .add_service(LeaseServer::new(service.clone()))
+            .add_service(ControlServer::new(service.clone()))
             .add_service(SessionServer::new(service.clone()))
             .add_service(PipelineServer::new(service.clone()))
             .add_service(ClusterServer::new(service));

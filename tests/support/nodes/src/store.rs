@@ -41,6 +41,8 @@ pub struct Store {
     /// Leases by id, with their time to live in milliseconds.
     pub leases: BTreeMap<u64, u64>,
     pub granted: u64,
+    /// Whether its nodes are of a version without the control stream.
+    pub lacks_control_stream: bool,
     /// How many repeated calls got the answer kept in their session.
     pub repeats: u32,
     /// Calls that carried a session, in the order of their arrival, copies included.

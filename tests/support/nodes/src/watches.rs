@@ -18,6 +18,8 @@ use super::store::refused_at;
 pub enum How {
     /// Without a status.
     End,
+    /// It stays open, and sends nothing more.
+    Hang,
     /// With a status that no d-engine server writes.
     Garble,
     /// With a refusal of the stream.
@@ -90,7 +92,8 @@ struct WatchesOfStream<'a> {
 impl WatchesOfStream<'_> {
     async fn take(&mut self, request: v1::WatchRequest) -> Option<()> {
         let id = request.watch_id;
-        let create = match request.action.unwrap() {
+        let Some(action) = request.action else { return self.send(id, ended(ErrorCode::InvalidArgument, 0)).await };
+        let create = match action {
             Action::Create(create) => create,
             Action::Cancel(_) => {
                 self.service.0.lock().watches_cancelled += 1;
@@ -162,6 +165,7 @@ impl WatchesOfStream<'_> {
         {
             let last = match how {
                 How::End => return None,
+                How::Hang => std::future::pending().await,
                 How::Garble => Err(Status::unavailable("the proxy lost its upstream")),
                 How::Refuse => Err(refused_at(ErrorCode::Unavailable, 0).into()),
                 How::EndWatches(code) => {

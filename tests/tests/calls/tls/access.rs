@@ -106,14 +106,28 @@ async fn a_team_has_its_own_keys_and_no_others_until_the_file_says_otherwise() {
     cluster.node(1).until_metric(failing, |failing| failing == 0.0).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_with_a_certificate_that_names_no_user_is_denied() {
+    let (cluster, pki) = start_shared().await;
+    let operator = client(&cluster.addresses(), pki.showing("operator"));
+    let root = crate::users::user("root", "of root");
+    let enable = Change::SetMode(d_engine_proto::v1::AccessMode::On.into());
+    for change in [Change::AddUser(root), crate::users::role_of("root", "root"), enable] {
+        crate::users::change(&operator, change).await;
+    }
+    let error = client(&cluster.addresses(), pki.showing("stranger")).put("k", "v").await.unwrap_err();
+    assert_eq!((error.kind(), error.outcome()), (ErrorKind::FailedPrecondition, Outcome::NotApplied), "{error}");
+}
+
 /// Tries every method there is, so that a new one is not open by mistake.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn callers_missing_from_the_access_file_find_the_members_and_nothing_else() {
     /// Methods with streams check every message, or refuse on the stream.
-    const OPEN: [&str; 14] = [
+    const OPEN: [&str; 15] = [
         "d_engine.v1.Access/Login",
         "d_engine.v1.Cluster/Members",
         "d_engine.v1.Cluster/Status",
+        "d_engine.v1.Control/Exchange",
         "d_engine.v1.Lease/KeepAlive",
         "d_engine.v1.Pipeline/Exchange",
         "d_engine.v1.Watch/Watch",

@@ -140,6 +140,10 @@ fn cases(method: &str) -> Vec<Case> {
         "Lease/Grant" => one(json!({ "lease": TEAM_LEASE, "ttl_ms": 60_000 })),
         "Lease/Revoke" => vec![current(json!({ "lease": 1 })), disruptive(current(json!({ "lease": HIDDEN_LEASE })))],
         "Lease/Renew" | "Lease/KeepAlive" => leases("lease", None),
+        "Control/Exchange" => {
+            let renewal = |lease| current(json!({ "renewals": [{ "lease": lease, "holder": { "key": key } }] }));
+            vec![case(Rule::Diagnostics, json!({})), renewal(TEAM_LEASE), renewal(HIDDEN_LEASE)]
+        }
         "Lease/TimeToLive" => [false, true].into_iter().flat_map(|keys| leases("lease", Some(keys))).collect(),
         "Session/Renew" => one(json!({ "session": SESSION })),
         "Session/Close" => vec![disruptive(current(json!({ "session": SESSION })))],

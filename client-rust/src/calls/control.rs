@@ -1,0 +1,381 @@
+//! The control stream: it renews all leases of the client, and its member announces the leader and the members.
+//!
+//! Any member serves it, so it stays where it is when the leader changes. It moves when it breaks, when a response is
+//! overdue, or when its member has known no leader for too long. The old stream is then read for a while, so that a late
+//! result still counts.
+//!
+//! It shares the connection of the client's watches. If it falls behind the client's own bulk data there, it gets a
+//! connection of its own: HTTP/2 cannot overtake what is already in the buffers of a socket.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use d_engine_common::clock::Moment;
+use d_engine_common::without;
+use d_engine_proto::{DetailedStatus, ErrorCode, v1};
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt, TryFutureExt};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tonic::client::Grpc;
+use tonic::codegen::http::uri::PathAndQuery;
+use tonic::{Code, Status};
+use tonic_prost::ProstCodec;
+
+use super::renewals::{Renewal, Renewed};
+use super::shared::Shared;
+use crate::connection::{Address, Connection, PING_PERIOD, ReceivedBytes};
+use crate::protocol::{Cause, Failure, stream_failure};
+use crate::topology::{LEADERLESS_MAX, ServedBy};
+use crate::types::LossReason;
+
+const METHOD: &str = "/d_engine.v1.Control/Exchange";
+/// A renewal is overdue after a sixth of its TTL, within these bounds. A ping has the longest time.
+const TIMEOUT_MIN: Duration = Duration::from_millis(25);
+const TIMEOUT_MAX: Duration = Duration::from_secs(3);
+/// Renewals in one request. With the largest holders, that is about 1 MiB.
+const BATCH_MAX: usize = 256;
+/// Renewals without a result. A member reads no more at once.
+const PENDING_MAX: usize = 1024;
+/// With this much other data under way, the client's own traffic may be why a response is overdue.
+const BULK_BYTES: u64 = 32 << 10;
+/// How long the client does without the stream after a member has rejected it.
+const FALLBACK_PERIOD: Duration = Duration::from_secs(30);
+/// A stream that was served for this long counts as working: earlier failures no longer lengthen the backoff.
+const SETTLED_AFTER: Duration = Duration::from_secs(1);
+
+/// What the rest of the client knows of the control stream.
+#[derive(Debug, Default)]
+pub(crate) struct ControlState {
+    /// Whether the cluster serves it, even if none is open at the moment.
+    pub(super) is_supported: bool,
+    pub(super) open: Option<Announcer>,
+}
+
+/// The member at the other end of the stream.
+#[derive(Debug)]
+pub(super) struct Announcer {
+    pub(super) address: Address,
+    pub(super) knows_leader: bool,
+    /// Whether the last leader that it named was itself. If that leader hangs or is partitioned, it names no successor.
+    pub(super) has_led: bool,
+}
+
+/// Why a stream was given up.
+enum End {
+    Failed(Failure),
+    /// The member is of an older version, or it or a proxy denies the stream to this client.
+    Rejected,
+    /// A response has not come within this time.
+    Overdue(Duration),
+    Leaderless,
+}
+
+/// Keeps a control stream open, from the moment at which the cluster is found.
+pub(super) async fn keep_open(shared: Arc<Shared>) {
+    loop {
+        let changed = shared.changed.notified();
+        if shared.state.lock().topology.is_discovered() {
+            break;
+        }
+        changed.await;
+    }
+    let mut attempts = Attempts::default();
+    loop {
+        let deadline = shared.deadline(Instant::now() + FALLBACK_PERIOD);
+        if let Ok(address) = shared.choose(ServedBy::Home, &attempts.tried, &deadline).await {
+            attempts.run_stream(&shared, address).await;
+        }
+        let pause_max = shared.renewals.shortest_ttl().map_or(Duration::MAX, |ttl| ttl / 8);
+        sleep(shared.backoff(attempts.failures).min(pause_max)).await;
+        attempts.failures = attempts.failures.saturating_add(1);
+    }
+}
+
+/// What one stream passes on to the next.
+#[derive(Default)]
+struct Attempts {
+    /// The addresses that were given up since a stream last worked, or since each had its turn.
+    tried: Vec<Address>,
+    failures: u32,
+    logged_in: bool,
+    was_overdue: bool,
+    needs_own_connection: bool,
+}
+
+impl Attempts {
+    async fn run_stream(&mut self, shared: &Arc<Shared>, address: Address) {
+        if self.tried.contains(&address) {
+            self.tried.clear();
+        }
+        self.tried.push(address.clone());
+        let connections = &shared.network.connections;
+        let connecting = async {
+            if self.needs_own_connection {
+                connections.unshared(&address).await
+            } else {
+                connections.get(&address).await
+            }
+        };
+        // The connect timeout covers neither a DNS lookup nor a login.
+        let connection = match timeout(shared.settings.connect_timeout.saturating_mul(2), connecting).await {
+            Ok(Ok(connection)) => connection,
+            Ok(Err(failure)) => return shared.note_stream_failure(&address, &failure),
+            Err(_) => return,
+        };
+        let (mut stream, opened) =
+            (ControlStream::open(shared, &address, &connection, self.was_overdue), Instant::now());
+        let end = stream.run().await;
+        let announcer = shared.state.lock().control.open.take();
+        shared.renewals.put_back(stream.pending.values().map(|pending| pending.renewal.clone()));
+        if stream.last_served.is_some_and(|served| served >= opened + SETTLED_AFTER) {
+            (self.tried, self.failures) = (vec![address.clone()], 0);
+        }
+        self.logged_in &= announcer.is_none();
+        self.was_overdue = matches!(end, End::Overdue(_));
+        match end {
+            End::Rejected => do_without(shared).await,
+            End::Failed(failure) if failure.is_refused_as(ErrorCode::Unauthenticated) => {
+                shared.network.log_in(&address, &connection);
+                self.tried.pop();
+                // Only a shared connection can log in.
+                let was_shared = !std::mem::take(&mut self.needs_own_connection);
+                if was_shared && !shared.can_log_in_after(&failure, &mut self.logged_in) {
+                    do_without(shared).await;
+                }
+            }
+            End::Failed(failure) => stream.fail(&failure),
+            End::Leaderless => stream.leave(TIMEOUT_MAX),
+            End::Overdue(after) if stream.leaderless_at.is_some() => stream.leave(after),
+            End::Overdue(after) if !self.needs_own_connection && stream.is_behind_bulk_data() => {
+                self.needs_own_connection = true;
+                stream.read_late_results(after);
+            }
+            End::Overdue(after) => {
+                let failure = Failure::TimedOut { sent: true, after };
+                shared.mend_connection(&address, &connection, stream.received_bytes, &failure).await;
+                stream.leave(after);
+            }
+        }
+    }
+}
+
+/// For a while, has each lease renewed by a request of its own, and the members polled.
+async fn do_without(shared: &Shared) {
+    if std::mem::take(&mut shared.state.lock().control.is_supported) {
+        shared.network.refresh_requested.notify_one();
+    }
+    let end = Instant::now() + FALLBACK_PERIOD;
+    while let Ok(renewals) = tokio::time::timeout_at(end, shared.renewals.take(BATCH_MAX)).await {
+        renewals.into_iter().for_each(|renewal| renewal.finish(Renewed::NoStream));
+    }
+}
+
+/// A renewal in flight.
+struct Pending {
+    renewal: Renewal,
+    sent: Moment,
+    begun: Instant,
+    timeout: Duration,
+}
+
+/// One stream to one member.
+struct ControlStream {
+    shared: Arc<Shared>,
+    address: Address,
+    connection: Arc<Connection>,
+    requests: mpsc::Sender<v1::ControlRequest>,
+    responses: BoxStream<'static, Result<v1::ControlResponse, Status>>,
+    pending: BTreeMap<u64, Pending>,
+    last_id: u64,
+    /// When the ping was sent that has no response yet.
+    pinged: Option<Instant>,
+    /// What the connection had received when the stream began to wait for a response.
+    received_bytes: ReceivedBytes,
+    /// When to give up on a member that knows no leader.
+    leaderless_at: Option<Instant>,
+    /// When the member last responded while it knew a leader.
+    last_served: Option<Instant>,
+    /// Whether timeouts are doubled until a renewal is confirmed, so that a slow cluster gets more time.
+    is_slow: bool,
+    /// A random factor for timeouts, so that the clients of one member do not all leave at once.
+    jitter: f64,
+}
+
+impl ControlStream {
+    fn open(shared: &Arc<Shared>, address: &Address, connection: &Arc<Connection>, is_slow: bool) -> Self {
+        // Room for each pending renewal in a request of its own, and for a ping.
+        let (requests, mut queue) = mpsc::channel(PENDING_MAX + 1);
+        let mut grpc = Grpc::new(connection.channel.clone());
+        let opening = async move {
+            grpc.ready().await.map_err(|error| Status::unavailable(Cause::of(&error).message))?;
+            let requests = tonic::Request::new(stream::poll_fn(move |context| queue.poll_recv(context)));
+            let codec = ProstCodec::<v1::ControlRequest, v1::ControlResponse>::default();
+            grpc.streaming(requests, PathAndQuery::from_static(METHOD), codec).await.map(tonic::Response::into_inner)
+        };
+        Self {
+            shared: Arc::clone(shared),
+            address: address.clone(),
+            connection: Arc::clone(connection),
+            requests,
+            responses: opening.try_flatten_stream().boxed(),
+            pending: BTreeMap::new(),
+            last_id: 0,
+            pinged: None,
+            received_bytes: connection.received_bytes(),
+            leaderless_at: None,
+            last_served: None,
+            is_slow,
+            jitter: 1.0 + shared.state.lock().rng.f64() / 4.0,
+        }
+    }
+
+    async fn run(&mut self) -> End {
+        let mut next_ping = self.send(Vec::new());
+        loop {
+            let awaited = self.pending.values().map(|pending| (pending.begun, pending.timeout));
+            let awaited = awaited.chain(self.pinged.map(|begun| (begun, self.scaled(TIMEOUT_MAX))));
+            let overdue = awaited.map(|(begun, timeout)| (begun + timeout, timeout)).min();
+            let room = BATCH_MAX.min(PENDING_MAX - self.pending.len());
+            tokio::select! {
+                biased;
+                response = self.responses.next() => match self.receive(response) {
+                    Ok(Some(members)) => self.announce(&members),
+                    Ok(None) => {}
+                    Err(end) => return end,
+                },
+                renewals = self.shared.renewals.take(room), if room > 0 => next_ping = self.send(renewals),
+                () = sleep_until(overdue.map_or(next_ping, |(at, _)| at)) => match overdue {
+                    Some((_, timeout)) => return End::Overdue(timeout),
+                    None => next_ping = self.send(Vec::new()),
+                },
+                () = sleep_until(self.leaderless_at.unwrap_or(next_ping)), if self.leaderless_at.is_some() => {
+                    return End::Leaderless;
+                }
+            }
+        }
+    }
+
+    fn scaled(&self, timeout: Duration) -> Duration {
+        timeout.mul_f64(if self.is_slow { 2.0 * self.jitter } else { self.jitter })
+    }
+
+    /// Sends renewals, or a ping if there are none. Returns when the next ping is due.
+    fn send(&mut self, renewals: Vec<Renewal>) -> Instant {
+        let (sent, begun) = (Moment::now(), Instant::now());
+        if self.pending.is_empty() && self.pinged.is_none() {
+            self.received_bytes = self.connection.received_bytes();
+        }
+        if renewals.is_empty() {
+            self.pinged = Some(begun);
+        }
+        let mut request = v1::ControlRequest::default();
+        for renewal in renewals {
+            self.last_id += 1;
+            request.renewals.push(renewal.hold.renewal(self.last_id, sent));
+            let timeout = self.scaled((renewal.hold.ttl() / 6).clamp(TIMEOUT_MIN, TIMEOUT_MAX));
+            self.pending.insert(self.last_id, Pending { renewal, sent, begun, timeout });
+        }
+        // If the stream has ended, its responses say why.
+        let _ = self.requests.try_send(request);
+        begun + PING_PERIOD
+    }
+
+    /// Passes the results in a response on to their keepers, and returns its announcement.
+    fn receive(
+        &mut self,
+        response: Option<Result<v1::ControlResponse, Status>>,
+    ) -> Result<Option<v1::MembersResponse>, End> {
+        let closed = || End::Failed(Failure::Lost(Cause::text("the node closed the control stream")));
+        let v1::ControlResponse { header, results, members } = response.ok_or_else(closed)?.map_err(classify)?;
+        let renewed = results.first().and_then(|result| self.pending.get(&result.id)).map(|pending| pending.begun);
+        let checked = match self.pinged.take_if(|_| members.is_some()).or(renewed) {
+            Some(begun) => self.shared.record_answer(&self.address, header.as_ref(), begun.elapsed()),
+            None => {
+                let identified = self.shared.state.lock().topology.identify(&header.unwrap_or_default());
+                identified.map_err(|wrong_cluster| Failure::WrongCluster(wrong_cluster.0))
+            }
+        };
+        checked.map_err(End::Failed)?;
+        if members.as_ref().is_none_or(|members| members.leader.is_some()) {
+            (self.last_served, self.leaderless_at) = (Some(Instant::now()), None);
+        }
+        for result in results {
+            if let Some(Pending { renewal, sent, .. }) = self.pending.remove(&result.id) {
+                self.is_slow = false;
+                renewal.finish(Renewed::Answered(sent, result));
+            }
+        }
+        Ok(members)
+    }
+
+    fn announce(&mut self, members: &v1::MembersResponse) {
+        if members.leader.is_none() && self.leaderless_at.is_none() {
+            self.leaderless_at = Some(Instant::now() + self.scaled(LEADERLESS_MAX));
+        }
+        let own_id = members.header.unwrap_or_default().node_id;
+        let leads = members.leader.as_ref().map(|leader| leader.node_id == own_id);
+        {
+            let control = &mut self.shared.state.lock().control;
+            let has_led = leads.unwrap_or(control.open.as_ref().is_some_and(|known| known.has_led));
+            let announcer = Announcer { address: self.address.clone(), knows_leader: leads.is_some(), has_led };
+            *control = ControlState { is_supported: true, open: Some(announcer) };
+        }
+        self.shared.learn(members);
+    }
+
+    fn is_behind_bulk_data(&self) -> bool {
+        self.connection.received_bytes().since(self.received_bytes) + self.shared.in_flight.bytes() >= BULK_BYTES
+    }
+
+    fn fail(self, failure: &Failure) {
+        tracing::debug!(address = %self.address, cause = failure.message(), "the control stream ended");
+        // Any other address may merely have passed to another cluster.
+        let is_at_leader = self.shared.state.lock().topology.leads_at(&self.address);
+        match failure {
+            Failure::WrongCluster(_) if is_at_leader && !without!("restore-lock") => {
+                self.pending.values().for_each(|pending| pending.renewal.hold.lose(LossReason::ClusterRestored));
+            }
+            Failure::Lost(_) => self.shared.network.connections.discard(&self.address, &self.connection),
+            _ => self.try_another_member(),
+        }
+        self.shared.note_stream_failure(&self.address, failure);
+    }
+
+    /// Gives up a stream that has not broken, but was of no use for this long.
+    fn leave(self, after: Duration) {
+        tracing::debug!(address = %self.address, ?after, "leaving a node that is slow or knows no leader");
+        self.try_another_member();
+        self.shared.look_for_other_members();
+        self.read_late_results(after);
+    }
+
+    /// Behind a balancer, only a new connection leads to another member.
+    fn try_another_member(&self) {
+        if self.shared.state.lock().topology.may_be_balancer(&self.address) {
+            self.shared.network.connections.discard(&self.address, &self.connection);
+        }
+    }
+
+    /// Reads on in the background, for a few times as long as the client has `waited`. So only a few such streams exist.
+    fn read_late_results(mut self, waited: Duration) {
+        let tasks = self.shared.network.tasks.clone();
+        tasks.spawn_until_closed(timeout(4 * waited, async move {
+            while !self.pending.is_empty() {
+                let response = self.responses.next().await;
+                if self.receive(response).is_err() {
+                    return;
+                }
+            }
+        }));
+    }
+}
+
+fn classify(status: Status) -> End {
+    let is_denied = DetailedStatus::from_status(&status).is_some_and(|status| status.is_permission_denied());
+    if is_denied || matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) {
+        return End::Rejected;
+    }
+    End::Failed(stream_failure(status))
+}

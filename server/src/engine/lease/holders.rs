@@ -1,0 +1,120 @@
+//! Renewals that also tell whether the key of a lock is still its holder's.
+//!
+//! The leader checks the key, because a follower that is behind would go on confirming one that was deleted.
+//!
+//! A key alone does not identify its holder:
+//! ```text
+//! A           holds name/…07, created at revision 5, with lease 7
+//! the voter   starts from an older copy of its disk
+//! B           gets lease 7 and revision 5 again, and so the same key
+//! ```
+//! So the leader remembers a nonce of each holder, and of two holders it confirms only the younger one.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use d_engine_proto::v1::{self, HolderState, forwarded_answer::Answer, forwarded_call::Call};
+use d_engine_proto::{ErrorCode, LeaseId};
+
+use super::keeper::REMEMBERED_MIN;
+use crate::clock::Moment;
+use crate::engine::{Deadline, Engine, EngineError};
+use crate::state_machine::kv::{Keys, Need, Right, Store};
+
+/// The last holder that this node has confirmed for each lease.
+#[derive(Default)]
+pub(in crate::engine) struct Holders {
+    by_lease: HashMap<LeaseId, Holder>,
+    /// When more are known, those whose leases have ended are dropped.
+    sweep_above: usize,
+}
+
+struct Holder {
+    create_revision: u64,
+    nonce: u64,
+    /// Its age at the moment `seen`.
+    age: Duration,
+    seen: Moment,
+}
+
+impl Holders {
+    fn check(&mut self, store: &Store, lease: LeaseId, holder: &v1::LockHolder, now: Moment) -> HolderState {
+        let &v1::LockHolder { create_revision, nonce, age_ms, .. } = holder;
+        let key = store.version(&holder.key);
+        let key = key.filter(|key| key.lease == lease && key.create_revision.get() == create_revision);
+        // The leader of an election may have proclaimed another value.
+        if !key.is_some_and(|key| key.version > 1 || holder.value == key.value()) {
+            return HolderState::Unspecified;
+        }
+        let age = Duration::from_millis(age_ms);
+        if let Some(known) = self.by_lease.get(&lease)
+            && known.create_revision == create_revision
+            && known.nonce != nonce
+            && known.age.saturating_add(now.since(known.seen)) <= age
+        {
+            return HolderState::Superseded;
+        }
+        self.by_lease.insert(lease, Holder { create_revision, nonce, age, seen: now });
+        if self.by_lease.len() > self.sweep_above {
+            self.by_lease.retain(|lease, _| store.lease(*lease).is_some());
+            self.sweep_above = REMEMBERED_MIN.max(2 * self.by_lease.len());
+        }
+        HolderState::Confirmed
+    }
+}
+
+pub(in crate::engine) fn leases_of(renewals: &[v1::Renewal]) -> Vec<u64> {
+    renewals.iter().map(|renewal| renewal.lease).collect()
+}
+
+impl Engine {
+    /// Renews leases and checks their holders, on any member. The results are in the order of the renewals.
+    pub(super) async fn renew_holders_anywhere(
+        self,
+        mut renewals: Vec<v1::Renewal>,
+        deadline: Deadline,
+    ) -> Result<Vec<v1::RenewalResult>, EngineError> {
+        self.drop_unpermitted_holders(&mut renewals);
+        if renewals.iter().any(|renewal| renewal.holder.is_some()) {
+            let call = Call::HolderRenewals(v1::ControlRequest { renewals: renewals.clone() });
+            match self.ask_leader(call, deadline).await {
+                Ok(Answer::HoldersRenewed(response)) => return Ok(response.results),
+                Ok(_) => return Err(EngineError::unexpected_reply()),
+                // An older leader checks no keys, so their holders read them.
+                Err(EngineError::Rejected { code: ErrorCode::Unsupported, .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let ttls_ms = self.renew_anywhere(leases_of(&renewals), deadline).await?;
+        let renewed = renewals.iter().zip(ttls_ms);
+        Ok(renewed
+            .map(|(renewal, ttl_ms)| v1::RenewalResult { id: renewal.id, ttl_ms, ..Default::default() })
+            .collect())
+    }
+
+    /// The same on the leader.
+    pub(in crate::engine) async fn renew_holders(
+        &self,
+        mut renewals: Vec<v1::Renewal>,
+        deadline: Deadline,
+    ) -> Result<Vec<v1::RenewalResult>, EngineError> {
+        let renewed = self.renew(leases_of(&renewals), deadline).await?;
+        self.drop_unpermitted_holders(&mut renewals);
+        let (store, mut holders, now) = (self.inner.kv.current(), self.inner.holders.lock(), Moment::now());
+        let results = renewals.into_iter().zip(renewed).map(|(v1::Renewal { id, lease, holder }, renewed)| {
+            let holder = holder.map(|holder| holders.check(&store, LeaseId(lease), &holder, now));
+            v1::RenewalResult { id, ttl_ms: renewed.ttl_ms, denied: false, holder: holder.unwrap_or_default().into() }
+        });
+        Ok(results.collect())
+    }
+
+    /// A check reveals the value of a key, and can supersede its holder. So it needs both permissions.
+    fn drop_unpermitted_holders(&self, renewals: &mut [v1::Renewal]) {
+        let is_denied = |right, key: &[u8]| self.permit_need(Need::Keys(right, Keys::One(key))).is_err();
+        for renewal in renewals {
+            renewal
+                .holder
+                .take_if(|holder| is_denied(Right::Read, &holder.key) || is_denied(Right::Write, &holder.key));
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! `d_engine.v1.Control`: the stream on which a client renews its leases, and learns of the leader and the members.
+
+use std::future::ready;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use d_engine_proto::v1;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{FutureExt, Stream, StreamExt};
+use prost::Message;
+use tokio::sync::{Notify, watch};
+use tonic::{Request, Response, Status, Streaming};
+
+use super::calls::Calls;
+use super::error::to_status;
+use super::turns::Crowd;
+use crate::consensus::{LeaderInfo, Membership};
+use crate::engine::{Engine, EngineError};
+use crate::limits::KEEP_ALIVES_TOGETHER_MAX;
+
+/// The method in the audit log.
+const METHOD: &str = "Control/Exchange";
+
+/// Serves a control stream.
+pub(super) fn serve(
+    calls: &Calls,
+    request: Request<Streaming<Bytes>>,
+) -> Response<impl Stream<Item = Result<Vec<u8>, Status>> + use<>> {
+    let (engine, pinged) = (calls.gate.engine_for(&request), Arc::new(Notify::new()));
+    // A request that cannot be read ends the stream: the client is gone, or there is nothing to answer.
+    let read = |request: Result<Bytes, Status>| v1::ControlRequest::decode(request.ok()?).ok();
+    let ping = Arc::clone(&pinged);
+    let renewals = request.into_inner().scan((), move |(), request| ready(read(request))).flat_map(move |request| {
+        if request.renewals.is_empty() {
+            ping.notify_one();
+        }
+        stream::iter(request.renewals)
+    });
+    let (mut leader, mut members) = (engine.consensus().leader_changes(), engine.consensus().membership_changes());
+    leader.mark_unchanged();
+    members.mark_unchanged();
+    let results = engine.keep_holders(renewals).ready_chunks(KEEP_ALIVES_TOGETHER_MAX).fuse().boxed();
+    let (draining, crowd) = (calls.draining.clone(), calls.gate.announcements().clone());
+    let control = Control { engine, results, pinged, leader, members, draining, crowd };
+    Response::new(stream::try_unfold(control, |mut control| async move {
+        let response = control.next().await.map_err(to_status)?;
+        Ok(response.map(|response| (response.encode_to_vec(), control)))
+    }))
+}
+
+struct Control {
+    engine: Engine,
+    results: BoxStream<'static, Vec<Result<v1::RenewalResult, EngineError>>>,
+    pinged: Arc<Notify>,
+    leader: watch::Receiver<Option<LeaderInfo>>,
+    members: watch::Receiver<Membership>,
+    draining: watch::Receiver<bool>,
+    crowd: Crowd,
+}
+
+impl Control {
+    /// The next response; `None` once the client has closed its side and has all responses.
+    async fn next(&mut self) -> Result<Option<v1::ControlResponse>, EngineError> {
+        let is_running = tokio::select! {
+            biased;
+            () = self.draining.wait_for(|draining| *draining).map(drop) => false,
+            () = self.pinged.notified() => return announcement(&self.engine).map(Some),
+            changed = self.leader.changed() => changed.is_ok(),
+            changed = self.members.changed() => changed.is_ok(),
+            results = self.results.next() => {
+                let Some(results) = results else {
+                    return self.pinged.notified().now_or_never().map(|()| announcement(&self.engine)).transpose();
+                };
+                let results = results.into_iter().collect::<Result<_, _>>()?;
+                let header = self.engine.header(self.engine.revision());
+                return Ok(Some(v1::ControlResponse { header, results, members: None }));
+            }
+        };
+        if !is_running {
+            return Err(self.engine.unavailable("it is shutting down"));
+        }
+        // In a task of its own: this stream is not polled while its client reads nothing, and would keep its turn.
+        let _ = tokio::spawn(self.crowd.clone().wait()).await;
+        announcement(&self.engine).map(Some)
+    }
+}
+
+fn announcement(engine: &Engine) -> Result<v1::ControlResponse, EngineError> {
+    engine.audit_denial(METHOD, engine.permit_anybody())?;
+    engine.check_membership()?;
+    let members = engine.members();
+    Ok(v1::ControlResponse { header: members.header, results: Vec::new(), members: Some(members) })
+}
