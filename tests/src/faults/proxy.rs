@@ -6,8 +6,8 @@
 //! ```
 //!
 //! It forwards HTTP/2 frames and knows their headers: length, kind, stream. So it can act in the middle of a message
-//! ([`Proxy::plan_fault`]), or between two ([`GOAWAY`](Mishap::GoAway)), and treats unary calls like streams. It does
-//! not know the content of the frames. A frame that it tampers with breaks the connection for good.
+//! ([`Proxy::plan_fault`]), or between two ([`GOAWAY`](Mishap::GoAway)), and treats unary calls like streams. A
+//! frame that it tampers with breaks the connection for good.
 //!
 //! [`Proxy::lose_answers`] is different: requests of the client arrive, but answers of the node do not, until
 //! [`Proxy::cut`]. The client learns that its connection broke, but not the outcome of its requests.
@@ -18,6 +18,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex as StdMutex, PoisonError};
 use std::time::Duration;
 
+use d_engine_proto::v1;
+use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -82,6 +84,7 @@ struct Planned {
 #[derive(Clone, Debug, Default)]
 struct Mode {
     losing: bool,
+    hides_announcements: bool,
     cuts: u64,
     next: Option<Planned>,
     /// How many planned faults have happened.
@@ -210,6 +213,11 @@ impl Proxy {
         self.inner.mode.send_modify(|mode| mode.losing = true);
     }
 
+    /// Sets whether announcements on control streams are dropped, so that clients keep an outdated leader.
+    pub fn hide_announcements(&self, are_hidden: bool) {
+        self.inner.mode.send_modify(|mode| mode.hides_announcements = are_hidden);
+    }
+
     /// Breaks every connection; on new ones, answers arrive.
     pub fn cut(&self) {
         self.inner.mode.send_modify(|mode| {
@@ -304,6 +312,9 @@ impl Lane<'_> {
                 self.lost.fetch_add(frame.len(), Ordering::Relaxed);
                 continue;
             }
+            if self.way == Way::Answer && self.mode.borrow().hides_announcements && is_announcement(&frame) {
+                continue;
+            }
             if let Some(mishap) = self.mishap(&frame) {
                 let stream = &frame[5..HEAD_BYTES];
                 match mishap {
@@ -395,6 +406,13 @@ async fn read_frame(from: &mut BufReader<OwnedReadHalf>, frame: &mut Vec<u8>) ->
 /// A number in network byte order.
 fn number(bytes: &[u8]) -> u32 {
     bytes.iter().fold(0, |number, byte| number << 8 | u32::from(*byte))
+}
+
+fn is_announcement(frame: &[u8]) -> bool {
+    let Some(([_, length @ ..], rest)) = frame[HEAD_BYTES..].split_first_chunk::<5>() else { return false };
+    let message = rest.get(..number(length) as usize).filter(|_| frame[3] == DATA);
+    let announced = message.and_then(|message| v1::ControlResponse::decode(message).ok()?.members);
+    announced.is_some_and(|announced| !announced.members.is_empty())
 }
 
 fn contains(bytes: &[u8], part: &[u8]) -> bool {

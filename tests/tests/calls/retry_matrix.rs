@@ -213,6 +213,7 @@ impl Matrix {
     async fn mend(&mut self, points: &[String]) {
         for id in self.ids() {
             self.proxy(id).accept().await;
+            self.proxy(id).hide_announcements(false);
             if self.cluster.node(id).runs() {
                 for point in points {
                     self.cluster.node_mut(id).faults().disarm(point).await;
@@ -240,6 +241,7 @@ impl Matrix {
 
     /// Moves leadership to another node without telling any client.
     async fn depose(&mut self, reign: Reign) {
+        self.ids().into_iter().for_each(|id| self.proxy(id).hide_announcements(true));
         let point = "received/Delete";
         self.cluster.node_mut(reign.leader).faults().arm(point, 1, "step-down").await;
         let leader = self.cluster.node(reign.leader).direct(wait::PATIENCE);

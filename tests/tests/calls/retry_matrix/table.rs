@@ -141,7 +141,7 @@ pub(crate) const TABLE: &[Line] = &[
 
     // Not sent: nothing listens where the leader was. If it still leads, a follower forwards the write.
     ("connect", "refused",
-        ["ok 1+ once",                            "ok 1+ once",                            "ok 2+ never"],
+        ["ok 1+ once",                            "ok 1+ once",                            "ok 1+ never"],
         ["ok 1+ once",                            "ok 1+ once",                            "ok 1+ never"]),
 
     // Lost on the way to the server. Another leader: the fault hits the request on its way to the former one.
