@@ -12,7 +12,7 @@ use d_engine_client::{
 };
 use d_engine_common::text::{parse_duration, visible};
 use serde_json::json;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::args::{ClientArgs, OutputFormat, trimmed};
 use crate::failure::Failure;
@@ -103,14 +103,20 @@ async fn acquire(request: Lock, lock: &LockArgs) -> Result<LockGuard, Failure> {
     let Some(wait) = lock.wait else { return Ok(request.acquire().await?) };
     // The first attempt has the request timeout. So a free lock is acquired however short --wait is, and an
     // unreachable cluster is not reported as a held lock.
-    if let Some(guard) = request.clone().try_acquire().await? {
-        return Ok(guard);
-    }
-    if let Ok(acquired) = timeout(wait, request.clone().acquire()).await {
-        return Ok(acquired?);
-    }
+    let began = Instant::now();
+    let was_held = match request.clone().try_acquire().await {
+        Ok(Some(guard)) => return Ok(guard),
+        Ok(None) => true,
+        Err(error) if is_outage(&error) && began.elapsed() < wait => false,
+        Err(error) => return Err(error.into()),
+    };
+    let late = match request.clone().through_outages().timeout(rest(wait, began)).acquire().await {
+        Err(late) if late.kind() == ErrorKind::DeadlineExceeded => late,
+        acquired => return Ok(acquired?),
+    };
     let status = timeout(HOLDERS_TIMEOUT, request.status()).await.ok().and_then(Result::ok).unwrap_or_default();
     let holders = match &status.holders[..] {
+        [] if !was_held => return Err(late.into()),
         [] => "another client".to_owned(),
         [holder] => describe(holder),
         [first, others @ ..] => format!("{} and {} more", describe(first), others.len()),
@@ -139,11 +145,19 @@ pub(crate) async fn elect(elect: ElectArgs, args: &ClientArgs) -> Result<ExitCod
     let campaign = async {
         let Some(wait) = elect.wait else { return election.campaign(value).await.map(Some) };
         // As for a lock: an election without a leader can be won however short --wait is.
-        let limit = match election.leader().await? {
-            Some(_) => wait,
-            None => wait.max(args.timeout.unwrap_or(UNCONTESTED_TIMEOUT)),
+        let began = Instant::now();
+        let (limit, has_responded) = match election.leader().await {
+            Ok(Some(_)) => (rest(wait, began), true),
+            Ok(None) => (rest(wait, began).max(args.timeout.unwrap_or(UNCONTESTED_TIMEOUT)), true),
+            Err(error) if is_outage(&error) && began.elapsed() < wait => (rest(wait, began), false),
+            Err(error) => return Err(error),
         };
-        timeout(limit, election.campaign(value)).await.ok().transpose()
+        let late = match election.clone().through_outages().timeout(limit).campaign(value).await {
+            Err(late) if late.kind() == ErrorKind::DeadlineExceeded => late,
+            won => return won.map(Some),
+        };
+        let has_leader = has_responded || matches!(timeout(HOLDERS_TIMEOUT, election.leader()).await, Ok(Ok(Some(_))));
+        if has_leader { Ok(None) } else { Err(late) }
     };
     let leadership = signals.unless_ended(campaign).await?.ok_or_else(|| {
         let (name, wait) = (&elect.name, format_duration(elect.wait.unwrap_or_default()));
@@ -153,6 +167,17 @@ pub(crate) async fn elect(elect: ElectArgs, args: &ClientArgs) -> Result<ExitCod
     })?;
     let holding = Holding { variable: "D_ENGINE_ELECTION_NAME", name: &elect.name, held: leadership };
     holding.keep(&elect.work, args, &mut signals).await
+}
+
+/// Whether a request failed because no node or no leader was available.
+fn is_outage(error: &Error) -> bool {
+    use ErrorKind::{DeadlineExceeded, LeadershipLost, NotLeader, Unavailable};
+    matches!(error.kind(), Unavailable | DeadlineExceeded | NotLeader | LeadershipLost)
+}
+
+/// What is left of --wait. It is never zero, which would mean another attempt with the request timeout.
+fn rest(wait: Duration, began: Instant) -> Duration {
+    wait.saturating_sub(began.elapsed()).max(Duration::from_millis(1))
 }
 
 /// A claimant by its description, on one line. Clients of etcd and of older versions have none.

@@ -1,12 +1,14 @@
 //! The leases behind locks and leaderships. Closing a client revokes them, so that others need not wait until they
 //! expire.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
+use d_engine_common::clock::Moment;
 use d_engine_proto::v1;
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
@@ -19,6 +21,7 @@ use super::hold::Hold;
 use super::holder_key::KeyState;
 use super::settings::bounded;
 use super::shared::Shared;
+use super::spare_leases::SpareLeases;
 use crate::protocol::Idempotency;
 use crate::topology::ServedBy;
 use crate::types::{Error, ErrorKind, LossReason};
@@ -30,6 +33,9 @@ const REVOCATIONS_MAX: usize = 64;
 const JOINING_MAX: usize = 16;
 /// Names share this many entrances, so that nothing is kept for each name.
 const ENTRANCES: u8 = 64;
+/// A claim that is released this soon after it began is brief. No server is rolled back and issues its lease ID again in
+/// that time, so the lease is revoked without reading the holder's key first.
+const BRIEF: Duration = Duration::from_millis(100);
 
 /// The claims of one client that were not given up yet, whether they are first or still wait.
 #[derive(Debug)]
@@ -39,15 +45,19 @@ pub(crate) struct Claims {
     /// Cancelled before the first lease is revoked. From then on, nothing counts as held.
     ended: CancellationToken,
     entrances: Vec<Arc<Semaphore>>,
+    /// The names of the entries whose release has begun.
+    releasing: Mutex<BTreeMap<ClaimId, Bytes>>,
+    pub(crate) spare_leases: Mutex<SpareLeases>,
 }
 
 /// Identifies a claim within its client. Its lease would not, since a rolled-back server issues lease IDs again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct ClaimId(u64);
 
 #[derive(Debug)]
 struct Entry {
     hold: Arc<Hold>,
+    began: Moment,
     /// Whether a revocation may have been sent. It is locked during a release, so that releases take turns.
     revoking: tokio::sync::Mutex<bool>,
 }
@@ -55,7 +65,14 @@ struct Entry {
 impl Claims {
     pub(super) fn new(closed: &CancellationToken) -> Self {
         let entrances = (0..ENTRANCES).map(|_| Arc::new(Semaphore::new(JOINING_MAX))).collect();
-        Self { entries: Mutex::default(), last_id: AtomicU64::new(0), ended: closed.child_token(), entrances }
+        Self {
+            entries: Mutex::default(),
+            last_id: AtomicU64::new(0),
+            ended: closed.child_token(),
+            entrances,
+            releasing: Mutex::default(),
+            spare_leases: Mutex::default(),
+        }
     }
 
     /// Limits how many claimants join the queue of `name` at the same time.
@@ -68,15 +85,32 @@ impl Claims {
 
     pub(crate) fn add(&self, hold: Arc<Hold>) -> ClaimId {
         let id = ClaimId(self.last_id.fetch_add(1, Ordering::Relaxed));
-        self.entries.lock().insert(id, Arc::new(Entry { hold, revoking: tokio::sync::Mutex::new(false) }));
+        let entry = Entry { hold, began: Moment::now(), revoking: tokio::sync::Mutex::new(false) };
+        self.entries.lock().insert(id, Arc::new(entry));
         id
     }
 
     pub(crate) fn remove(&self, id: ClaimId) {
         self.entries.lock().remove(&id);
+        self.releasing.lock().remove(&id);
     }
 
-    pub(crate) fn contains(&self, id: ClaimId) -> bool {
+    /// Records that the release of a claim of `name` begins. Returns false if it has been released already.
+    pub(crate) fn record_release(&self, id: ClaimId, name: &[u8]) -> bool {
+        let entries = self.entries.lock();
+        let is_left = entries.contains_key(&id);
+        if is_left {
+            self.releasing.lock().insert(id, Bytes::copy_from_slice(name));
+        }
+        is_left
+    }
+
+    /// The claims of `name`, in any namespace, whose release has begun and not ended.
+    pub(crate) fn releasing(&self, name: &[u8]) -> Vec<ClaimId> {
+        self.releasing.lock().iter().filter(|(_, other)| **other == name).map(|(id, _)| *id).collect()
+    }
+
+    fn contains(&self, id: ClaimId) -> bool {
         self.entries.lock().contains_key(&id)
     }
 
@@ -126,8 +160,9 @@ impl Shared {
                 hold.lost_before_release(reason);
             }
         };
+        let is_brief = is_first && Moment::now().since(entry.began) < BRIEF;
         // The watch may not have reported a deletion yet, and the lease ID may have passed to another client.
-        if let Some(key) = hold.key.get().filter(|_| !is_gone) {
+        if let Some(key) = hold.key.get().filter(|_| !is_gone && !is_brief) {
             match key.verify(self, &deadline).await {
                 Ok(KeyState::Present(_)) => {}
                 Ok(KeyState::Lost(reason)) => {
@@ -146,10 +181,23 @@ impl Shared {
             let request = v1::LeaseRevokeRequest { lease: hold.lease.get(), ..Default::default() };
             let policy = CallPolicy { served_by: ServedBy::Leader, idempotency: Idempotency::NotIdempotent, timeout };
             match self.own_call(request, policy, &deadline).await {
-                // A monotonic read must not show the key again.
-                Ok((reply, _)) => self.record_revision(reply.header.as_ref().map_or(0, |header| header.revision)),
+                Ok((reply, _)) => {
+                    // A monotonic read must not show the key again.
+                    self.record_revision(reply.header.as_ref().map_or(0, |header| header.revision));
+                    if let Some(key) = hold.key.get().filter(|_| is_brief) {
+                        self.claims.spare_leases.lock().record_brief_claim(hold.ttl(), Moment::now());
+                        if key.was_gone_before(self, &reply, &deadline).await {
+                            found_lost(LossReason::KeyDeleted);
+                        }
+                    }
+                }
                 Err(error) if error.kind() == ErrorKind::LeaseNotFound => found_lost(LossReason::Revoked),
-                Err(error) => return Err(error),
+                Err(error) => {
+                    if let Some(reason) = LossReason::of(&error).filter(|_| is_brief) {
+                        found_lost(reason);
+                    }
+                    return Err(error);
+                }
             }
         }
         self.claims.remove(id);

@@ -13,7 +13,10 @@
 //! clock that counts suspended time: a process that was stopped for too long sees `Lost` at once, before any timer
 //! runs.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::OnceLock;
+use std::task::Poll;
 use std::time::Duration;
 
 use d_engine_common::clock::Moment;
@@ -154,7 +157,13 @@ impl Hold {
         let mut states = self.lease_states();
         while let Some(rest) = self.read(Validity::until_change) {
             let changed = self.closed.run_until_cancelled(states.changed());
-            let _ = tokio::time::timeout(rest.min(CHECK_INTERVAL), changed).await;
+            let mut woken = pin!(tokio::time::timeout(rest.min(CHECK_INTERVAL), changed));
+            // The timer fires only once the runtime gets to it, and the caller's work must not resume before that.
+            poll_fn(|context| match self.state() {
+                HoldState::Held => woken.as_mut().poll(context).map(drop),
+                HoldState::Released | HoldState::Lost(_) => Poll::Ready(()),
+            })
+            .await;
         }
     }
 }
@@ -285,6 +294,15 @@ mod tests {
         let awake = Instant::now();
         told.await;
         assert!(awake.elapsed() < 2 * CHECK_INTERVAL);
+    }
+
+    #[tokio::test]
+    async fn the_next_poll_shows_an_expiry_before_any_timer_fires() {
+        let hold = Hold::new(LeaseId(1), Duration::from_secs(3600), Moment::now(), CancellationToken::new());
+        let mut ended = pin!(hold.ended());
+        assert!(ended.as_mut().now_or_never().is_none());
+        hold.validity.lock().ttl = Duration::ZERO;
+        assert!(ended.now_or_never().is_some());
     }
 
     #[test]

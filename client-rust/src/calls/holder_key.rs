@@ -62,6 +62,30 @@ impl HolderKey {
         })
     }
 
+    /// Whether the key was already gone when its lease was revoked with this response. False if no node tells.
+    pub(super) async fn was_gone_before(
+        &self,
+        shared: &Arc<Shared>,
+        revoked: &v1::LeaseRevokeResponse,
+        deadline: &Deadline<'_>,
+    ) -> bool {
+        if revoked.deleted == 0 {
+            return true;
+        }
+        // The deleted keys may be others that the application has attached to the lease.
+        let before = Revision(revoked.header.as_ref().map_or(0, |header| header.revision).saturating_sub(1));
+        if before == self.created {
+            return false;
+        }
+        // The past is the same on every node, so no quorum has to confirm the read.
+        let mut found = read(shared, self.request(v1::Consistency::Eventual, before), deadline).await;
+        if found.as_ref().is_err_and(|error| !error.kind().is_transient()) {
+            // The node is behind, or the servers enforce another consistency.
+            found = read(shared, self.request(v1::Consistency::Unspecified, before), deadline).await;
+        }
+        found.is_ok_and(|found| !self.is_in(&found))
+    }
+
     /// Finds out why the key is gone.
     pub(crate) async fn diagnose(&self, shared: &Arc<Shared>) -> LossReason {
         let deadline = shared.deadline(Instant::now() + DIAGNOSIS_TIMEOUT);

@@ -44,7 +44,7 @@ impl LeaseKeeper {
     /// Keeps a lease that was just granted or renewed by a request begun at `sent`: it lives for `ttl` at least from
     /// then on. As the request may have waited for a leader, a short lease could seem to be over before it has begun.
     /// If so much time has passed, the lease is renewed first, within what is left of `timeout`.
-    async fn adopt(client: Client, lease: LeaseId, ttl: Duration, sent: Moment, timeout: Duration) -> Self {
+    pub(crate) async fn adopt(client: Client, lease: LeaseId, ttl: Duration, sent: Moment, timeout: Duration) -> Self {
         let mut confirmed = sent;
         let again = Moment::now();
         let took = again.since(sent);

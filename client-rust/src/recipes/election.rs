@@ -13,10 +13,11 @@ use futures_util::{Stream, StreamExt};
 use super::claimant::value_of;
 use super::fencing::FencingToken;
 use super::lock::CLAIM_TTL;
-use super::queue::{Claim, Queue, Wish, is_zero, within};
+use super::queue::{Claim, Queue, Wish};
+use crate::calls::poll_backlog;
 use crate::client::Client;
 use crate::requests::{Compare, Op, Txn};
-use crate::types::{Error, ErrorKind, HoldState, IntoBytes, KeyValue};
+use crate::types::{Error, HoldState, IntoBytes, KeyValue};
 use crate::watch::{Cache, CacheStatus};
 
 /// An election among all candidates that campaign for one name. Its keys in the store begin with `<name>/`.
@@ -53,7 +54,7 @@ impl Election {
         self
     }
 
-    /// Timeout of a campaign. Default: unlimited.
+    /// Timeout of a campaign, as [`Lock::timeout`](crate::Lock::timeout) is for a lock. Default: unlimited.
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
@@ -78,15 +79,8 @@ impl Election {
         let (operation, queue) = ("campaign", self.queue.clone());
         let value = value_of(operation, 1, value.into_bytes())?;
         let wish = Wish { operation, noun: "leadership of", queue, permits: 1, value, ttl: self.ttl };
-        within(&self.client, operation, self.timeout, async {
-            let (claim, token) = if is_zero(self.timeout) {
-                Claim::win_at_once(&self.client, &wish, ErrorKind::DeadlineExceeded).await?
-            } else {
-                Claim::win(&self.client, &wish, self.through_outages).await?
-            };
-            Ok(Leadership { claim, token })
-        })
-        .await
+        let (claim, token) = Claim::win(&self.client, &wish, self.timeout, self.through_outages).await?;
+        Ok(Leadership { claim, token })
     }
 
     /// The current leader, read with the client's default consistency, or `None` if there is none.
@@ -120,8 +114,8 @@ impl Election {
 
 /// Leadership of an election.
 ///
-/// Leadership lasts until the leader resigns or [loses](crate::LossReason) it. Check
-/// [`is_leader`](Self::is_leader) before each leader-only step, stop when [`lost`](Self::lost) resolves, and pass the
+/// Leadership lasts until the leader resigns or [loses](crate::LossReason) it. Run leader-only work with
+/// [`while_leader`](Self::while_leader), or check [`is_leader`](Self::is_leader) before each step. Also pass the
 /// fencing [`token`](Self::token) to every resource that must reject a deposed leader.
 ///
 /// Dropping it resigns in the background; see [`LockGuard`](crate::LockGuard) for what happens if that fails.
@@ -231,6 +225,13 @@ impl Leadership {
         check()
     }
 
+    /// Runs `work` while this candidate is the leader, with the guarantees of
+    /// [`LockGuard::while_held`](crate::LockGuard::while_held). Returns `None` unless it led until the work had finished.
+    #[must_use = "`None` means that the leadership was not held to the end"]
+    pub async fn while_leader<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        self.claim.while_held(work).await
+    }
+
     /// Resolves when the leadership is lost or released. It is safe to drop the future.
     pub async fn lost(&self) {
         self.claim.lost().await;
@@ -270,7 +271,7 @@ impl ElectionObserver {
     /// # Errors
     /// The error that ends the observer.
     pub async fn next(&mut self) -> Option<Result<Option<ElectionLeader>, Error>> {
-        self.0.next().await
+        StreamExt::next(self).await
     }
 }
 
@@ -278,7 +279,7 @@ impl Stream for ElectionObserver {
     type Item = Result<Option<ElectionLeader>, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.poll_next_unpin(cx)
+        poll_backlog(cx, |cx| self.0.poll_next_unpin(cx))
     }
 }
 

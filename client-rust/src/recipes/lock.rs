@@ -7,7 +7,7 @@ use d_engine_proto::{Epoch, LeaseId, defaults};
 
 use super::claimant::{LockStatus, this_process, value_of};
 use super::fencing::FencingToken;
-use super::queue::{Claim, Queue, Wish, is_zero, within};
+use super::queue::{Claim, Queue, Wish, within};
 use crate::client::Client;
 use crate::requests::Compare;
 use crate::types::{Error, ErrorKind, HoldState, IntoBytes};
@@ -63,7 +63,8 @@ impl Lock {
     }
 
     /// Timeout for acquiring the lock. Default: unlimited. With zero (less than a millisecond), the client tries once:
-    /// it acquires a free lock, and does not wait for a lock that is held.
+    /// it acquires a free lock, and does not wait for a lock that is held. If the cluster is unavailable when
+    /// [`acquire`](Self::acquire) begins, it keeps trying until the timeout has passed.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
         self
@@ -78,8 +79,8 @@ impl Lock {
     }
 
     /// Makes [`acquire`](Self::acquire) keep waiting through outages, however long they last. If the waiter's lease
-    /// expires meanwhile, it rejoins the end of the queue. Without a timeout this may wait forever. If no node responds
-    /// to the first request, `acquire` still fails like any other request.
+    /// expires meanwhile, it rejoins the end of the queue. Without a timeout this may wait forever, but it still
+    /// fails like any other request if no node responds to the first one.
     pub fn through_outages(mut self) -> Self {
         self.through_outages = true;
         self
@@ -96,15 +97,8 @@ impl Lock {
     /// error, the lock is not held and the place in the queue is given up.
     pub async fn acquire(self) -> Result<LockGuard, Error> {
         let wish = self.wish()?;
-        within(&self.client, OPERATION, self.timeout, async {
-            let (claim, token) = if is_zero(self.timeout) {
-                Claim::win_at_once(&self.client, &wish, ErrorKind::DeadlineExceeded).await?
-            } else {
-                Claim::win(&self.client, &wish, self.through_outages).await?
-            };
-            Ok(LockGuard { claim, token })
-        })
-        .await
+        let (claim, token) = Claim::win(&self.client, &wish, self.timeout, self.through_outages).await?;
+        Ok(LockGuard { claim, token })
     }
 
     /// Acquires the lock if it is free, and fails if another client holds it. Use it for work that can be left to the
@@ -196,8 +190,8 @@ pub(super) fn check_label(operation: &'static str, label: &str) -> Result<(), Er
 
 /// A lock or a permit of a semaphore that is held.
 ///
-/// The lock is held until it is released or [lost](crate::LossReason). Check
-/// [`is_held`](Self::is_held) before each step that needs the lock, stop when [`lost`](Self::lost) resolves, and pass
+/// The lock is held until it is released or [lost](crate::LossReason). Run the work that needs it with
+/// [`while_held`](Self::while_held), or check [`is_held`](Self::is_held) before each step. Also pass
 /// the [`token`](Self::token) to the resource that the lock protects: only the token helps if this process is paused
 /// right after the check.
 ///
@@ -275,7 +269,20 @@ impl LockGuard {
         self.claim.key()
     }
 
-    /// Resolves when the lock is lost or released. It is safe to drop the future.
+    /// Runs `work` while the lock is held, and drops it when the lock is lost or released. Returns `None` unless the lock
+    /// was held until the work had finished. It does not release the lock.
+    ///
+    /// Once [`is_held`](Self::is_held) is false, the work is not polled again. If it is running at that moment, it stops
+    /// at its next request for keys or leases, which is not sent, or when it next awaits a watch, a cache or an
+    /// election's observer. Any other `await` stops it only if it has to wait. Tasks that it has spawned go on, and a
+    /// request that was sent may still be applied: use the [`token`](Self::token) against those.
+    #[must_use = "`None` means that the lock was not held to the end"]
+    pub async fn while_held<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        self.claim.while_held(work).await
+    }
+
+    /// Resolves when the lock is lost or released. It is safe to drop the future. To stop work, prefer
+    /// [`while_held`](Self::while_held): a `select!` cannot interrupt work whose awaits are ready at once.
     pub async fn lost(&self) {
         self.claim.lost().await;
     }
@@ -312,9 +319,9 @@ impl Client {
     /// # fn main() { run(async |client| {
     /// # async fn write_to_the_shared_disk(_: d_engine_client::FencingToken) {}
     /// let guard = client.lock("locks/disk-7").acquire().await?;
-    /// tokio::select! {
-    ///     () = write_to_the_shared_disk(guard.token()) => guard.release().await?,
-    ///     () = guard.lost() => println!("another client may hold the lock now"),
+    /// match guard.while_held(write_to_the_shared_disk(guard.token())).await {
+    ///     Some(()) => guard.release().await?,
+    ///     None => println!("another client may hold the lock now"),
     /// }
     /// # Ok(()) }) }
     /// ```

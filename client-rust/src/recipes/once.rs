@@ -19,7 +19,7 @@ use super::cluster_clock::ClusterClock;
 use super::fencing::FencingToken;
 use super::job::{JobKeys, RunRecord, RunStatus, UNIX_MS_MAX, from_unix_ms, read_all, unix_ms};
 use super::lock::{CLAIM_TTL, LockGuard, check_label};
-use super::queue::{Claim, Wish, deletion, is_recoverable, is_zero, pause, within};
+use super::queue::{Claim, Wish, deletion, is_recoverable, is_zero, pause, with_outage, within};
 use crate::client::Client;
 use crate::requests::{Compare, Op, Relation, Txn};
 use crate::types::{Consistency, Error, ErrorKind, HoldState, LossReason, Outcome};
@@ -102,6 +102,8 @@ struct Progress {
     unused_wins: Vec<Revision>,
     /// Whether a transaction may have won the time.
     may_have_won: bool,
+    /// The error that is being retried.
+    outage: Option<Error>,
 }
 
 impl Once {
@@ -116,7 +118,8 @@ impl Once {
     }
 
     /// Timeout for the whole claim. Default: unlimited, but each request has its own. With zero (less than a
-    /// millisecond), a [takeover](Self::takeover) does not wait for a winner that is running.
+    /// millisecond), a [takeover](Self::takeover) does not wait for a winner that is running. With a longer timeout,
+    /// the claim is retried during an outage, unless it may already have won.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
         self
@@ -166,7 +169,8 @@ impl Once {
         let mut progress = Progress::default();
         let contest = Box::pin(async { Ok(self.contend(&mut progress).await) });
         let result = within(&self.client, OPERATION, self.timeout, contest).await.unwrap_or_else(|late| {
-            Err(late.with_message("timed out: the winner was still running, or the cluster did not respond"))
+            let late = late.with_message("timed out: the winner was still running, or the cluster did not respond");
+            Err(with_outage(late, progress.outage.take()))
         });
         result.map_err(|error| if progress.may_have_won { error.in_doubt() } else { error })
     }
@@ -175,7 +179,9 @@ impl Once {
     async fn contend(&self, progress: &mut Progress) -> Result<OnceResult, Error> {
         let (mut has_waited, mut retries, mut expiries) = (false, 0, 0);
         loop {
-            let round = match self.next_step(progress).await {
+            let step = self.next_step(progress).await;
+            progress.outage = None;
+            let round = match step {
                 Ok(Step::Skip(reason, record)) => return self.skip(reason, record).await,
                 Ok(Step::Wait(key)) => {
                     has_waited = true;
@@ -188,11 +194,16 @@ impl Once {
                 Ok(Step::Start { replaces, epoch, attempt }) => self.start(replaces, epoch, attempt, progress).await,
                 Err(error) => Err(error),
             };
+            // A caller that may have won would find its own record, and skip the time without an error.
+            let has_time = self.timeout.is_some() && !is_zero(self.timeout) && !progress.may_have_won;
             match round {
                 Ok(Some(run)) => return Ok(OnceResult::Won(Box::new(run))),
                 Ok(None) => retries = 0,
                 Err(error) if error.kind() == ErrorKind::LeaseNotFound && expiries < EXPIRIES_MAX => expiries += 1,
-                Err(error) if has_waited && is_outage(&error) => pause(&self.client, &mut retries).await,
+                Err(error) if (has_waited || has_time) && is_outage(&error) => {
+                    progress.outage = Some(error);
+                    pause(&self.client, &mut retries).await;
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -422,7 +433,7 @@ impl Client {
     }
 }
 
-/// Whether a caller that waits to take over keeps waiting. Expired leases have a limit of their own.
+/// Whether a caller that may wait tries again. Expired leases have a limit of their own.
 fn is_outage(error: &Error) -> bool {
     error.kind() != ErrorKind::LeaseNotFound && is_recoverable(error)
 }

@@ -20,7 +20,7 @@ use std::collections::HashSet;
 
 use bytes::Bytes;
 use d_engine_proto::v1::{self, txn_operation::Operation, txn_result};
-use d_engine_proto::{LeaseId, Revision, limits};
+use d_engine_proto::{Epoch, LeaseId, Revision, limits};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::claimant::{LockClaimant, LockStatus, shown};
@@ -28,10 +28,12 @@ use super::fencing::FencingToken;
 use super::queue::{Queue, Wish, lease_ended};
 use crate::client::Client;
 use crate::requests::write;
-use crate::types::{Error, ErrorKind, Header, KeyRange, KeyValue, Outcome};
+use crate::types::{Consistency, Error, ErrorKind, Header, KeyRange, KeyValue, Outcome};
 
 /// Keys that the joining transaction lists.
 const JOIN_KEYS_MAX: u64 = 100;
+/// A claimant with a larger key and value joins with a plain put, as the transaction or its response could be too large.
+const JOIN_BYTES_MAX: usize = 4096;
 /// Upper bound of the encoded size of a listed key's revisions, version and lease.
 const KEY_METADATA_BYTES_MAX: u64 = 64;
 /// Keys that a claimant reads beyond those that it needs, because its own key and later claimants are among them.
@@ -48,6 +50,8 @@ pub(super) struct Place {
     pub(super) token: FencingToken,
     /// The earlier claimants with greater keys that may still be there; `None` until they were listed.
     above: Option<Vec<Bytes>>,
+    /// Whether the queue was seen to be empty when the claimant joined.
+    is_alone: bool,
     /// The latest revision at which the queue was read.
     seen: Revision,
     /// Held until the queue was first read; see [`Claims::entrance`](crate::calls::Claims::entrance).
@@ -72,13 +76,86 @@ impl Place {
         entry: Option<OwnedSemaphorePermit>,
     ) -> Result<Self, Error> {
         let key = wish.queue.key(lease);
-        let (header, above) = match wish.permits {
-            // A lock keeps the put that audit logs and metrics show for it. Its first read lists the greater keys.
-            1 => (client.put(&key, &wish.value).lease(lease).await?.header, None),
-            _ => put_and_list(client, wish, lease).await?,
+        let mut place = Self { key, entry, ..Self::outside(client.uncancelled(), wish) };
+        if place.key.len() + wish.value.len() > JOIN_BYTES_MAX {
+            place.enter(client.put(&place.key, &wish.value).lease(lease).await?.header);
+        } else {
+            place.put_and_list(client, lease).await?;
+        }
+        Ok(place)
+    }
+
+    /// Reads a queue without joining it, and returns what would keep a new claimant waiting. After `None`, only joining
+    /// tells. The place has no key, and serves only for its [`refusal`](Self::refusal).
+    ///
+    /// # Errors
+    /// `FailedPrecondition` if the holders use another number of permits.
+    pub(super) async fn preview(client: &Client, wish: &Wish) -> Result<Option<(Self, Blockers)>, Error> {
+        let mut place = Self::outside(client.clone(), wish);
+        let last = client.range(wish.queue.range()).descending().keys_only().limit(place.window() as u64 + SPARE_KEYS);
+        // A stale read could show a holder that has released the name.
+        let page = match last.consistency(Consistency::Linearizable).await {
+            // The servers may enforce another consistency.
+            Err(error) if error.kind() == ErrorKind::FailedPrecondition => return Ok(None),
+            page => page?,
         };
-        let token = FencingToken { epoch: header.epoch, revision: header.revision };
-        Ok(Self { client: client.uncancelled(), wish: wish.clone(), key, token, above, seen: header.revision, entry })
+        place.enter(page.header);
+        place.token.revision = place.seen.next();
+        let mut keys: Vec<_> = place.earlier(page.kvs).map(|kv| kv.key).collect();
+        if keys.len() < place.permits() {
+            return Ok(None);
+        }
+        let is_complete = page.rest.is_none() && keys.len() <= place.window();
+        keys.truncate(place.window());
+        let blockers = Blockers { claimants: place.read(&keys).await?, is_complete };
+        Ok(place.must_wait_for(&blockers).await?.then_some((place, blockers)))
+    }
+
+    fn outside(client: Client, wish: &Wish) -> Self {
+        let (wish, seen) = (wish.clone(), Revision(0));
+        let token = FencingToken { epoch: Epoch(0), revision: seen };
+        Self { client, wish, key: Bytes::new(), token, above: None, is_alone: false, seen, entry: None }
+    }
+
+    fn enter(&mut self, Header { epoch, revision, .. }: Header) {
+        (self.token, self.seen) = (FencingToken { epoch, revision }, revision);
+    }
+
+    /// Writes the key, and in the same transaction looks for a smaller key and lists the claimants with greater keys,
+    /// unless there are too many. A separate read would also return all claimants that join meanwhile, which is most of a
+    /// crowd that arrives at once.
+    async fn put_and_list(&mut self, client: &Client, lease: LeaseId) -> Result<(), Error> {
+        let (whole, own) = (self.queue().range(), KeyRange::key(&self.key));
+        let list = |range: KeyRange, limit| {
+            Operation::Range(v1::RangeRequest {
+                range: Some(range.into()),
+                limit,
+                keys_only: true,
+                ..Default::default()
+            })
+        };
+        // The session must be able to keep the response for a retry, also if the name is long.
+        let fitting = limits::SESSION_ANSWER_BYTES_MAX / 2 / (self.key.len() as u64 + KEY_METADATA_BYTES_MAX);
+        let (key, value) = (self.key.clone(), self.wish.value.clone());
+        let then = [
+            Operation::Put(v1::PutRequest { key, value, lease: lease.get(), ..Default::default() }),
+            list(KeyRange::between(whole.start(), own.end()), 1),
+            list(KeyRange::between(own.end(), whole.end()), fitting.min(JOIN_KEYS_MAX)),
+        ];
+        let then = then.map(|step| v1::TxnOperation { operation: Some(step) });
+        let mut request = v1::TxnRequest { then: then.into(), ..Default::default() };
+        let mut response = write(client, &mut request, client.call_timeout()).await?;
+        self.enter(response.header.unwrap_or_default().into());
+        let mut last_list = || match response.results.pop()?.result? {
+            txn_result::Result::Range(listed) if !listed.more => Some(listed.kvs.into_iter().map(KeyValue::from)),
+            _ => None,
+        };
+        self.above = last_list().map(|kvs| kvs.filter(|kv| self.queue().is_place(kv)).map(|kv| kv.key).collect());
+        if let Some(smallest) = last_list().and_then(|mut kvs| kvs.next()).filter(|kv| kv.key == self.key) {
+            self.token.revision = smallest.create_revision;
+            self.is_alone = self.above.as_ref().is_some_and(Vec::is_empty);
+        }
+        Ok(())
     }
 
     fn queue(&self) -> &Queue {
@@ -108,6 +185,9 @@ impl Place {
     /// permits.
     pub(super) async fn blockers(&mut self) -> Result<Option<Blockers>, Error> {
         let _entry = self.entry.take();
+        if self.is_alone {
+            return Ok(None);
+        }
         loop {
             let (mut keys, mut is_complete) = self.nearest_below().await?;
             let above = self.above.as_deref().unwrap_or_default();
@@ -123,20 +203,24 @@ impl Place {
                 self.above = Some(keys.filter(|key| **key > self.key).cloned().collect());
             }
 
-            if blockers.claimants.iter().any(|claimant| claimant.permits != self.wish.permits) {
-                // It may be a claimant that is about to get this error itself. Only the holders count.
-                let holders = self.holders(&blockers).await?;
-                return match holders.first().filter(|holder| holder.permits != self.wish.permits) {
-                    Some(holder) => Err(self.disagreement(holder)),
-                    None => Ok(Some(blockers)),
-                };
-            }
-            if blockers.claimants.len() >= self.permits() {
+            if self.must_wait_for(&blockers).await? {
                 return Ok(Some(blockers));
             }
             if is_complete {
                 return Ok(None);
             }
+        }
+    }
+
+    /// Whether these earlier claimants are enough to keep this one waiting.
+    async fn must_wait_for(&self, blockers: &Blockers) -> Result<bool, Error> {
+        if blockers.claimants.iter().all(|claimant| claimant.permits == self.wish.permits) {
+            return Ok(blockers.claimants.len() >= self.permits());
+        }
+        // It may be a claimant that is about to get this error itself. Only the holders count.
+        match self.holders(blockers).await?.first().filter(|holder| holder.permits != self.wish.permits) {
+            Some(holder) => Err(self.disagreement(holder)),
+            None => Ok(true),
         }
     }
 
@@ -268,30 +352,6 @@ impl Place {
         );
         Error::new(self.wish.operation, ErrorKind::FailedPrecondition, Outcome::NotApplied, message)
     }
-}
-
-/// Writes the key of `lease`, and in the same transaction lists the claimants with greater keys, unless there are too
-/// many. A separate read would also return all claimants that join meanwhile, which is most of a crowd that arrives at
-/// once.
-async fn put_and_list(client: &Client, wish: &Wish, lease: LeaseId) -> Result<(Header, Option<Vec<Bytes>>), Error> {
-    let key = wish.queue.key(lease);
-    let range = Some(KeyRange::between(KeyRange::key(&key).end(), wish.queue.range().end()).into());
-    // The session must be able to keep the response for a retry, also if the name is long.
-    let fitting = limits::SESSION_ANSWER_BYTES_MAX / 2 / (key.len() as u64 + KEY_METADATA_BYTES_MAX);
-    let list =
-        v1::RangeRequest { range, limit: fitting.clamp(1, JOIN_KEYS_MAX), keys_only: true, ..Default::default() };
-    let put = v1::PutRequest { key, value: wish.value.clone(), lease: lease.get(), ..Default::default() };
-    let then = [Operation::Put(put), Operation::Range(list)].map(|step| v1::TxnOperation { operation: Some(step) });
-    let mut request = v1::TxnRequest { then: then.into(), ..Default::default() };
-    let mut response = write(client, &mut request, client.call_timeout()).await?;
-    let above = match response.results.pop().and_then(|result| result.result) {
-        Some(txn_result::Result::Range(listed)) if !listed.more => {
-            let places = listed.kvs.into_iter().map(KeyValue::from).filter(|kv| wish.queue.is_place(kv));
-            Some(places.map(|kv| kv.key).collect())
-        }
-        _ => None,
-    };
-    Ok((response.header.unwrap_or_default().into(), above))
 }
 
 fn is_too_large(error: &Error) -> bool {

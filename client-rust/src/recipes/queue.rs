@@ -18,12 +18,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use d_engine_common::clock::Moment;
 use d_engine_proto::{LeaseId, Revision};
+use futures_util::future::{join, join_all};
 use tokio_util::sync::CancellationToken;
 
 use super::fencing::FencingToken;
-use super::place::Place;
-use crate::calls::{ClaimId, Claims, Hold, HolderKey, KeyState};
+use super::place::{Blockers, Place};
+use crate::calls::{ClaimId, Claims, Granted, Hold, HolderKey, KeyState, while_held};
 use crate::client::Client;
 use crate::lease::LeaseKeeper;
 use crate::requests::{Compare, Relation};
@@ -31,6 +33,10 @@ use crate::types::{Error, ErrorKind, HoldState, KeyRange, KeyValue, LossReason, 
 
 /// Hexadecimal digits of the lease in a key.
 const LEASE_DIGITS: usize = 16;
+/// A holder watches its key only after this time, which spares a brief hold the watch. It misses no deletion.
+const WATCH_DELAY: Duration = Duration::from_millis(10);
+/// How long an attempt waits for its own client's releases of the same name.
+const OWN_RELEASES_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The keys of the claimants of a name.
 #[derive(Clone, Debug)]
@@ -100,14 +106,13 @@ pub(crate) struct Claim {
     id: ClaimId,
 }
 
+/// The claim that has won the name, or what stood in its way.
+type Attempt = Result<(Claim, FencingToken), (Place, Blockers)>;
+
 impl Claim {
-    /// Joins a queue, and returns the claim if it is its turn at once. Otherwise leaves the queue again.
+    /// Returns a claim if the name is free.
     pub(super) async fn try_win(client: &Client, wish: &Wish) -> Result<Option<(Self, FencingToken)>, Error> {
-        let (claim, mut place) = Self::join_again(client, wish, &mut None).await?;
-        match claim.while_alive(place.blockers()).await? {
-            None => Ok(Some(claim.won(wish, place.token))),
-            Some(_) => claim.leave(None).await.map(|()| None),
-        }
+        Ok(Self::attempt(client, wish).await?.ok())
     }
 
     /// As [`try_win`](Self::try_win), but fails with an error of this `kind` that names the holders: `Locked`, or
@@ -117,39 +122,72 @@ impl Claim {
         wish: &Wish,
         kind: ErrorKind,
     ) -> Result<(Self, FencingToken), Error> {
-        let (claim, mut place) = Self::join_again(client, wish, &mut None).await?;
-        let Some(blockers) = claim.while_alive(place.blockers()).await? else {
-            return Ok(claim.won(wish, place.token));
+        let (place, blockers) = match Self::attempt(client, wish).await? {
+            Ok(won) => return Ok(won),
+            Err(refused) => refused,
         };
-        claim.leave(None).await?;
         let cause = if kind == ErrorKind::DeadlineExceeded { ", and the timeout is zero" } else { "" };
         Err(Error::new(wish.operation, kind, Outcome::NotApplied, place.refusal(&blockers).await + cause))
     }
 
+    /// Joins a queue unless a read shows that the name is held, and leaves it again unless it is this claimant's turn.
+    async fn attempt(client: &Client, wish: &Wish) -> Result<Attempt, Error> {
+        let shared = client.shared();
+        // The read would overtake the release of a guard that the application has just dropped.
+        let deadline = client.deadline(OWN_RELEASES_TIMEOUT);
+        let releasing = shared.claims.releasing(wish.queue.name()).into_iter();
+        let releases = join_all(releasing.map(|id| shared.revoke_claim(id, OWN_RELEASES_TIMEOUT)));
+        // The caller that began a release learns of its failure.
+        let _ = shared.network.tasks.with_runtime(Box::pin(deadline.wait(releases))).await;
+
+        if let Some(refused) = Place::preview(client, wish).await? {
+            return Ok(Err(refused));
+        }
+        let (claim, mut place) = Self::join_again(client, wish, &mut None).await?;
+        match claim.while_alive(place.blockers()).await? {
+            None => Ok(Ok(claim.won(wish, place.token))),
+            Some(blockers) => claim.leave(None).await.map(|()| Err((place, blockers))),
+        }
+    }
+
     /// Joins a queue, and waits for this claimant's turn. Dropping the future leaves the queue.
     ///
-    /// `through_outages`: a claimant that lost its place joins again, for as long as that takes. One that never had a
-    /// place gets the error instead, as there may be no node at the addresses.
+    /// With a `timeout`, it tries to join until that has passed. Without one, a claimant that never had a lease gets the
+    /// error of its first request, as there may be no node at the addresses. `through_outages`: a claimant that lost its
+    /// place joins again.
     pub(super) async fn win(
         client: &Client,
         wish: &Wish,
+        timeout: Option<Duration>,
         through_outages: bool,
     ) -> Result<(Self, FencingToken), Error> {
-        let (mut lease, mut had_lease, mut retries) = (None, false, 0);
-        loop {
-            let error = match Self::join_again(client, wish, &mut lease).await {
-                Ok((claim, mut place)) => match claim.while_alive(claim.turn(&mut place)).await {
-                    Ok(()) => return Ok(claim.won(wish, place.token)),
-                    Err(error) => error,
-                },
-                Err(error) => error,
-            };
-            had_lease |= lease.is_some();
-            if !through_outages || !had_lease || !is_recoverable(&error) {
-                return Err(error);
+        // Why the claimant has no place.
+        let mut outage = None;
+        let wait = async {
+            if is_zero(timeout) {
+                return Self::win_at_once(client, wish, ErrorKind::DeadlineExceeded).await;
             }
-            pause(client, &mut retries).await;
-        }
+            let (mut lease, mut had_lease, mut retries) = (None, false, 0);
+            loop {
+                let joined = Self::join_again(client, wish, &mut lease).await;
+                had_lease |= lease.is_some();
+                outage = None;
+                let (error, may_retry) = match joined {
+                    Ok((claim, mut place)) => match claim.while_alive(claim.turn(&mut place)).await {
+                        Ok(()) => return Ok(claim.won(wish, place.token)),
+                        Err(error) => (error, through_outages),
+                    },
+                    Err(error) => (error, timeout.is_some() || (through_outages && had_lease)),
+                };
+                if !may_retry || !is_recoverable(&error) {
+                    return Err(error);
+                }
+                outage = Some(error);
+                pause(client, &mut retries).await;
+            }
+        };
+        let result = within(client, wish.operation, timeout, Box::pin(wait)).await;
+        result.map_err(|late| with_outage(late, outage))
     }
 
     /// Joins a queue, maybe after an earlier try under `lease`. That lease has to end first: servers that were
@@ -162,28 +200,44 @@ impl Claim {
                 _ => *lease = None,
             }
         }
-        let deadline = client.deadline(client.call_timeout());
-        let entering = deadline.wait(client.shared().claims.entrance(wish.queue.name()).acquire_owned());
-        // The entrance only saves work, so a claimant that has waited too long goes on without it. If the client was
-        // closed or the wait cancelled, the next call fails for that reason.
-        let entry = client.shared().network.tasks.with_runtime(Box::pin(entering)).await.ok().and_then(Result::ok);
-        let claim = Self::begin(client, wish).await?;
-        *lease = Some(claim.lease());
-        let place = Place::take(client, wish, claim.lease(), entry).await?;
-        Ok((claim, place))
+        let claims = &client.shared().claims;
+        let mut spare = claims.spare_leases.lock().take(wish.ttl, Moment::now());
+        loop {
+            let deadline = client.deadline(client.call_timeout());
+            let entering = deadline.wait(claims.entrance(wish.queue.name()).acquire_owned());
+            // The entrance only saves work, so a claimant that has waited too long goes on without it. If the client
+            // was closed or the wait cancelled, the next call fails for that reason.
+            let entry = client.shared().network.tasks.with_runtime(Box::pin(entering)).await.ok().and_then(Result::ok);
+            let claim = match spare {
+                Some(Granted { lease, ttl, sent }) => {
+                    let keeper = LeaseKeeper::adopt(client.clone(), lease, ttl, sent, client.call_timeout()).await;
+                    Self::new(client, wish, keeper)
+                }
+                None => join(Self::begin(client, wish), grant_spare_leases(client, wish.ttl)).await.0?,
+            };
+            *lease = Some(claim.lease());
+            match Place::take(client, wish, claim.lease(), entry).await {
+                // An operator has revoked it.
+                Err(error) if error.kind() == ErrorKind::LeaseNotFound && spare.is_some() => spare = None,
+                place => return Ok((claim, place?)),
+            }
+        }
     }
 
     /// Grants the lease of a claimant, which then writes its key. Dropping the claim revokes the lease and thereby
     /// deletes the key.
     pub(super) async fn begin(client: &Client, wish: &Wish) -> Result<Self, Error> {
-        let keeper = client.keep_lease(wish.ttl).await?;
-        Ok(Self {
+        Ok(Self::new(client, wish, client.keep_lease(wish.ttl).await?))
+    }
+
+    fn new(client: &Client, wish: &Wish, keeper: LeaseKeeper) -> Self {
+        Self {
             client: client.uncancelled(),
             queue: wish.queue.clone(),
             id: client.shared().claims.add(Arc::clone(keeper.hold())),
             keeper,
             cancel: client.scope().cancel.clone(),
-        })
+        }
     }
 
     /// Waits for this claimant's turn.
@@ -272,9 +326,15 @@ impl Claim {
         self.keeper.lost().await;
     }
 
+    /// Runs `work` while the name is held.
+    pub(super) async fn while_held<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        while_held(self.hold(), self.lost(), work).await
+    }
+
     /// Leaves the queue, within `budget` if there is one. May be called again.
     async fn leave(&self, budget: Option<Duration>) -> Result<(), Error> {
         self.hold().end(HoldState::Released);
+        self.claims().record_release(self.id, self.queue.name());
         let shared = self.client.shared();
         let _reservation = shared.in_flight.reserve();
         let revocation = shared.revoke_claim(self.id, budget.unwrap_or_else(|| self.client.call_timeout()));
@@ -316,10 +376,10 @@ impl Claim {
 impl Drop for Claim {
     fn drop(&mut self) {
         self.hold().end(HoldState::Released);
-        if !self.claims().contains(self.id) {
+        if !self.claims().record_release(self.id, self.queue.name()) {
             return;
         }
-        // The client may be about to be closed or dropped: the reservation delays the one, the clone the other.
+        // The client may be about to be closed or releasing: the reservation delays the one, the clone the other.
         let (client, id) = (self.client.clone(), self.id);
         let reservation = client.shared().in_flight.reserve();
         self.client.shared().network.tasks.spawn(async move {
@@ -329,8 +389,17 @@ impl Drop for Claim {
     }
 }
 
+/// Grants leases for the next claims, if they are likely to follow soon. A failure only leaves those without one.
+async fn grant_spare_leases(client: &Client, ttl: Duration) {
+    let (spares, sent) = (&client.shared().claims.spare_leases, Moment::now());
+    let count = spares.lock().order(ttl, sent);
+    let grants = join_all((0..count).map(|_| client.grant_lease(ttl).into_future())).await;
+    spares.lock().add(grants.into_iter().flatten().map(|grant| Granted { lease: grant.lease, ttl: grant.ttl, sent }));
+}
+
 /// Watches the key of a holder, which is `key` in the client's namespace, until it is lost.
 async fn watch_key(client: &Client, key: &Bytes, holder: &HolderKey) -> LossReason {
+    tokio::time::sleep(WATCH_DELAY).await;
     let (mut seen, mut retries) = (holder.created, 0);
     while let Err(error) = deletion(client, key, seen).await {
         tracing::debug!(%error, "the watch of a holder's key has ended");
@@ -403,6 +472,16 @@ pub(crate) async fn within<T>(
             );
             Err(Error::new(operation, ErrorKind::DeadlineExceeded, Outcome::NotApplied, message))
         }
+    }
+}
+
+/// Makes the error of a timeout name the failure that was being retried, if there was one.
+pub(super) fn with_outage(late: Error, outage: Option<Error>) -> Error {
+    let Some(outage) = outage else { return late };
+    let late = late.with_message(&format!("timed out while retrying after this error: {}", outage.message()));
+    match outage.endpoint() {
+        Some(endpoint) => late.at(endpoint),
+        None => late,
     }
 }
 

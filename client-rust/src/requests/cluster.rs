@@ -54,6 +54,17 @@ impl Client {
         self.shared().call_node(address, request, &deadline).await
     }
 
+    /// Makes the next request to `address` use a new connection, which a load balancer may pass to another member.
+    #[doc(hidden)]
+    pub async fn reconnect(&self, address: &str) {
+        let connections = &self.shared().network.connections;
+        if let Ok(address) = self.shared().address_of("status", address)
+            && let Ok(connection) = connections.get(&address).await
+        {
+            connections.discard(&address, &connection);
+        }
+    }
+
     /// As [`ask_status`](Self::ask_status), but fails with `Unavailable` if another node than `id` responds, as behind
     /// a load balancer or at a reused address.
     #[doc(hidden)]

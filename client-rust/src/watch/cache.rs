@@ -26,6 +26,7 @@ use tokio::task::AbortHandle;
 
 use super::snapshot::{SnapshotWatch, SnapshotWatchCall};
 use super::stream::WatchStream;
+use crate::calls::{poll_backlog, stop_unless_held};
 use crate::client::Client;
 use crate::types::{Consistency, Error, ErrorKind, IntoBytes, KeyRange, KeyValue, Outcome, WatchEvent, WatchUpdate};
 
@@ -322,6 +323,7 @@ impl Cache {
     /// # Errors
     /// The error that ended the cache.
     pub async fn wait_for(&self, revision: Revision) -> Result<(), Error> {
+        stop_unless_held().await;
         let mut status = self.owner.local.status.subscribe();
         // The sender lives as long as this cache.
         match status.wait_for(|status| status.revision >= revision || status.error.is_some()).await {
@@ -390,7 +392,7 @@ impl CacheChanges {
     ///
     /// It is safe to drop the future.
     pub async fn next(&mut self) -> Option<CacheChange> {
-        self.0.next().await
+        StreamExt::next(self).await
     }
 }
 
@@ -398,7 +400,7 @@ impl Stream for CacheChanges {
     type Item = CacheChange;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<CacheChange>> {
-        self.0.poll_next_unpin(cx)
+        poll_backlog(cx, |cx| self.0.poll_next_unpin(cx))
     }
 }
 

@@ -20,7 +20,7 @@ use futures_util::{FutureExt, Stream};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::calls::{NoRoute, Shared, WaitError};
+use crate::calls::{NoRoute, Shared, WaitError, poll_backlog};
 use crate::client::Client;
 use crate::connection::{Address, Delivery, EndReason, MAILBOX_BYTES_MAX, Subscription};
 use crate::observe::Notice;
@@ -182,7 +182,7 @@ impl WatchStream {
     /// # Errors
     /// The error that ends the watch; see [`WatchStream`].
     pub async fn next(&mut self) -> Option<Result<WatchUpdate, Error>> {
-        poll_fn(|context| self.poll_update(context)).await
+        poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }
 
     fn poll_update(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<WatchUpdate, Error>>> {
@@ -245,7 +245,7 @@ impl Stream for WatchStream {
     type Item = Result<WatchUpdate, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.poll_update(context)
+        poll_backlog(context, |context| self.poll_update(context))
     }
 }
 

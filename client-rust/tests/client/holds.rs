@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use d_engine_client::{Client, ErrorKind, HoldState, LockGuard, LossReason};
+use d_engine_client::{Client, ErrorKind, HoldState, KeyRange, LockGuard, LossReason};
 use d_engine_fake_nodes::store::Store;
 use d_engine_proto::ErrorCode;
 use futures_util::FutureExt;
 
-use crate::fake_store::{Break, FakeStore, How, client, delete, eventually, nodes, soon};
+use crate::fake_store::{Break, FakeStore, How, client, delete, eventually, nodes, put, soon};
 use crate::support::Behaviour;
 
 /// No renewal is due during a test.
@@ -131,4 +131,83 @@ async fn close_keeps_a_lock_under_which_a_write_may_still_be_applied() {
     assert_eq!(write.await.unwrap().unwrap_err().kind(), ErrorKind::Closed);
     assert_lost(guard, LossReason::ClientClosed).await;
     assert_eq!(store.leases().len(), 1);
+}
+
+#[tokio::test]
+async fn a_release_does_not_take_an_attached_key_for_that_of_the_holder() {
+    let store = FakeStore::new();
+    let nodes = nodes(1, &store);
+    nodes[0].set(|script| script.mute = true);
+    let client = client(&nodes);
+    for is_deleted in [false, true, false, true] {
+        let guard = acquire(&client, LONG).await;
+        client.put("attached", "").lease(guard.lease()).await.unwrap();
+        if is_deleted {
+            delete_key(&store, &guard);
+        }
+        assert_eq!(guard.release().await.is_err(), is_deleted);
+    }
+}
+
+/// The work ends the hold itself, so that nothing is polled between the end and its next `await`.
+#[tokio::test]
+async fn work_gets_nothing_from_the_client_after_its_hold_has_ended() {
+    let store = FakeStore::new();
+    let nodes = nodes(1, &store);
+    let (client, jobs) = (client(&nodes), KeyRange::prefix("jobs/"));
+    let (mut watch, cache) = (client.watch_range(jobs.clone()).await.unwrap(), client.cache(jobs).await.unwrap());
+    let (mut changes, mut leaders) = (cache.changes(), client.election("other").observe().await.unwrap());
+    let first = store.apply(&[put("jobs/1", "")]);
+    let last = client.put("jobs/2", "").await.unwrap().header.revision;
+    cache.wait_for(last).await.unwrap();
+    let inner = client.election("e").ttl(LONG).campaign("me").await.unwrap();
+    for step in 0..6 {
+        let guard = acquire(&client, LONG).await;
+        assert_eq!(guard.while_held(async { 7 }).await, Some(7));
+        let mut went_on = false;
+        let work = async {
+            let _ = guard.release_within(LONG).now_or_never();
+            match step {
+                0 => drop(watch.next().await),
+                1 => drop(changes.next().await),
+                2 => drop(leaders.next().await),
+                3 => drop(cache.wait_for(last).await),
+                4 => drop(client.put("late", "").await),
+                _ => return,
+            }
+            went_on = true;
+        };
+        assert_eq!(guard.while_held(inner.while_leader(work)).await, None, "step {step}");
+        assert!(!went_on, "step {step}");
+        assert_eq!(guard.while_held(async { unreachable!() }).await, None::<()>);
+    }
+    assert_eq!(client.get("late").await.unwrap().kv, None);
+    assert_eq!(watch.next().await.unwrap().unwrap().events[0].revision().get(), first);
+}
+
+#[tokio::test]
+async fn draining_a_backlog_lets_other_tasks_run() {
+    let store = FakeStore::new();
+    let nodes = nodes(1, &store);
+    let cache = client(&nodes).cache(KeyRange::prefix("jobs/")).await.unwrap();
+    let mut changes = cache.changes();
+    store.apply(&(0..1000).map(|job| put(&format!("jobs/{job}"), "")).collect::<Vec<_>>());
+    changes.next().await.unwrap();
+    let other = tokio::spawn(async {});
+    for _ in 0..500 {
+        changes.next().await.unwrap();
+    }
+    assert!(other.is_finished());
+}
+
+#[tokio::test]
+async fn work_that_blocks_on_the_client_after_its_hold_has_ended_does_not_hang() {
+    let nodes = nodes(1, &FakeStore::new());
+    let client = client(&nodes);
+    let guard = acquire(&client, LONG).await;
+    let work = async {
+        client.close();
+        assert!((0..1_000_000).any(|_| client.get("k").into_future().now_or_never().is_some()));
+    };
+    assert_eq!(guard.while_held(work).await, None);
 }

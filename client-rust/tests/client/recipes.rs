@@ -332,3 +332,21 @@ async fn a_lock_in_a_namespace_is_another_lock() {
     assert!(places(&store).iter().any(|kv| kv.key.starts_with(b"tenant/l/")));
     assert!(other.token().revision > Revision(1));
 }
+
+#[tokio::test]
+async fn locks_in_quick_succession_use_leases_that_were_granted_together() {
+    let store = FakeStore::new();
+    let nodes = nodes(1, &store);
+    let lock = client(&nodes).lock("l");
+    let uses_a_spare = async || {
+        let spare = store.leases();
+        let held = lock.clone().acquire().await.unwrap();
+        let lease = held.lease().get();
+        held.release().await.unwrap();
+        assert!(!store.leases().contains(&lease));
+        spare.contains(&lease)
+    };
+    soon("the wait for a spare lease", async { while !uses_a_spare().await {} }).await;
+    store.leases().into_iter().for_each(|lease| store.end_lease(lease));
+    assert!(!uses_a_spare().await, "a revoked lease is replaced");
+}

@@ -2,9 +2,12 @@
 //! that it has the lock.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::process::Command;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use d_engine_client::{ErrorKind, OnceResult, Outcome};
 use d_engine_tests::cluster::Cluster;
+use d_engine_tests::cluster::process::{Process, d_engine};
 use d_engine_tests::cluster::puppet::Puppet;
 use d_engine_tests::judge::resource::{self, Fenced, Resource, Tenure};
 use d_engine_tests::wait;
@@ -128,4 +131,72 @@ async fn an_election_has_one_leader_at_a_time_and_every_observer_sees_it() {
         }
     }
     last.resign().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_wait_with_a_timeout_outlasts_an_outage_that_began_first() {
+    const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+    let mut cluster = Cluster::start(1).await;
+    cluster.kill_all();
+    let (client, long) = (cluster.client(CALL_TIMEOUT), 2 * wait::PATIENCE);
+    let lock = tokio::spawn(client.lock("lock").timeout(long).acquire());
+    let permit = tokio::spawn(client.semaphore("semaphore", 2).through_outages().timeout(long).acquire());
+    let election = client.election("election").timeout(long);
+    let leadership = tokio::spawn(async move { election.campaign("me").await });
+    let run = tokio::spawn(client.once("job", UNIX_EPOCH + long).timeout(long).claim());
+    let commands = [&["lock", "a"][..], &["elect", "b", "me"]].map(|claim| {
+        let mut command = Command::new(d_engine());
+        command.args(claim).args(["--endpoints", &cluster.addresses()[0], "--timeout", "2s", "--wait", "2m"]);
+        command.args(["--", "true"]);
+        Process::start(command, &cluster.directory().join(claim[0]))
+    });
+
+    let late = client.lock("late").timeout(3 * CALL_TIMEOUT).acquire().await.unwrap_err();
+    assert_eq!((late.kind(), late.outcome()), (ErrorKind::DeadlineExceeded, Outcome::NotApplied), "{late}");
+    assert!(late.message().contains("while retrying"), "{late}");
+    cluster.start_all().await;
+    let _held = (lock.await.unwrap().unwrap(), permit.await.unwrap().unwrap(), leadership.await.unwrap().unwrap());
+    match run.await.unwrap() {
+        Ok(result) => assert!(matches!(result, OnceResult::Won(_)), "{result:?}"),
+        // A busy server took too long for the winning transaction.
+        Err(error) => assert_eq!(error.outcome(), Outcome::Unknown, "{error}"),
+    }
+    for mut command in commands {
+        assert!(command.exit(long).await.success(), "{}", command.output());
+    }
+}
+
+#[tokio::test]
+async fn a_free_lock_takes_two_requests_and_a_refused_attempt_writes_nothing() {
+    let cluster = Cluster::start_stable(1).await;
+    let client = cluster.client(wait::PATIENCE);
+    let lock = client.lock("l").ttl(Duration::from_secs(3600));
+    let held = lock.clone().acquire().await.unwrap();
+    assert_eq!(client.stats().calls, 2);
+    assert!(lock.clone().try_acquire().await.unwrap().is_none());
+    assert_eq!(lock.clone().acquire_now().await.unwrap_err().kind(), ErrorKind::Locked);
+    assert_eq!(lock.timeout(Duration::ZERO).acquire().await.unwrap_err().kind(), ErrorKind::DeadlineExceeded);
+    let next = client.grant_lease(TTL).await.unwrap();
+    assert_eq!((next.lease.get(), next.header.revision), (held.lease().get() + 1, held.token().revision));
+}
+
+#[tokio::test]
+async fn an_attempt_succeeds_right_after_its_client_has_dropped_the_lock() {
+    let cluster = Cluster::start_stable(1).await;
+    let lock = cluster.client(wait::PATIENCE).lock("l").ttl(wait::PATIENCE);
+    for _ in 0..20 {
+        drop(lock.clone().acquire_now().await.unwrap());
+    }
+}
+
+#[tokio::test]
+async fn a_lock_with_a_long_name_or_a_large_value_is_acquired() {
+    let cluster = Cluster::start_stable(1).await;
+    let client = cluster.client(wait::PATIENCE);
+    for (name, value) in [(4000, 0), (65_000, 0), (1, 1_500_000)] {
+        let lock = client.lock("n".repeat(name)).value("v".repeat(value)).ttl(wait::PATIENCE);
+        let held = lock.clone().acquire_now().await.unwrap();
+        assert!(lock.try_acquire().await.unwrap().is_none());
+        held.release().await.unwrap();
+    }
 }

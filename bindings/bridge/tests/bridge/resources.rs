@@ -134,30 +134,22 @@ async fn a_lock_that_was_released_in_vain_is_free_soon_after_the_outage() {
     eventually("others can have it", || nodes[0].store().lock().leases.is_empty()).await;
 }
 
-/// Somebody else holds the lock, and then no node answers that could withdraw the claim behind it.
 #[tokio::test]
 async fn an_attempt_at_a_lock_ends_when_it_is_cancelled() {
     let nodes = cluster(1);
     let core = ClientCore::from(client(&[&nodes[0]], 4 * PATIENCE));
     open(&core, lock()).await;
-    let attempt = || ClientRequest::Lock(Claim { name: "lock".into(), at_once: true, ..Claim::default() });
+    let attempt = ClientRequest::Lock(Claim { name: "lock".into(), at_once: true, ..Claim::default() });
     let operations = || nodes[0].script.lock().operations;
-    // On a busy machine the outage may begin too late: then the test tries again.
-    loop {
-        nodes[0].behave(Behaviour::Slow(Duration::from_millis(30)));
-        let (begun, cancel) = (operations(), CancellationToken::new());
-        let outage = async {
-            eventually("it has a lease and a key, and looks who is before", || operations() >= begun + 3).await;
-            nodes[0].behave(Behaviour::Silent);
-            eventually("it gives them up", || operations() >= begun + 4).await;
-            cancel.cancel();
-        };
-        let ends = async { tokio::join!(ask_until(&core, attempt(), None, cancel.clone()), outage) };
-        let (reply, ()) = tokio::time::timeout(PATIENCE, ends).await.unwrap();
-        if error(&reply) == Some(ErrorKind::Cancelled) {
-            return;
-        }
-    }
+    nodes[0].behave(Behaviour::Silent);
+    let (begun, cancel) = (operations(), CancellationToken::new());
+    let cancellation = async {
+        eventually("it asks who holds the lock", || operations() > begun).await;
+        cancel.cancel();
+    };
+    let ends = async { tokio::join!(ask_until(&core, attempt, None, cancel.clone()), cancellation) };
+    let (reply, ()) = tokio::time::timeout(PATIENCE, ends).await.unwrap();
+    assert_eq!(error(&reply), Some(ErrorKind::Cancelled));
 }
 
 /// A wait for its loss may still refer to it.

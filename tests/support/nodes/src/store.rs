@@ -256,20 +256,31 @@ impl Store {
         Ok(v1::DeleteRangeResponse { header: None, deleted: previous.len() as u64, previous })
     }
 
-    /// Supports what a proclamation needs: comparisons of the create revision, then puts.
+    /// Supports what locks and elections need: comparisons of the create revision, then puts, then whole ranges.
     pub fn txn(&mut self, txn: v1::TxnRequest) -> Result<v1::TxnResponse, DetailedStatus> {
         let succeeded = txn.compare.iter().all(|compare| {
             let created = self.keys.get(&compare.key).map_or(0, |kv| kv.create_revision);
             compare.target == Some(v1::compare::Target::CreateRevision(created))
         });
-        let puts = txn.then.into_iter().filter(|_| succeeded).map(|operation| match operation.operation {
-            Some(v1::txn_operation::Operation::Put(put)) => Change::Put(put.key, put.value, put.lease),
-            other => panic!("{other:?}"),
-        });
-        let puts: Vec<_> = puts.collect();
-        self.apply(&puts);
-        let result = || Some(v1::txn_result::Result::Put(v1::PutResponse::default()));
-        let results = puts.iter().map(|_| v1::TxnResult { result: result() }).collect();
+        let (mut puts, mut ranges) = (Vec::new(), Vec::new());
+        for operation in txn.then.into_iter().filter(|_| succeeded) {
+            match operation.operation {
+                Some(v1::txn_operation::Operation::Put(put)) => {
+                    if put.lease != 0 && !self.leases.contains_key(&put.lease) {
+                        return Err(refused(ErrorCode::LeaseNotFound));
+                    }
+                    puts.push(Change::Put(put.key, put.value, put.lease));
+                }
+                Some(v1::txn_operation::Operation::Range(list)) => ranges.push(list.range.unwrap()),
+                other => panic!("{other:?}"),
+            }
+        }
+        let revision = self.apply(&puts);
+        let lists =
+            ranges.iter().map(|range| v1::RangeResponse { kvs: self.list(range, revision), ..Default::default() });
+        let puts = puts.iter().map(|_| v1::txn_result::Result::Put(v1::PutResponse::default()));
+        let results = puts.chain(lists.map(v1::txn_result::Result::Range));
+        let results = results.map(|result| v1::TxnResult { result: Some(result) }).collect();
         Ok(v1::TxnResponse { header: None, succeeded, results })
     }
 
