@@ -28,7 +28,11 @@ type part struct {
 	measure func(*trial)
 }
 
-var parts = []part{latencyPart, clientsPart, tlsPart, catchUpPart, neighbourPart, deletionPart}
+var (
+	defaultParts = []part{latencyPart, clientsPart, tlsPart, locksPart, catchUpPart, neighbourPart, deletionPart}
+	// The registry takes long, and its sizes depend on the machine.
+	parts = append(slices.Clone(defaultParts), registryPart)
+)
 
 type settings struct {
 	parts          []part
@@ -38,6 +42,8 @@ type settings struct {
 	duration       time.Duration
 	rounds         int
 	rates, clients []int
+	instances      []int
+	transports     []string
 	neighbours     []string
 	catchUpMiB     int
 	deletedKeys    int
@@ -47,13 +53,16 @@ type settings struct {
 // The defaults that -quick changes.
 var quick = map[string]string{
 	"rounds": "1", "duration": "1s", "rates": "4000", "clients": "64", "neighbours": "small-puts", "mib": "100",
-	"keys": "100000",
+	"keys": "100000", "transports": "plain",
 }
 
 func main() {
 	switch strings.Join(os.Args[1:], " ") {
 	case generatorArgument:
 		process.Check(load.Serve(os.Stdin, os.Stdout, connect))
+		return
+	case hostArgument:
+		process.Check(hostInstances(os.Stdin, os.Stdout))
 		return
 	case inject.Argument:
 		process.Check(inject.Serve(os.Stdin, os.Stdout))
@@ -96,13 +105,13 @@ func parse(arguments []string) (*settings, error) {
 	neighbourName := func(n neighbour) string { return n.name }
 	flags := flag.NewFlagSet("production", flag.ExitOnError)
 	flags.Usage = func() {
-		fmt.Fprintf(flags.Output(), "Usage: production [flags] [part...]\n\nParts (default: all): %s\n\nFlags:\n", list(parts, partName))
+		fmt.Fprintf(flags.Output(), "Usage: production [flags] [part...]\n\nParts (default: all but registry): %s\n\nFlags:\n", list(parts, partName))
 		flags.PrintDefaults()
 	}
 	flags.StringVar(&s.dEngine, "d-engine", "d-engine", "the d-engine `binary`")
 	flags.StringVar(&s.etcd, "etcd", "etcd", "the etcd `binary`")
-	flags.DurationVar(&s.delay, "delay", time.Millisecond, "one-way delay between members; the neighbour and deletion parts have none")
-	flags.DurationVar(&s.fsync, "fsync", 2*time.Millisecond, "time added to each fsync; the neighbour and deletion parts add none")
+	flags.DurationVar(&s.delay, "delay", time.Millisecond, "one-way delay between members; the neighbour, deletion and registry parts have none")
+	flags.DurationVar(&s.fsync, "fsync", 2*time.Millisecond, "time added to each fsync; the neighbour, deletion and registry parts add none")
 	flags.DurationVar(&s.duration, "duration", 3*time.Second, "length of one measurement; twice that for each neighbour")
 	flags.IntVar(&s.rounds, "rounds", 3, "number of rounds; the tables show medians")
 	flags.IntVar(&s.catchUpMiB, "mib", 400, "data that a member misses in the catch-up part, in MiB")
@@ -112,6 +121,8 @@ func parse(arguments []string) (*settings, error) {
 	neighbourNames := flags.String("neighbours", list(neighbours, neighbourName), "neighbours in the neighbour part")
 	rates := flags.String("rates", "100,1000,2000,4000", "offered loads of the latency part, in requests/s")
 	clients := flags.String("clients", "1,64,500", "numbers of clients in the clients part")
+	instances := flags.String("instances", "1000", "sizes of the fleet in the registry part")
+	transports := flags.String("transports", "plain,tls", "connections in the locks and registry parts")
 	isQuick := flags.Bool("quick", false, "change the defaults to one short round with one setting of each part")
 
 	// Flags may follow parts.
@@ -129,8 +140,8 @@ func parse(arguments []string) (*settings, error) {
 		}
 	}
 
-	var partsErr, systemsErr, neighboursErr, ratesErr, clientsErr error
-	if s.parts = parts; partNames != nil {
+	var partsErr, systemsErr, neighboursErr, ratesErr, clientsErr, instancesErr, transportsErr error
+	if s.parts = defaultParts; partNames != nil {
 		s.parts, partsErr = choose("part", parts, partName, partNames)
 	}
 	s.systems, systemsErr = choose("system", systems, systemName, split(*systemNames))
@@ -138,7 +149,9 @@ func parse(arguments []string) (*settings, error) {
 	_, neighboursErr = choose("neighbour", neighbours, neighbourName, s.neighbours)
 	s.rates, ratesErr = numbers("rates", *rates)
 	s.clients, clientsErr = numbers("clients", *clients)
-	return &s, errors.Join(partsErr, systemsErr, neighboursErr, ratesErr, clientsErr, s.validate())
+	s.instances, instancesErr = numbers("instances", *instances)
+	s.transports, transportsErr = choose("transport", []string{"plain", "tls"}, func(name string) string { return name }, split(*transports))
+	return &s, errors.Join(partsErr, systemsErr, neighboursErr, ratesErr, clientsErr, instancesErr, transportsErr, s.validate())
 }
 
 func (s *settings) validate() error {

@@ -49,11 +49,16 @@ func connect(target load.Target) (load.Client, error) {
 	return nil, fmt.Errorf("unknown API %q", target.API)
 }
 
-func connectDEngine(target load.Target) (load.Client, error) {
-	client, err := dengine.New(dengine.Config{
+func newDEngineClient(target load.Target) (*dengine.Client, error) {
+	return dengine.New(dengine.Config{
 		Endpoints: target.Endpoints, TLS: dengine.TLS{CAFile: target.CAFile}, User: target.User, Password: target.Password,
 	})
+}
+
+func connectDEngine(target load.Target) (load.Client, error) {
+	client, err := newDEngineClient(target)
 	return load.Client{
+		load.Lock: dEngineLockCycle(client),
 		load.Put: func(ctx context.Context, key string, value []byte) error {
 			_, err := client.Put(ctx, key, value)
 			return err
@@ -68,6 +73,7 @@ func connectDEngine(target load.Target) (load.Client, error) {
 func connectEtcd(target load.Target) (load.Client, error) {
 	client, err := newEtcdClient(target)
 	return load.Client{
+		load.Lock: etcdLockCycle(client),
 		load.Put: func(ctx context.Context, key string, value []byte) error {
 			_, err := client.Put(ctx, key, string(value))
 			return err

@@ -16,13 +16,14 @@ const (
 	seconds      unit = " s"
 	perSecond    unit = "/s"
 	cores        unit = " cores"
+	kibibytes    unit = " KiB"
 	count        unit = ""
 )
 
-// Formats a value with three significant digits.
+// Formats a count exactly, and any other value with three significant digits.
 func (u unit) format(value float64) string {
-	if value == 0 {
-		return "0" + string(u)
+	if value == 0 || u == count {
+		return strconv.FormatFloat(value, 'f', -1, 64) + string(u)
 	}
 	rounded, _ := strconv.ParseFloat(strconv.FormatFloat(value, 'e', 2, 64), 64)
 	text := strconv.FormatFloat(rounded, 'f', max(0, 2-int(math.Floor(math.Log10(rounded)))), 64)

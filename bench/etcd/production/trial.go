@@ -43,13 +43,26 @@ type conditions struct {
 	// Whether -delay and -fsync apply.
 	acrossZones bool
 	tls         bool
+	// Starts the members, unless -fsync applies. It may be nil.
+	launch process.Launcher
+}
+
+// Measures once for each of -transports. The suffix is for the labels of the rows.
+func (t *trial) withAndWithoutTLS(measure func(t *trial, tls bool, suffix string)) {
+	for _, transport := range t.transports {
+		if transport == "tls" {
+			measure(t, true, ", TLS")
+		} else {
+			measure(t, false, "")
+		}
+	}
 }
 
 // Starts a cluster, and waits until every member is ready. The caller must call stop.
 func (t *trial) start(conditions conditions) {
 	options := cluster.Options{
 		System: t.system.server, Binary: t.system.binary(t.settings), Directory: filepath.Join(t.workspace, "cluster"),
-		TLS: conditions.tls, Relayed: conditions.acrossZones && t.delay > 0,
+		TLS: conditions.tls, Relayed: conditions.acrossZones && t.delay > 0, Launch: conditions.launch,
 	}
 	if conditions.acrossZones && t.fsync > 0 {
 		options.Launch = inject.LaunchWithSlowFsync

@@ -36,6 +36,8 @@ const (
 	List Operation = "list"
 	// Compare is a transaction that compares all keys with a prefix and then writes one key.
 	Compare Operation = "compare"
+	// Lock acquires the lock that the key names, and releases it.
+	Lock Operation = "lock"
 )
 
 // Client has a function for each operation that it supports. For List and Compare, the key is the prefix.
