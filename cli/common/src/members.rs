@@ -1,13 +1,21 @@
 //! The state of every member at one moment, those that do not answer included.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use d_engine_client::{Client, Error, ErrorKind, Member, MemberRole, NodeId, NodeRole, NodeStatus};
 use d_engine_proto::v1::{NodeLoad, StatusRequest};
 use futures_util::future::{join, join_all};
+use futures_util::{StreamExt, stream};
 
 /// How long the member list may take before the endpoints are asked whether they belong to a cluster at all.
 const MEMBER_LIST_DELAY: Duration = Duration::from_millis(500);
+
+/// Connections through a load balancer, for each member. One that picks at random then misses a member less than once in
+/// 20 000 times.
+const CONNECTIONS_PER_MEMBER: usize = 10;
+/// How long the search for members behind load balancers may take.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A node and its answer.
 #[derive(Clone, Debug)]
@@ -75,10 +83,42 @@ pub async fn list(client: &Client, endpoints: &[&str]) -> Vec<Member> {
 
 /// Asks all members; without a member list, the endpoints.
 pub async fn ask_everybody(client: &Client, endpoints: &[&str], only_endpoints: bool) -> Vec<Node> {
-    ask_members(client, endpoints, only_endpoints, &list(client, endpoints).await).await
+    search(client, endpoints, only_endpoints, &list(client, endpoints).await).await
 }
 
-/// The same with a member list that is known already. Endpoints of another cluster come last. Takes no longer than the
+/// As [`ask_members`], and then looks for the missing members behind the endpoints, which may be load balancers.
+pub async fn search(client: &Client, endpoints: &[&str], only_endpoints: bool, members: &[Member]) -> Vec<Node> {
+    let mut nodes = ask_members(client, endpoints, only_endpoints, members).await;
+    // An address that exactly one member advertises is its own.
+    let is_own = |endpoint: &str| members.iter().filter(|member| member.client_address == endpoint).count() == 1;
+    let responses = endpoints.iter().filter(|endpoint| !is_own(endpoint)).map(|endpoint| {
+        let responses = stream::repeat(*endpoint).take(CONNECTIONS_PER_MEMBER * members.len());
+        Box::pin(responses.then(move |endpoint| async move {
+            client.reconnect(endpoint);
+            ask_one(client, None, endpoint.to_owned()).await
+        }))
+    });
+    let mut responses = pin!(stream::select_all(responses).take_until(tokio::time::sleep(SEARCH_TIMEOUT)));
+    let has_responded = |node: &Node| node.status.as_ref().err().map(NoStatus::of) != Some(NoStatus::Unreachable);
+    let mut missing: Vec<_> = members.iter().map(|member| Some(member.id)).collect();
+    missing.retain(|id| !nodes.iter().any(|node| node.id == *id && has_responded(node)));
+    while !missing.is_empty()
+        && let Some(found) = responses.next().await
+    {
+        if found.is_of_another_cluster() && !nodes.iter().any(Node::is_of_another_cluster) {
+            nodes.push(found);
+        } else if missing.contains(&found.id) {
+            missing.retain(|id| *id != found.id);
+            match nodes.iter_mut().find(|node| node.id == found.id) {
+                Some(node) => (node.status, node.load) = (found.status, found.load),
+                None => nodes.push(found),
+            }
+        }
+    }
+    nodes
+}
+
+/// Asks the members of a list that is known already. Endpoints of another cluster come last. Takes no longer than the
 /// call timeout.
 pub async fn ask_members(client: &Client, endpoints: &[&str], only_endpoints: bool, members: &[Member]) -> Vec<Node> {
     let mut endpoints: Vec<_> = endpoints.iter().map(|endpoint| (None, (*endpoint).to_owned())).collect();
@@ -106,20 +146,21 @@ pub async fn ask_members(client: &Client, endpoints: &[&str], only_endpoints: bo
 
 /// Asks these nodes at the same time, each by its number, if that is known, and its address.
 async fn ask(client: &Client, nodes: Vec<(Option<NodeId>, String)>) -> Vec<Node> {
-    join_all(nodes.into_iter().map(|(id, address)| async move {
-        let mut load = None;
-        let response = match id {
-            Some(id) => client.ask_member_status(id, &address).await,
-            None => client.ask_status(&address, StatusRequest::default()).await,
-        };
-        let status = response.map(|mut answer| {
-            load = answer.load.take();
-            NodeStatus::from(answer)
-        });
-        let id = id.or(status.as_ref().ok().map(|status| status.header.node_id));
-        Node { id, address, status, load }
-    }))
-    .await
+    join_all(nodes.into_iter().map(|(id, address)| ask_one(client, id, address))).await
+}
+
+async fn ask_one(client: &Client, id: Option<NodeId>, address: String) -> Node {
+    let mut load = None;
+    let response = match id {
+        Some(id) => client.ask_member_status(id, &address).await,
+        None => client.ask_status(&address, StatusRequest::default()).await,
+    };
+    let status = response.map(|mut answer| {
+        load = answer.load.take();
+        NodeStatus::from(answer)
+    });
+    let id = id.or(status.as_ref().ok().map(|status| status.header.node_id));
+    Node { id, address, status, load }
 }
 
 /// Why a node did not report its status.

@@ -26,7 +26,7 @@ struct Finding {
 pub(super) async fn run(client: &Client, args: &ClientArgs) -> Result<(), Failure> {
     let endpoints = args.endpoints();
     let members = members::list(client, &endpoints).await;
-    let ask = || members::ask_members(client, &endpoints, args.only_endpoints, &members);
+    let ask = || members::search(client, &endpoints, args.only_endpoints, &members);
     let nodes = ask().await;
     let committed = nodes.iter().flat_map(|node| &node.status).map(|status| status.committed_index.get());
     let committed = committed.max().unwrap_or(0);

@@ -56,12 +56,9 @@ impl Client {
 
     /// Makes the next request to `address` use a new connection, which a load balancer may pass to another member.
     #[doc(hidden)]
-    pub async fn reconnect(&self, address: &str) {
-        let connections = &self.shared().network.connections;
-        if let Ok(address) = self.shared().address_of("status", address)
-            && let Ok(connection) = connections.get(&address).await
-        {
-            connections.discard(&address, &connection);
+    pub fn reconnect(&self, address: &str) {
+        if let Ok(address) = self.shared().address_of("status", address) {
+            self.shared().network.connections.close(&address);
         }
     }
 

@@ -57,7 +57,7 @@ async fn run(options: &Options) -> Result<(), String> {
         .map(|(name, language)| {
             let name = if language.embedded { "rust" } else { &name };
             let command = vec![built(&format!("d-engine-driver-{name}")).display().to_string()];
-            Candidate { language, command }
+            Candidate { language, command, balancer: None }
         })
         .collect();
     if scenarios.is_empty() {

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use d_engine_client::{Client, Consistency, KeyRange, KeyValue, Revision, TlsOptions};
 use d_engine_proto::v1;
+use d_engine_tests::cluster::balancer::{Balancer, BalancerKind};
 use d_engine_tests::cluster::{Cluster, Reign, Shape};
 use d_engine_tests::faults::proxy::{Mishap, Proxy, Way};
 use d_engine_tests::wait;
@@ -26,6 +27,8 @@ const LEASE: &str = "[raft.read_consistency]\nlease_duration_ms = 1000\n";
 #[derive(Debug)]
 pub struct Stage {
     kind: Kind,
+    /// The only way of the drivers to the cluster, if there is one.
+    balancer: Option<Balancer>,
     cluster: Cluster,
     certificates: Option<PathBuf>,
     /// `None` unless the drivers embed an engine.
@@ -45,7 +48,7 @@ impl Stage {
     ///
     /// # Errors
     /// What keeps it from starting. If the cluster itself does not start, this panics instead.
-    pub async fn start(kind: Kind, embedded: bool) -> Result<Self, String> {
+    pub async fn start(kind: Kind, embedded: bool, balancer: Option<BalancerKind>) -> Result<Self, String> {
         let narrow = "[raft.backpressure]\nmax_pending_bytes = 4194304\n\
                       [raft.snapshot]\nmax_log_entries_before_snapshot = 20\nretained_log_entries = 1\n";
         let (nodes, extra) = match kind {
@@ -59,6 +62,10 @@ impl Stage {
         let shape = Shape { nodes, extra, proxied, faulty: true, ..Shape::default() };
         let mut cluster = Cluster::prepare(shape).await;
         let certificates = if kind == Kind::Tls { Some(certify(&cluster).await?) } else { None };
+        let balancer = match balancer {
+            Some(balancer) => Some(Balancer::start(balancer, &mut cluster).await),
+            None => None,
+        };
         cluster.start_all().await;
         let client = connect(kind, &cluster, certificates.as_deref())?;
         if kind == Kind::Users {
@@ -67,6 +74,7 @@ impl Stage {
         let learners = embedded.then(Learners::default);
         Ok(Self {
             kind,
+            balancer,
             cluster,
             certificates,
             learners,
@@ -94,6 +102,9 @@ impl Stage {
             "endpoints": endpoints.collect::<Vec<_>>(),
             "call_timeout_ms": if open.call_timeout_ms == 0 { LONG_MS } else { open.call_timeout_ms },
         });
+        if let Some(balancer) = &self.balancer {
+            with["endpoints"] = json!([balancer.address.to_string()]);
+        }
         if self.kind == Kind::Users {
             with["user"] = users::DRIVER.into();
             with["password"] = users::DRIVER.into();

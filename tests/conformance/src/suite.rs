@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use comfy_table::{Table, presets};
+use d_engine_tests::cluster::balancer::BalancerKind;
 use serde_json::Value;
 use tokio::sync::{OnceCell, RwLock, Semaphore};
 use tokio::task::JoinSet;
@@ -31,6 +32,8 @@ pub struct Candidate {
     pub language: Language,
     /// The command that starts its driver.
     pub command: Vec<String>,
+    /// The load balancer through which it must reach the clusters. Not for scenarios about endpoints or TLS.
+    pub balancer: Option<BalancerKind>,
 }
 
 /// The results of one family.
@@ -91,9 +94,10 @@ pub async fn judge(candidates: &[Candidate], scenarios: &[Scenario], programs: &
             let programs = if kind == Kind::Three { programs.to_vec() } else { Vec::new() };
             let stage = if kind == Kind::Tls { Arc::clone(&tls) } else { Arc::default() };
             let place = Arc::clone(&place);
+            let start = Stage::start(kind, embedded, candidate.balancer);
             stages.spawn(async move {
                 let _place = place;
-                (index, on_stage(&stage, kind, embedded, drivers, turns, scenarios, programs).await)
+                (index, on_stage(&stage, start, drivers, turns, scenarios, programs).await)
             });
         }
     }
@@ -153,15 +157,14 @@ type Ended = Vec<(Scenario, Duration, Result<(), String>)>;
 /// the others one by one.
 async fn on_stage(
     stage: &LazyStage,
-    kind: Kind,
-    embedded: bool,
+    start: impl Future<Output = Result<Stage, String>> + Send + 'static,
     drivers: Arc<Drivers>,
     turns: Arc<Semaphore>,
     scenarios: Vec<(usize, Scenario)>,
     programs: Vec<Program>,
 ) -> (Ended, Vec<Result<Vec<Value>, String>>) {
     let start = || async {
-        match tokio::spawn(Stage::start(kind, embedded)).await {
+        match tokio::spawn(start).await {
             Ok(Ok(stage)) => Ok(Arc::new(RwLock::new(stage))),
             failed => Err(format!("there is no cluster: {failed:?}")),
         }

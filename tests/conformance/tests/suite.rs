@@ -1,4 +1,4 @@
-//! Tests of the suite itself: wrong drivers, scenarios and lists must fail.
+//! Tests of the suite itself: wrong drivers, scenarios and lists must fail. Also runs it through load balancers.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a failed step ends the test")]
 
 use std::collections::BTreeMap;
@@ -8,6 +8,7 @@ use d_engine_conformance::driver::Drivers;
 use d_engine_conformance::languages::{self, Language};
 use d_engine_conformance::scenario::{self, Scenario};
 use d_engine_conformance::suite::{Candidate, judge};
+use d_engine_tests::cluster::balancer::BalancerKind;
 
 fn here(path: &str) -> std::path::PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
@@ -20,7 +21,7 @@ fn rust() -> Language {
 /// The driver of Rust with a flaw, which is also its name in the report.
 fn driver(flaw: &str) -> Candidate {
     let command = vec![env!("CARGO_BIN_EXE_d-engine-driver-rust").to_owned(), flaw.to_owned()];
-    Candidate { language: Language { title: flaw.to_owned(), ..rust() }, command }
+    Candidate { language: Language { title: flaw.to_owned(), ..rust() }, command, balancer: None }
 }
 
 fn named(names: &[&str]) -> Vec<Scenario> {
@@ -68,6 +69,23 @@ async fn wrong_scenarios_fail() {
     for scenario in &wrong {
         assert!(failures.iter().any(|one| one.contains(&scenario.name)), "{} passed: {failures:#?}", scenario.name);
     }
+}
+
+async fn watches_leases_and_locks_pass_through(balancer: BalancerKind) {
+    let mut scenarios = scenario::read_all(&here("spec")).unwrap();
+    scenarios.retain(|scenario| ["watch", "lease", "holds", "semaphore"].contains(&scenario.family.as_str()));
+    let failures = failures(&[Candidate { balancer: Some(balancer), ..driver("none") }], &scenarios).await;
+    assert!(failures.is_empty(), "{failures:#?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn watches_leases_and_locks_pass_through_haproxy() {
+    watches_leases_and_locks_pass_through(BalancerKind::Haproxy).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn watches_leases_and_locks_pass_through_nginx() {
+    watches_leases_and_locks_pass_through(BalancerKind::Nginx).await;
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! Clusters of real server processes, and what a test needs to reach one node of them.
 
+pub mod balancer;
 pub mod direct;
 pub mod embedded;
 pub mod endpoints;

@@ -1,6 +1,7 @@
 //! Calls to a real cluster: reads, writes, watches, leases and locks, also over TLS and despite faults.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a failed step ends the test")]
 
+mod balancers;
 mod control;
 mod counters;
 mod edge_requests;
