@@ -1,16 +1,18 @@
 //! Stops exclusive work, such as that of a leader or a lock holder, once it has lost its right to run.
 //!
 //! A check at each poll is not enough, because an `await` that is ready at once causes no poll: work that drains the
-//! backlog of a watch would go on beside its successor. So the requests and streams of the engine ask
+//! backlog of a watch would go on beside its successor. So the requests and streams of the engine and the client ask
 //! whether the work that polls them may still run. If not, they return `Pending`, which passes control to the caller of
 //! [`scope`].
 
 use std::cell::Cell;
 use std::future::poll_fn;
+use std::mem;
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 
+use futures_util::task::noop_waker_ref;
 use tokio::task::coop;
 
 /// Work that blocks on a request in an executor of its own never passes control on. It proceeds after this many
@@ -93,4 +95,31 @@ pub fn poll_backlog<T>(context: &mut Context<'_>, poll: impl FnOnce(&mut Context
     let item = ready!(poll(context));
     budget.made_progress();
     Poll::Ready(item)
+}
+
+/// False for `now_or_never`, which polls only once.
+#[must_use]
+pub fn can_wait(context: &Context<'_>) -> bool {
+    !context.waker().will_wake(noop_waker_ref()) && !context.waker().will_wake(Waker::noop())
+}
+
+/// As [`poll_backlog`], but also for synchronous code in a task, which Tokio's own way to yield would fail or hang. The
+/// stream keeps `has_yielded` between polls.
+pub fn poll_cooperatively<T>(
+    has_yielded: &mut bool,
+    context: &mut Context<'_>,
+    poll: impl FnMut(&mut Context<'_>) -> Poll<T>,
+) -> Poll<T> {
+    if coop::has_budget_remaining() || must_stop() {
+        *has_yielded = false;
+        return poll_backlog(context, poll);
+    }
+    if can_wait(context) && !mem::replace(has_yielded, true) {
+        context.waker().wake_by_ref();
+        return Poll::Pending;
+    }
+    // Synchronous code gets no new budget by yielding.
+    let item = pin!(coop::unconstrained(poll_fn(poll))).poll(context);
+    *has_yielded = item.is_pending();
+    item
 }

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use d_engine_common::clock::Moment;
+use d_engine_common::exclusive::checkpoint;
 use d_engine_common::guard;
 use d_engine_proto::{ErrorCode, limits};
 use tokio::time::Instant;
@@ -14,7 +15,6 @@ use super::attempt::Target;
 use super::choose::NoRoute;
 use super::deadline::{Deadline, WaitError};
 use super::fast_path::FastAttempt;
-use super::held_work::stop_unless_held;
 use super::observed::ObservedCall;
 use super::retry::{Decision, decide};
 use super::scope::Scope;
@@ -89,7 +89,7 @@ impl Shared {
         mut policy: CallPolicy,
     ) -> impl Future<Output = Result<R::Reply, Error>> + Send + use<'a, R> {
         async move {
-            stop_unless_held().await;
+            checkpoint().await;
             policy.timeout = scope.budget(policy.timeout);
             request.check().map_err(|message| Error::invalid(R::OPERATION, message))?;
             request.add_prefix(&scope.namespace).map_err(|error| Error::invalid(R::OPERATION, error.to_string()))?;

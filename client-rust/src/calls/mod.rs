@@ -39,7 +39,7 @@ pub(crate) use call::CallPolicy;
 pub(crate) use choose::NoRoute;
 pub(crate) use claims::{ClaimId, Claims};
 pub(crate) use deadline::{Deadline, WaitError};
-pub(crate) use held_work::{poll_backlog, stop_unless_held, while_held};
+pub(crate) use held_work::{cooperative, while_held};
 pub(crate) use hold::{CHECK_INTERVAL, Hold};
 pub(crate) use holder_key::{HolderKey, KeyState};
 pub(crate) use renewals::Renewed;

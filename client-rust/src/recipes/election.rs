@@ -14,7 +14,7 @@ use super::claimant::value_of;
 use super::fencing::FencingToken;
 use super::lock::CLAIM_TTL;
 use super::queue::{Claim, Queue, Wish};
-use crate::calls::poll_backlog;
+use crate::calls::cooperative;
 use crate::client::Client;
 use crate::requests::{Compare, Op, Txn};
 use crate::types::{Error, HoldState, IntoBytes, KeyValue};
@@ -108,7 +108,7 @@ impl Election {
         let status = cache.watch_status();
         let observation =
             Observation { client: self.client.clone(), queue: self.queue.clone(), cache, status, reported: None };
-        Ok(ElectionObserver(observation.leaders()))
+        Ok(ElectionObserver(cooperative(observation.leaders())))
     }
 }
 
@@ -271,7 +271,7 @@ impl ElectionObserver {
     /// # Errors
     /// The error that ends the observer.
     pub async fn next(&mut self) -> Option<Result<Option<ElectionLeader>, Error>> {
-        StreamExt::next(self).await
+        self.0.next().await
     }
 }
 
@@ -279,7 +279,7 @@ impl Stream for ElectionObserver {
     type Item = Result<Option<ElectionLeader>, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        poll_backlog(cx, |cx| self.0.poll_next_unpin(cx))
+        self.0.poll_next_unpin(cx)
     }
 }
 

@@ -14,6 +14,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use d_engine_common::exclusive::checkpoint;
 use d_engine_proto::Revision;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
@@ -26,7 +27,7 @@ use tokio::task::AbortHandle;
 
 use super::snapshot::{SnapshotWatch, SnapshotWatchCall};
 use super::stream::WatchStream;
-use crate::calls::{poll_backlog, stop_unless_held};
+use crate::calls::cooperative;
 use crate::client::Client;
 use crate::types::{Consistency, Error, ErrorKind, IntoBytes, KeyRange, KeyValue, Outcome, WatchEvent, WatchUpdate};
 
@@ -323,7 +324,7 @@ impl Cache {
     /// # Errors
     /// The error that ended the cache.
     pub async fn wait_for(&self, revision: Revision) -> Result<(), Error> {
-        stop_unless_held().await;
+        checkpoint().await;
         let mut status = self.owner.local.status.subscribe();
         // The sender lives as long as this cache.
         match status.wait_for(|status| status.revision >= revision || status.error.is_some()).await {
@@ -350,7 +351,7 @@ impl Cache {
             }
             None => stream::empty().boxed(),
         };
-        (view, CacheChanges(changes))
+        (view, CacheChanges(cooperative(changes)))
     }
 
     /// Returns a receiver for changes of `revision` and `state`.
@@ -392,7 +393,7 @@ impl CacheChanges {
     ///
     /// It is safe to drop the future.
     pub async fn next(&mut self) -> Option<CacheChange> {
-        StreamExt::next(self).await
+        self.0.next().await
     }
 }
 
@@ -400,7 +401,7 @@ impl Stream for CacheChanges {
     type Item = CacheChange;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<CacheChange>> {
-        poll_backlog(cx, |cx| self.0.poll_next_unpin(cx))
+        self.0.poll_next_unpin(cx)
     }
 }
 

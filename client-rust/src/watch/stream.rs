@@ -13,6 +13,7 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use d_engine_common::exclusive::poll_cooperatively;
 use d_engine_common::without;
 use d_engine_proto::{ErrorCode, Revision, v1};
 use futures_util::future::BoxFuture;
@@ -20,7 +21,7 @@ use futures_util::{FutureExt, Stream};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::calls::{NoRoute, Shared, WaitError, poll_backlog};
+use crate::calls::{NoRoute, Shared, WaitError};
 use crate::client::Client;
 use crate::connection::{Address, Delivery, EndReason, MAILBOX_BYTES_MAX, Subscription};
 use crate::observe::Notice;
@@ -136,7 +137,7 @@ impl IntoFuture for Watch {
             resumable.creation_timeout = CREATION_TIMEOUT;
             let (live, shared) = (resumable.live.subscribe(), Arc::clone(client.shared()));
             let state = StreamState::Served(subscription, Box::new(resumable));
-            Ok(WatchStream { cursor, progress: self.progress, live, shared, state })
+            Ok(WatchStream { cursor, progress: self.progress, live, shared, state, has_yielded: false })
         }
         .boxed()
     }
@@ -161,6 +162,7 @@ pub struct WatchStream {
     live: watch::Receiver<bool>,
     shared: Arc<Shared>,
     state: StreamState,
+    has_yielded: bool,
 }
 
 /// The state of a watch. It advances only while the watch is polled.
@@ -245,7 +247,10 @@ impl Stream for WatchStream {
     type Item = Result<WatchUpdate, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        poll_backlog(context, |context| self.poll_update(context))
+        let mut has_yielded = self.has_yielded;
+        let update = poll_cooperatively(&mut has_yielded, context, |context| self.poll_update(context));
+        self.has_yielded = has_yielded;
+        update
     }
 }
 

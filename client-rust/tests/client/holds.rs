@@ -198,6 +198,7 @@ async fn draining_a_backlog_lets_other_tasks_run() {
         changes.next().await.unwrap();
     }
     assert!(other.is_finished());
+    assert_eq!(std::iter::from_fn(|| changes.next().now_or_never()).count(), 499, "synchronous code cannot yield");
 }
 
 #[tokio::test]

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use d_engine_common::exclusive::poll_cooperatively;
 use d_engine_proto::{Revision, WatchEvent, v1};
 use futures_util::Stream;
 
 use super::LocalClientError;
 use crate::engine::EngineError;
 use crate::watch::{Delivery, Update, Watch, WatchError};
-use crate::work::poll_cooperatively;
 
 /// The keys to watch and the start revision. A plain key converts to a watch of that key's future changes.
 #[derive(Clone, Debug, PartialEq)]

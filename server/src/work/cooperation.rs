@@ -4,11 +4,9 @@
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::mem;
-use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
 use d_engine_common::exclusive;
-use futures_util::task::noop_waker_ref;
 use tokio::task::coop;
 
 /// So many reads from memory share a unit of Tokio's budget. Taking one for each would add 3 % to their instructions.
@@ -43,37 +41,13 @@ pub(crate) async fn cooperate() {
     }
     let mut has_yielded = false;
     poll_fn(move |context| {
-        if !can_wait(context) || mem::replace(&mut has_yielded, true) && !exclusive::must_stop() {
+        if !exclusive::can_wait(context) || mem::replace(&mut has_yielded, true) && !exclusive::must_stop() {
             return Poll::Ready(());
         }
         context.waker().wake_by_ref();
         Poll::Pending
     })
     .await;
-}
-
-fn can_wait(context: &Context<'_>) -> bool {
-    !context.waker().will_wake(noop_waker_ref()) && !context.waker().will_wake(Waker::noop())
-}
-
-/// As [`cooperate`], for a stream, which keeps `has_yielded` between polls.
-pub(crate) fn poll_cooperatively<T>(
-    has_yielded: &mut bool,
-    context: &mut Context<'_>,
-    poll: impl FnMut(&mut Context<'_>) -> Poll<T>,
-) -> Poll<T> {
-    if coop::has_budget_remaining() || exclusive::must_stop() {
-        *has_yielded = false;
-        return exclusive::poll_backlog(context, poll);
-    }
-    if can_wait(context) && !mem::replace(has_yielded, true) {
-        context.waker().wake_by_ref();
-        return Poll::Pending;
-    }
-    // Synchronous code gets no new budget by yielding.
-    let item = pin!(coop::unconstrained(poll_fn(poll))).poll(context);
-    *has_yielded = item.is_pending();
-    item
 }
 
 /// Returns the result of a request after [`cooperate`]. Yielding before a write would reorder concurrent writes.
