@@ -31,7 +31,6 @@ pub(super) fn run(cluster: &Cluster, command: &str) -> Result<String, String> {
 }
 
 #[test]
-#[ignore = "has not run since the disk keeps room for deletions"]
 fn a_full_cluster_recovers_by_the_troubleshooting_page() {
     network::inside(async || {
         recovers("Storage quota exceeded", "max_bytes = 5_000_000", 1024).await;
