@@ -4,7 +4,7 @@
 //! openraft never triggers a snapshot here: it would treat a failed one, say for a full disk, as fatal. So the snapshot
 //! is built first, in the background, and handed to openraft when it is complete.
 //!
-//! When the disk runs low, `engine::disk` asks for snapshots early, and nothing is kept for members that are behind.
+//! When the disk runs low, `engine::headroom` asks for snapshots early, and nothing is kept for members that lag.
 //! Only a full disk does that to a member that is receiving a snapshot, which would then need another one.
 //!
 //! The log is purged up to the snapshot at most, less what is kept for members that are a little behind, and never
