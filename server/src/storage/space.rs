@@ -1,4 +1,4 @@
-//! How much of a disk the node may still fill. Only arithmetic: `engine::disk` measures and acts.
+//! How much of a disk the node may still fill. Only arithmetic: `engine::headroom` measures and acts.
 //!
 //! ```text
 //! │ used │ unwritten history │ headroom ··· │ margin │ space for a merge │ reserve │
@@ -69,8 +69,10 @@ impl Space {
         let promised = (history.unwritten_bytes + merge_bytes).saturating_sub(history.temporary_bytes);
         let available = disk.free_bytes.saturating_sub(promised);
         let reclaim_bytes_min = reserve / 16;
-        // A deletion may use the room for a merge, because it leaves less to merge.
-        let headroom = available.saturating_sub(reserve + history.deletion_bytes.saturating_sub(merge_bytes));
+        // RocksDB merges as soon as the first deleted versions are removed. It then rewrites all the others, with their
+        // tombstones and index entries, while the last snapshot still links the old tables.
+        let later_merge_bytes = (history.bytes() + history.deletion_bytes / 2).min(MERGE_BYTES_MAX);
+        let headroom = available.saturating_sub(reserve + history.deletion_bytes + later_merge_bytes - merge_bytes);
         // Reclaiming takes longer with a large history, so it has to begin earlier.
         let margin = reserve.max(history.bytes() / 4);
         Self {
