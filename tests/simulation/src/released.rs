@@ -21,8 +21,8 @@ macro_rules! release {
     };
 }
 
-pub(crate) const RELEASES: [Release; 4] =
-    [release!("f600031"), release!("dd2df5d3"), release!("c2d6f1e9"), release!("795dfbb8")];
+pub(crate) const RELEASES: [Release; 5] =
+    [release!("f600031"), release!("dd2df5d3"), release!("c2d6f1e9"), release!("795dfbb8"), release!("7b35e835")];
 
 impl Release {
     /// Makes `directory` the data directory of a member.

@@ -49,14 +49,20 @@ pub(crate) async fn record(release: &Release) {
         let (_cluster, at) =
             node(release, async |node| listener.insert(Listener::start(ANYWHERE, node).await).at).await;
         let client = client(pipelined, at);
-        release.write(seen, converse(&client, at).await);
+        release.write(seen, converse(&client, at, Node::Real).await);
         assert!(client.close_within(wait::PATIENCE).await);
         release.write(said, listener.unwrap().conversation().to_string());
     }
 }
 
+#[derive(PartialEq)]
+enum Node {
+    Real,
+    Replayed,
+}
+
 /// Does a little of everything and answers what came of it.
-async fn converse(client: &Client, at: SocketAddr) -> String {
+async fn converse(client: &Client, at: SocketAddr, node: Node) -> String {
     let mut text = String::new();
     let mut say = |what: &str, result: Result<String, Error>| {
         let result = result.unwrap_or_else(|error| {
@@ -120,12 +126,16 @@ async fn converse(client: &Client, at: SocketAddr) -> String {
         Ok(keeper) => say("keep", keeper.revoke().await.map(|_| format!("{} {:?}", keeper.id(), keeper.ttl()))),
         Err(error) => say("keep", Err(error)),
     }
-    match client.lock("talk/lock").ttl(DAY).acquire().await {
-        Ok(lock) => {
-            let token = lock.token();
-            say("lock", lock.release().await.map(|()| format!("{token}")));
+    // A recording answers only the requests of which its release made a lock, and names the process that held it. The
+    // upgrade test takes locks on the servers of a release.
+    if node == Node::Real {
+        match client.lock("talk/lock").ttl(DAY).acquire().await {
+            Ok(lock) => {
+                let token = lock.token();
+                say("lock", lock.release().await.map(|()| format!("{token}")));
+            }
+            Err(error) => say("lock", Err(error)),
         }
-        Err(error) => say("lock", Err(error)),
     }
 
     match client.watch_prefix("talk/").from(Revision(1 << 6)).previous().await {
@@ -186,7 +196,9 @@ async fn a_client_understands_released_nodes_as_before() {
     for release in Release::all() {
         for (pipelined, said, seen) in KINDS {
             let (at, _) = StandIn::start(&Schema::of(&release), Conversation::read(&release, said), ANYWHERE).await;
-            same_text(&release.text(seen), &converse(&client(pipelined, at), at).await, said);
+            let seen: String =
+                release.text(seen).split_inclusive('\n').filter(|line| !line.starts_with("lock:")).collect();
+            same_text(&seen, &converse(&client(pipelined, at), at, Node::Replayed).await, said);
         }
     }
 }

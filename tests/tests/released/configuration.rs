@@ -49,6 +49,10 @@ const SAMPLES: &[(&str, &str)] = &[
     ("peer.listen_addresses", "[\"127.0.0.1:9084\"]"),
     ("peer.cert_file", "\"certificates/n1.pem\""),
     ("peer.key_file", "\"certificates/n1.key\""),
+    ("peer.client_cert_file", "\"certificates/n1.pem\""),
+    ("peer.client_key_file", "\"certificates/n1.key\""),
+    ("peer.crl_file", "\"peers.crl\""),
+    ("tls.crl_file", "\"clients.crl\""),
     ("peer.ca_file", "\"certificates/peer-ca.pem\""),
     ("peer.allowed_common_names", "[\"n1\"]"),
     ("peer.allowed_hosts", "[\"localhost\"]"),
@@ -132,6 +136,11 @@ fn directory_with_samples() -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join("issuer.pem"), ISSUER).unwrap();
     run(Command::new(repository().join("examples/tls/make-certificates")).args(["node", "n1"]).current_dir(&directory));
+    fs::write(directory.path().join("ca.cnf"), "[peers]\ndatabase = /dev/null\ncrlnumber = number\n").unwrap();
+    fs::write(directory.path().join("number"), "01\n").unwrap();
+    let list = "ca -gencrl -config ca.cnf -name peers -md sha256 -crldays 1 -out peers.crl \
+                -cert certificates/peer-ca.pem -keyfile certificates/peer-ca.key";
+    run(Command::new("openssl").args(list.split(' ')).current_dir(&directory));
     directory
 }
 

@@ -10,13 +10,15 @@ use super::folder::{Release, promised};
 
 const LIST: &str = "protocol.txt";
 /// What differs between two runs of one and the same program.
-const OF_THE_MOMENT: [&str; 13] = [
+const OF_THE_MOMENT: [&str; 15] = [
     ".remaining_ms",
     ".uptime_ms",
+    ".unix_time_ms",
     ".disk_bytes",
     ".peer_address",
     ".store_time_ns",
     ".MemberCheck.hash",
+    ".HelloResponse.applied_index",
     ".HelloResponse.leader_id",
     ".HelloResponse.leader_address",
     // Follows from the times that are configured.

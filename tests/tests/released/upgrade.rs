@@ -1,5 +1,5 @@
 //! A cluster of a release's own servers is upgraded node by node, rolled back and upgraded again, while clients write,
-//! watch and keep a lease: none of them notices, and nothing is lost. `make upgrade` builds the release.
+//! watch and hold a lock: none of them notices, and nothing is lost. `make upgrade` builds the release.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -87,6 +87,8 @@ async fn a_cluster_is_upgraded_and_rolled_back_node_by_node() {
 
     let keeper = client.keep_lease(Duration::from_secs(30)).await.unwrap();
     client.put("kept", "alive").lease(keeper.id()).await.unwrap();
+    client.lock("held").acquire().await.unwrap().release().await.unwrap();
+    let lock = client.lock("held").ttl(Duration::from_secs(30)).acquire().await.unwrap();
     let served_etcd = delete_as_etcd(&cluster, leader).await.is_ok();
     let knew_users = add_role(&cluster, leader, "before").await.is_ok();
     let stop = Arc::new(AtomicBool::new(false));
@@ -150,6 +152,7 @@ async fn a_cluster_is_upgraded_and_rolled_back_node_by_node() {
     }
     run(Command::new(d_engine()).args(["--endpoints", &cluster.addresses().join(","), "check"]));
     assert!(keeper.is_alive() && client.get("kept").await.unwrap().kv.is_some(), "the lease was kept");
+    lock.release().await.expect("the lock was held throughout");
 
     // The role that was added is on every member once the leader has it: from then on, a release without users stops.
     if !knew_users {
