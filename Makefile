@@ -5,7 +5,7 @@ XTASK := scripts/xtask
 PREFIX ?= $(if $(filter 0,$(shell id -u)),/usr/local,$(HOME)/.local)
 
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-install setup-demo setup-test setup-all setup-arm64 setup-bench demo check test test-all build install example soak simulate guard-update figures bench bench-quick bench-languages
+.PHONY: help setup demo check test test-all build install example soak simulate guard-update figures bench bench-quick bench-languages
 .PHONY: bench-engine
 .PHONY: bench-dns bench-etcd-api bench-growth bench-production bench-programs etcd kubernetes upgrade generate fmt lint install-c install-lead go packages conformance arm64 docs
 
@@ -18,13 +18,13 @@ help:
 demo: setup-demo ## Starts three servers, kills one leader, partitions the next, and checks every guarantee
 	@$(XTASK) demo
 
-check: setup-test ## Runs the unit tests and in-process clusters of the server and the Rust client
+check: setup-check ## Runs the unit tests and in-process clusters of the server and the Rust client
 	@$(XTASK) test --check
 
-test: setup-test ## Tests the server and the clients for Rust, Python, Go, C, Node.js and Kotlin; changes nothing in the tree
+test: setup-test ## Tests the server, the CLI and the Rust client, with real clusters
 	@$(XTASK) test
 
-test-all: setup-all ## Runs everything that CI runs: also the linters, the simulation and the Swift tests
+test-all: setup-all ## Runs everything that CI runs: also the other clients, the linters and the simulation
 	@$(XTASK) test --all
 
 install: setup-demo ## Installs `d-engine` into /usr/local/bin, or ~/.local/bin unless you are root; PREFIX=... overrides
@@ -38,18 +38,19 @@ docs: ## Builds the documentation site into target/docs; fails on a broken link
 
 setup: setup-all ## Installs missing tools for building, testing and packaging
 
-setup-install setup-demo setup-test setup-all setup-arm64 setup-bench: setup-%:
+# `scripts/setup --help` lists the purposes.
+setup-%:
 	@$(XTASK) setup $*
 
 ## After a change
 
-fmt: setup-test ## Formats the sources in Rust, Go, Python, TypeScript and Kotlin
+fmt: setup-format ## Formats the sources in Rust, Go, Python, TypeScript and Kotlin
 	@$(XTASK) fmt
 
-lint: setup-test ## Runs the linters and type checkers of all languages
+lint: setup-lint ## Runs the linters and type checkers of all languages
 	@$(XTASK) test build lint client_lint
 
-generate: setup-test ## Regenerates the checked-in code and reference pages
+generate: setup-generate ## Regenerates the checked-in code and reference pages
 	@$(XTASK) generate
 
 ## Packages
@@ -57,7 +58,7 @@ generate: setup-test ## Regenerates the checked-in code and reference pages
 build: setup-install ## Builds `d-engine`, the server and the command line, as it is shipped
 	@$(XTASK) cargo build --release --package d-engine-cli
 
-install-lead: setup-install ## Installs `d-engine-lead`, which routes traffic to the active replica; PREFIX as for install
+install-lead: setup-compiler ## Installs `d-engine-lead`, which routes traffic to the active replica; PREFIX as for install
 	@$(XTASK) install-lead $(PREFIX)
 
 install-c: ## Installs the C client: the header, the library and d_engine.pc; PREFIX as for install
@@ -69,21 +70,47 @@ go: ## Builds the native library of the Go client
 packages: setup-arm64 ## Builds and tests all packages from the last commit; TO=target/packages
 	@$(XTASK) packages $(or $(TO),target/packages)
 
+## Tests of one client, with its part of the conformance suite
+
+.PHONY: test-c test-go test-kotlin test-node test-python test-swift
+test-c: setup-c ## C
+	@$(XTASK) test build c_client
+	@$(XTASK) conformance --built --language=c --language=c_blocking
+
+test-go: setup-go ## Go
+	@$(XTASK) test build go_client
+	@$(XTASK) conformance --built --language=go
+
+test-kotlin: setup-kotlin ## Kotlin and Java
+	@$(XTASK) test build kotlin
+	@$(XTASK) conformance --built --language=kotlin --language=java
+
+test-node: setup-node ## Node.js
+	@$(XTASK) test build node
+	@$(XTASK) conformance --built --language=node
+
+test-python: setup-python ## Python
+	@$(XTASK) test build python
+	@$(XTASK) conformance --built --language=python --language=python_aio
+
+test-swift: setup-swift ## Swift; as root, it installs the compiler, which takes 2.7 GB
+	@$(XTASK) test build swift
+
 ## Further tests
 
-conformance: setup-test ## Runs the conformance suite on every client; ARGS="--only watch"
+conformance: setup-conformance ## Runs the conformance suite on every client; ARGS="--only watch"
 	@$(XTASK) conformance $(ARGS)
 
 # DURATION is in seconds. PICTURE is the file for the picture.
-soak: setup-test ## Runs the fault test for an hour and draws it; DURATION=600, SEED=..., NODES=5, PICTURE=...
+soak: setup-faults ## Runs the fault test for an hour and draws it; DURATION=600, SEED=..., NODES=5, PICTURE=...
 	@$(XTASK) soak --seconds $(or $(DURATION),3600) --nodes $(or $(NODES),3) $(if $(SEED),--seed $(SEED))
 
 # Without SEED, it tries new seeds until one fails, or for MINUTES.
-simulate: setup-test ## Runs the deterministic fault simulation: SEED=7, SECONDS=100, MINUTES=10
+simulate: setup-faults ## Runs the deterministic fault simulation: SEED=7, SECONDS=100, MINUTES=10
 	@$(XTASK) simulate $(if $(SEED),--seed $(SEED)) $(if $(SECONDS),--seconds $(SECONDS)) $(if $(MINUTES),--minutes $(MINUTES))
 
 .PHONY: models
-models: setup-install ## Checks the protocol models; WHAT=reads: only that model, WITHOUT=quorum: shows why that guard is needed
+models: setup-compiler ## Checks the protocol models; WHAT=reads: only that model, WITHOUT=quorum: shows why that guard is needed
 	@$(XTASK) models $(WHAT) $(if $(WITHOUT),--without $(WITHOUT))
 
 # On two cores, it compiles for a quarter of an hour, and runs for 40 minutes.
@@ -94,10 +121,10 @@ arm64: setup-arm64 ## Runs the tests of server, client and clusters on ARM64, un
 upgrade: setup-test ## Upgrades three servers of the last release, or of RELEASED=f600031, to this one while clients work
 	@$(XTASK) upgrade $(RELEASED)
 
-etcd: setup-test ## Runs etcd's own tests on d-engine; WHAT=common, e2e or robustness: only that suite
+etcd: setup-faults ## Runs etcd's own tests on d-engine; WHAT=common, e2e or robustness: only that suite
 	@$(XTASK) etcd $(WHAT)
 
-kubernetes: setup-test ## Runs Kubernetes' storage tests and a kube-apiserver on d-engine
+kubernetes: setup-test setup-faults ## Runs Kubernetes' storage tests and a kube-apiserver on d-engine
 	@$(XTASK) kubernetes
 
 ## Benchmarks
@@ -128,11 +155,11 @@ bench-growth: setup-bench ## Benchmarks how CPU time and memory grow with the da
 	@$(XTASK) bench growth $(ARGS)
 
 # ARGS="3 rust swift" measures only these, for 3 seconds each.
-bench-languages: setup-bench ## Benchmarks the clients of all languages against etcd's
+bench-languages: setup-bench setup-kotlin setup-node ## Benchmarks the clients of all languages against etcd's
 	@$(XTASK) bench languages $(ARGS)
 
 .PHONY: bench-limiters
-bench-limiters: setup-bench ## Benchmarks rate limiters on d-engine and on Redis; ARGS=10: the seconds of each measurement
+bench-limiters: setup-bench setup-node ## Benchmarks rate limiters on d-engine and on Redis; ARGS=10: the seconds of each measurement
 	@$(XTASK) bench limiters $(ARGS)
 
 bench-dns: setup-bench ## Benchmarks examples/dns-go against CoreDNS with its etcd plugin
@@ -142,5 +169,5 @@ bench-dns: setup-bench ## Benchmarks examples/dns-go against CoreDNS with its et
 bench-etcd-api: setup-bench ## Benchmarks the etcd API, and a kube-apiserver on it, against etcd
 	@$(XTASK) bench etcd-api $(ARGS)
 
-guard-update: setup-test ## Updates the instruction counts of the hot paths, see CONTRIBUTING.md
+guard-update: setup-guard ## Updates the instruction counts of the hot paths, see CONTRIBUTING.md
 	@$(XTASK) bench guard-update

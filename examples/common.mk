@@ -1,21 +1,24 @@
 # What the Makefiles of the examples share. Each names the PROGRAMS it needs.
 
 CACHE_DIR := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/d-engine
-export CARGO_TARGET_DIR ?= $(CACHE_DIR)/target
-BINARIES ?= $(CARGO_TARGET_DIR)/demo
+export CARGO_TARGET_DIR ?= $(abspath ../../target)
+BINARIES ?= $(CARGO_TARGET_DIR)/debug
 # The tools that `scripts/setup` installs, such as Go, come first. Debian has haproxy in /usr/sbin, which is not in the
 # PATH of ordinary users.
 export PATH := $(CACHE_DIR)/tools/bin:$(PATH):/usr/sbin
 
 # The PROGRAMS that cargo builds. Programs that BINARIES or a variable of their own names elsewhere are used as they
 # are. So are all programs in a copy of an example, which has no sources: that is how the tests run examples.
-built = $(if $(wildcard ../../scripts/cargo),$(filter $(CARGO_TARGET_DIR)/demo/%,$(PROGRAMS)))
+built = $(if $(wildcard ../../scripts/cargo),$(filter $(CARGO_TARGET_DIR)/debug/%,$(PROGRAMS)))
+
+# $(call setup,postgres): installs the missing tools for that purpose, except in a copy of an example.
+setup = $(if $(wildcard ../../scripts/setup),../../scripts/setup $(1))
 
 .PHONY: build
 # Always runs cargo, which knows what is out of date.
 build:
 	@$(if $(filter-out $(wildcard $(built)),$(built)),../../scripts/setup demo)
-	@$(if $(built),../../scripts/cargo build --profile demo --workspace $(foreach program,$(built),--bin $(notdir $(program))))
+	@$(if $(built),../../scripts/xtask binaries $(notdir $(built)))
 	@for program in $(PROGRAMS); do command -v $$program >/dev/null || { echo "cannot find $$program"; exit 1; }; done
 
 # $(call runs,data/pid1): whether that process runs, in this folder: after a restart of the machine, another process may

@@ -12,7 +12,7 @@ AGENTS := 1 2 3
 
 build: setup
 setup:
-	@[ -d /usr/lib/postgresql ] || ../../scripts/setup test
+	@$(call setup,postgres)
 
 $(AGENTS:%=start-agent%): start-agent%: build
 	@mkdir -p data/n$*

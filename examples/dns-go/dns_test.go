@@ -50,7 +50,7 @@ func (s server) dig(t *testing.T, question ...string) string {
 	arguments := append([]string{"@" + s.host, "-p", s.port, "+time=2", "+tries=15"}, question...)
 	said, err := exec.Command("dig", arguments...).Output()
 	if _, ended := err.(*exec.ExitError); err != nil && !ended {
-		t.Fatalf("%v: scripts/setup test", err)
+		t.Fatalf("%v: scripts/setup go", err)
 	}
 	return string(said)
 }

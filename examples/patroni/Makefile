@@ -18,7 +18,7 @@ endif
 
 build: setup
 setup:
-	@[ -d /usr/lib/postgresql ] && [ -x $(PATRONI) ] || ../../scripts/setup test
+	@$(call setup,patroni)
 
 start: start-store start-patroni1 start-patroni2
 	@$(MAKE) --no-print-directory primary
@@ -34,7 +34,7 @@ start-patroni1 start-patroni2: start-patroni%: build
 	    PATRONI_NAME=postgres$* PATRONI_RESTAPI_LISTEN=127.0.0.1:561$* PATRONI_RESTAPI_CONNECT_ADDRESS=127.0.0.1:561$* \
 	    PATRONI_POSTGRESQL_LISTEN=127.0.0.1:560$* PATRONI_POSTGRESQL_CONNECT_ADDRESS=127.0.0.1:560$* \
 	    PATRONI_POSTGRESQL_DATA_DIR=$(CURDIR)/data/postgres$*/data PATRONI_POSTGRESQL_PGPASS=$(CURDIR)/data/postgres$*/pgpass \
-	    PATRONI_POSTGRESQL_BIN_DIR=$(lastword $(sort $(wildcard /usr/lib/postgresql/*/bin))) HOME=$(CURDIR)/data/postgres$* \
+	    PATRONI_POSTGRESQL_BIN_DIR=$$(pg_config --bindir 2>/dev/null) HOME=$(CURDIR)/data/postgres$* \
 	    $(AS_POSTGRES) $(PATRONI) patroni.yml)
 
 # Waits until there is a primary, and Patroni has recorded that the standby has everything that the primary

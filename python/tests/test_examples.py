@@ -128,7 +128,7 @@ def test_a_watcher_that_was_away_for_longer_than_the_history_tells_who_has_gone(
 @pytest.fixture
 def database(tmp_path: Path) -> Iterator[str]:
     """A PostgreSQL server of its own."""
-    programs = max(Path("/usr/lib/postgresql").glob("*/bin"))
+    programs = Path(subprocess.getoutput("pg_config --bindir 2>/dev/null"))
     # PostgreSQL refuses to run as root.
     user = "nobody" if os.getuid() == 0 else None
     for folder in (tmp_path, *list(tmp_path.parents)[:2]):

@@ -1,9 +1,9 @@
-//! Prepares the environment for cargo: a RocksDB that is already compiled, and one build directory for all checkouts.
+//! Prepares the environment for cargo: a RocksDB that is already compiled.
 
 use anyhow::Result;
 
 use crate::checkout::Checkout;
-use crate::{build_directory, librocksdb};
+use crate::librocksdb;
 
 /// Which RocksDB a build links, unless ROCKSDB_LIB_DIR names one.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -52,7 +52,6 @@ pub fn prepare(x: &Checkout, wanted: Rocksdb) -> Result<Checkout> {
             }
         }
     }
-    build_directory::claim(&x)?;
     Ok(x)
 }
 

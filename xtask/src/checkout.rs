@@ -17,7 +17,7 @@ use crate::process;
 pub struct Checkout {
     shell: Shell,
     pub root: PathBuf,
-    /// Tools and build results that all checkouts share, so that a new clone builds little.
+    /// What all checkouts share: tools, RocksDB, and the programs of other projects.
     pub cache: PathBuf,
     /// Cargo's build directory.
     pub target: PathBuf,
@@ -43,7 +43,7 @@ impl Checkout {
         let caller = variable("PWD").filter(|path| path.canonicalize().is_ok_and(|path| path == physical));
         let caller = caller.unwrap_or(physical);
         let (root, cache) = (required("XTASK_CHECKOUT")?, caller.join(required("XTASK_CACHE")?));
-        let target = caller.join(variable("CARGO_TARGET_DIR").unwrap_or_else(|| cache.join("target")));
+        let target = caller.join(variable("CARGO_TARGET_DIR").unwrap_or_else(|| root.join("target")));
         let x = Self { shell: Shell::new()?, root, cache, target, caller };
         // What `setup` installed because the machine had nothing new enough comes first.
         x.at(&x.root).with_target(&x.target).with_path(x.tools().join("bin"))

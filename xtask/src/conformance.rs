@@ -6,6 +6,17 @@ use xshell::Cmd;
 use crate::checkout::Checkout;
 use crate::languages::{self, c, go, kotlin, node, python, rust, swift};
 
+type Step = fn(&Checkout) -> Result<()>;
+
+/// The languages of a client, how it is built, and how its drivers are written.
+const CLIENTS: [(&[&str], Step, Step); 5] = [
+    (&["c"], |_| Ok(()), c::write_drivers),
+    (&["go"], go::prepare_tests, go::write_driver),
+    (&["python"], python::prepare_tests, python::write_drivers),
+    (&["node"], node::prepare_tests, node::write_driver),
+    (&["kotlin", "java"], kotlin::prepare_tests, kotlin::write_driver),
+];
+
 /// The stage `conformance`, which uses what earlier stages have built.
 pub fn test(x: &Checkout) -> Result<()> {
     Ok(command(x, &["--built".to_owned()])?.run()?)
@@ -18,22 +29,19 @@ pub fn command<'a>(x: &'a Checkout, args: &[String]) -> Result<Cmd<'a>> {
     let named = named_languages(args);
     // `setup` does not install the compiler for Swift.
     let with_swift = named.contains(&"swift") || (named.is_empty() && !is_built && swift::is_installed(x));
+    // A language has drivers such as `python` and `python_aio`.
+    let is_wanted =
+        |language: &str| named.is_empty() || named.iter().any(|name| name.split('_').next() == Some(language));
+    let clients = || CLIENTS.iter().filter(|(languages, ..)| languages.iter().any(|language| is_wanted(language)));
     if !is_built {
         rust::build_binaries(x, &["d-engine-faulty", "d-engine-conformance", "d-engine-driver-rust"])?;
         languages::build_test_libraries(x)?;
-        go::prepare_tests(x)?;
-        python::prepare_tests(x)?;
-        node::prepare_tests(x)?;
-        kotlin::prepare_tests(x)?;
+        clients().try_for_each(|(_, prepare, _)| prepare(x))?;
         if with_swift {
             swift::build(x, &[])?;
         }
     }
-    c::write_drivers(x)?;
-    go::write_driver(x)?;
-    python::write_drivers(x)?;
-    node::write_driver(x)?;
-    kotlin::write_driver(x)?;
+    clients().try_for_each(|(.., write_drivers)| write_drivers(x))?;
     let mut suite = x.cmd(x.debug().join("d-engine-conformance"));
     if with_swift {
         swift::write_driver(x)?;

@@ -7,17 +7,14 @@ use xshell::cmd;
 
 use crate::checkout::Checkout;
 use crate::process::CmdExt as _;
+use crate::setup;
 
 /// Installs a Debian release into a new directory, with options of mmdebstrap. It needs root, and downloads as apt does
 /// on this machine: from its mirror, through its proxy and with its certificates.
 pub fn create(x: &Checkout, suite: &str, directory: &Path, options: &[&str]) -> Result<()> {
     if !x.has("mmdebstrap") || !x.path_exists(format!("/usr/share/keyrings/debian-archive-{suite}-stable.gpg")) {
         // Debian 12 has had the keys of the next release since its eleventh update.
-        cmd!(x, "apt-get update -qq").run_to_stderr()?;
-        cmd!(x, "apt-get install -y -qq --no-install-recommends -o DPkg::Lock::Timeout=300")
-            .args(["mmdebstrap", "debian-archive-keyring"])
-            .env("DEBIAN_FRONTEND", "noninteractive")
-            .run_to_stderr()?;
+        setup::install_packages(x, &["mmdebstrap", "debian-archive-keyring"])?;
     }
     let mirrors =
         cmd!(x, "apt-get indextargets --format '$(REPO_URI)' 'Created-By: Packages' 'Label: Debian'").read()?;

@@ -32,28 +32,59 @@ const MACOS_FLAGS: &str = "-DOS_MACOSX -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO
 /// Maven takes a long time to give up, so a failed download is retried only after this time.
 const RETRY_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
 
+/// The SHA-256 of each prebuilt library, as `sha256sum VERSION/LIBRARY` prints it.
+const HASHES: &str = "xtask/rocksdb.sha256";
+
+/// A library that RocksDB's authors publish.
+struct Prebuilt {
+    version: String,
+    library: &'static str,
+    /// The name of its directory in the cache.
+    name: String,
+}
+
+impl Prebuilt {
+    fn select(x: &Checkout) -> Result<Self> {
+        let target = x.setting("TARGET");
+        let platform = target.clone().unwrap_or_else(|| format!("{} {}", env::consts::OS, env::consts::ARCH));
+        let library = match platform.as_str() {
+            "linux x86_64" | "x86_64-unknown-linux-gnu" => "librocksdbjni-linux64.so",
+            "linux aarch64" | "aarch64-unknown-linux-gnu" => "librocksdbjni-linux-aarch64.so",
+            _ => bail!("there is no prebuilt RocksDB for {platform}"),
+        };
+        let lock_file = x.read_file("Cargo.lock")?;
+        let version = lock_file.lines().skip_while(|line| *line != r#"name = "librocksdb-sys""#).nth(1);
+        let version = version.and_then(|line| line.rsplit_once('+')?.1.strip_suffix('"'));
+        let version = version.with_context(|| not_locked(x))?.to_owned();
+        let name = format!("{version}-prebuilt{}", target.map(|target| format!("-{target}")).unwrap_or_default());
+        Ok(Self { version, library, name })
+    }
+
+    /// Fails unless the library in this directory has the pinned hash.
+    fn verify(&self, x: &Checkout, directory: &Path) -> Result<()> {
+        let file = directory.join(self.library);
+        let line = format!("{}  {}/{}", sha256(x, &x.read_binary_file(&file)?)?, self.version, self.library);
+        let is_pinned = x.read_file(x.root.join(HASHES))?.lines().any(|pinned| pinned == line);
+        ensure!(is_pinned, "{} is not the pinned library: {HASHES} has no line `{line}`", file.display());
+        Ok(())
+    }
+}
+
+/// Whether a build would use a prebuilt library that is not in the cache yet.
+pub fn needs_download(x: &Checkout) -> bool {
+    x.setting("ROCKSDB_LIB_DIR").is_none() && Prebuilt::select(x).is_ok_and(|it| !cached(x, &it.name, "").exists())
+}
+
 /// Downloads the shared library that RocksDB's authors publish for Java, which also exports the C API: half a minute
 /// instead of ten. Returns the directory for ROCKSDB_LIB_DIR. TARGET selects another platform.
 pub fn prebuilt(x: &Checkout) -> Result<PathBuf> {
-    let target = x.setting("TARGET");
-    let platform = target.clone().unwrap_or_else(|| format!("{} {}", env::consts::OS, env::consts::ARCH));
-    let library = match platform.as_str() {
-        "linux x86_64" | "x86_64-unknown-linux-gnu" => "librocksdbjni-linux64.so",
-        "linux aarch64" | "aarch64-unknown-linux-gnu" => "librocksdbjni-linux-aarch64.so",
-        _ => bail!("there is no prebuilt RocksDB for {platform}"),
-    };
-    ensure!(x.has("mvn"), "downloading the prebuilt RocksDB needs Maven");
-    let lock_file = x.read_file("Cargo.lock")?;
-    let version = lock_file.lines().skip_while(|line| *line != r#"name = "librocksdb-sys""#).nth(1);
-    let version = version.and_then(|line| line.rsplit_once('+')?.1.strip_suffix('"')).with_context(|| not_locked(x))?;
-
-    let name = format!("{version}-prebuilt{}", target.map(|target| format!("-{target}")).unwrap_or_default());
-    let [directory, lock, failed, work] =
-        ["", ".lock", ".failed", ".unfinished"].map(|suffix| cached(x, &name, suffix));
+    let wanted @ Prebuilt { version, library, name } = &Prebuilt::select(x)?;
+    let [directory, lock, failed, work] = ["", ".lock", ".failed", ".unfinished"].map(|suffix| cached(x, name, suffix));
     let _lock = x.lock(lock)?;
     if directory.exists() {
-        return Ok(directory);
+        return wanted.verify(x, &directory).map(|()| directory);
     }
+    ensure!(x.has("mvn"), "downloading the prebuilt RocksDB needs Maven");
     if failed.metadata().and_then(|it| it.modified()).is_ok_and(|at| at.elapsed().unwrap_or_default() < RETRY_AFTER) {
         bail!("the download of RocksDB {version} failed earlier; to retry it today, delete {}", failed.display());
     }
@@ -70,7 +101,7 @@ pub fn prebuilt(x: &Checkout) -> Result<PathBuf> {
     )
     .run_to_stderr()
     .with_context(|| format!("Maven could not download RocksDB {version}"))?;
-    ensure!(work.join(library).metadata().is_ok_and(|it| it.len() > 0), "RocksDB {version} has no {library}");
+    wanted.verify(&x, &work)?;
     // The library has no SONAME, so a binary records the path by which it was linked, and finds the library there.
     x.write_file("librocksdb.so", format!("INPUT({})\n", directory.join(library).display()))?;
     fs::rename(work, &directory)?;
@@ -108,7 +139,7 @@ pub fn compiled(x: &Checkout) -> Result<PathBuf> {
     let compiler = || x.cmd(compiler.get_program()).args(compiler.get_args());
     let mut identity = compiler().arg("--version").output()?.stdout;
     identity.extend(format!("{UNITS} {flags}\n").bytes());
-    let key: String = cmd!(x, "sha256sum").stdin(identity).read()?.chars().take(12).collect();
+    let key: String = sha256(&x, &identity)?.chars().take(12).collect();
     let name = format!("{}-{key}", file_name(&sources).trim_start_matches("librocksdb-sys-"));
     let [archive, lock, work] = ["", ".lock", ".unfinished"].map(|suffix| cached(&x, &name, suffix));
     let _lock = x.lock(lock)?;
@@ -131,6 +162,10 @@ pub fn compiled(x: &Checkout) -> Result<PathBuf> {
     x.remove_path(work)?;
     eprintln!("rocksdb: done after {} s", started.elapsed().as_secs());
     Ok(archive)
+}
+
+fn sha256(x: &Checkout, content: &[u8]) -> Result<String> {
+    Ok(cmd!(x, "sha256sum").stdin(content).read()?.chars().take_while(char::is_ascii_hexdigit).collect())
 }
 
 fn cached(x: &Checkout, name: &str, suffix: &str) -> PathBuf {

@@ -8,7 +8,7 @@
 //! | [`conformance`], [`faults`], [`simulation`], [`models`], [`compatibility`], [`fuzz`] | The test suites that nextest does not run |
 //! | [`package`] | The server's packages, and a whole release |
 //! | [`bench`](mod@bench), [`sources`] | Benchmarks; formatting, code generation and the documentation site |
-//! | [`cargo`], [`build_directory`], [`librocksdb`] | Cargo with a shared build directory and a cached RocksDB |
+//! | [`cargo`], [`librocksdb`] | Cargo with a cached RocksDB |
 //! | [`checkout`], [`process`], [`platform`], [`debian`] | What the other modules are made of |
 //!
 //! `scripts/xtask` builds and starts this program. The `make` targets and the symbolic links such as `scripts/test`
@@ -16,7 +16,6 @@
 
 mod adapters;
 mod bench;
-mod build_directory;
 mod cargo;
 mod checkout;
 mod compatibility;
@@ -58,14 +57,14 @@ enum Task {
     /// Installs missing tools
     Setup {
         #[arg(default_value = "all")]
-        purpose: setup::Purpose,
+        purposes: Vec<setup::Purpose>,
     },
     /// Runs the stages of `make test`, or the given ones
     Test(suite::Options),
     /// Runs one stage for `test`
     #[command(hide = true)]
     Stage { name: String },
-    /// Runs cargo with a cached RocksDB and the shared build directory; without arguments, only prepares them
+    /// Runs cargo with a cached RocksDB; without arguments, only prepares that
     Cargo(Forwarded),
     /// Runs cargo for ARM64 Linux, and its binaries under QEMU
     Arm64(Forwarded),
@@ -76,6 +75,11 @@ enum Task {
 
     /// Starts three servers, injects faults, and checks every guarantee
     Demo,
+    /// Builds binaries of the workspace, reusing what the demo and the tests have compiled
+    Binaries {
+        #[arg(required = true)]
+        names: Vec<String>,
+    },
     /// Builds and runs an example that is a single binary
     #[command(disable_help_flag = true)]
     Example {
@@ -185,12 +189,8 @@ fn main() -> ExitCode {
 }
 
 fn run(x: &Checkout, task: Task) -> Result<()> {
-    // These may run what is built without calling cargo.
-    if matches!(task, Task::Test(_) | Task::Conformance(_) | Task::Faults(_) | Task::Soak(_)) {
-        build_directory::claim(x)?;
-    }
     match task {
-        Task::Setup { purpose } => setup::run(x, purpose),
+        Task::Setup { purposes } => setup::run(x, &purposes),
         Task::Test(options) => suite::run(x, &options),
         Task::Stage { name } => suite::run_stage(x, &name),
         Task::Cargo(Forwarded { args }) if args.is_empty() => cargo::prepare(x, cargo::Rocksdb::Prebuilt).map(drop),
@@ -201,6 +201,7 @@ fn run(x: &Checkout, task: Task) -> Result<()> {
         Task::Rocksdb => librocksdb::compiled(&x.at(&x.caller)).map(|path| println!("{}", path.display())),
         Task::RocksdbPrebuilt => librocksdb::prebuilt(&x.at(&x.caller)).map(|path| println!("{}", path.display())),
         Task::Demo => rust::demo(x),
+        Task::Binaries { names } => rust::build_binaries(x, &Vec::from_iter(names.iter().map(String::as_str))),
         Task::Example { name, rest } => rust::example(x, &name, &rest.args),
         Task::Install { prefix } => rust::install(x, &prefix),
         Task::InstallLead { prefix } => rust::install_lead(x, &prefix),

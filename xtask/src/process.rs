@@ -14,8 +14,6 @@ use rustix::process::{Pid, Signal};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use xshell::Cmd;
 
-use crate::build_directory;
-
 /// How long a server may take to start on a busy machine.
 const START_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -99,7 +97,6 @@ pub trait CmdExt {
 impl CmdExt for Cmd<'_> {
     fn exec(self) -> Result<()> {
         let shown = self.to_string();
-        build_directory::keep_across_exec()?;
         Err(Command::from(self).exec()).with_context(|| format!("cannot run `{shown}`"))
     }
 

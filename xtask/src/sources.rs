@@ -72,7 +72,7 @@ pub fn test_xtask(x: &Checkout) -> Result<()> {
     Ok(cmd!(x, "cargo test {XTASK...} --locked --no-fail-fast -- --test-threads=1").run()?)
 }
 
-/// Inside the shared build directory, which follows changes of checkout, but with a build lock of its own.
+/// Inside the build directory, but with a build lock of its own.
 fn for_xtask(x: &Checkout) -> Checkout {
     x.with_target(&x.target.join("xtask"))
 }
@@ -88,8 +88,6 @@ pub fn generate(x: &Checkout) -> Result<()> {
 }
 
 pub fn docs(x: &Checkout) -> Result<()> {
-    if !x.has("python3") || !x.has("mdbook") {
-        setup::run(x, setup::Purpose::Docs)?;
-    }
+    setup::run(x, &[setup::Purpose::Docs])?;
     x.cmd(x.path("scripts/docs")).exec()
 }

@@ -8,14 +8,13 @@ use std::process::Command;
 use std::time::SystemTime;
 
 #[test]
-fn an_installation_leaves_a_running_test_alone() {
+fn all_clients_are_built_in_the_checkout_and_leave_its_sources_alone() {
     let machine = tempfile::tempdir().unwrap();
     let at = |path: &str| machine.path().join(path);
     for (path, text) in [
         ("bin/cargo", "#!/bin/sh\necho \"$CARGO_TARGET_DIR\"\nexit 1\n"),
         ("bin/rustc", "#!/bin/sh\necho host: x86_64-unknown-linux-gnu\n"),
         ("checkout/lib.rs", ""),
-        ("cache/target/checkout", "/tested\n"),
     ] {
         fs::create_dir_all(at(path).parent().unwrap()).unwrap();
         fs::write(at(path), text).unwrap();
@@ -30,9 +29,6 @@ fn an_installation_leaves_a_running_test_alone() {
         let output = xtask.env("XTASK_CHECKOUT", at("checkout")).env("XTASK_CACHE", at("cache")).output().unwrap();
         let built_in = String::from_utf8_lossy(&output.stdout);
         assert_eq!(built_in.trim(), at("checkout/target").to_str().unwrap(), "{task}: {output:?}");
-        // There is no lock file, so the task would not have waited for a test either.
-        assert_eq!(fs::read_dir(at("cache/target")).unwrap().count(), 1, "{task}");
-        assert_eq!(fs::read_to_string(at("cache/target/checkout")).unwrap(), "/tested\n", "{task}");
         // A new time would make the tests of the same checkout compile the file again.
         assert_eq!(source.metadata().unwrap().modified().unwrap(), SystemTime::UNIX_EPOCH, "{task}");
     }

@@ -18,6 +18,8 @@ const UNPACK: &str = r#"
     done
     echo code >"$directory/$library" && pwd >"$directory/called-in""#;
 
+const UNPACKED_SHA256: &str = "b57b236c9bcd2a61fcd627b69ae2d7a6eb5bc13f2dc25311348ee08df43bc0c4";
+
 /// A temporary checkout with its own cache, and fake programs at the front of the PATH.
 struct Machine(tempfile::TempDir);
 
@@ -32,6 +34,8 @@ impl Machine {
         machine.program("cargo", &format!("[ $1 != metadata ] || exec echo '{metadata}'\necho \"$ROCKSDB_LIB_DIR\""));
         machine.compiler(": >\"$5\"");
         machine.program("mvn", UNPACK);
+        let pins = ["linux64", "linux-aarch64"].map(|it| format!("{UNPACKED_SHA256}  9.9.9/librocksdbjni-{it}.so\n"));
+        machine.write("checkout/xtask/rocksdb.sha256", &pins.concat());
         machine
     }
 
@@ -139,34 +143,28 @@ fn cargo_gets_the_rocksdb_that_fits_the_build() {
 }
 
 #[test]
-fn client_library_is_built_from_its_own_checkout_and_without_rocksdb() {
+fn client_library_is_built_without_rocksdb() {
     let machine = Machine::new();
-    machine.write("chosen/checkout", "/another/checkout\n");
     machine.write("chosen/release/libd_engine_python.so", "");
-    machine.write("checkout/lib.rs", "");
-    age(&machine.at("checkout/lib.rs"));
     let output =
         machine.xtask("python build").envs([("PROFILE", "release"), ("CARGO_TARGET_DIR", "../chosen")]).output();
     assert_eq!(printed(output.unwrap()), Path::new("none"));
-    assert!(machine.at("checkout/lib.rs").metadata().unwrap().modified().unwrap() > SystemTime::UNIX_EPOCH);
 }
 
 #[test]
-fn shipped_binaries_are_built_without_maven() {
+fn library_with_another_hash_is_never_linked() {
     let machine = Machine::new();
-    fs::remove_file(machine.at("bin/mvn")).unwrap();
-    // Without apt-get on the PATH, setup only names what is missing.
-    let asks_for_maven = |task: &str| {
-        let output = machine.xtask(task).env("PATH", machine.at("bin")).output().unwrap();
-        String::from_utf8_lossy(&output.stderr).contains("maven")
-    };
-    assert!(asks_for_maven("setup demo"));
-    assert!(!asks_for_maven("setup install"));
-    for target in ["build", "install-lead", "figures"] {
-        let steps = Command::new("make").args(["--dry-run", "--directory=..", target]).output().unwrap().stdout;
-        let steps = String::from_utf8_lossy(&steps);
-        assert!(steps.contains("setup install") && !steps.contains("setup demo"), "{target}: {steps}");
+    let directory = printed(machine.run("rocksdb-prebuilt"));
+    for library in ["linux64", "linux-aarch64"] {
+        fs::write(directory.join(format!("librocksdbjni-{library}.so")), "other").unwrap();
     }
+    assert!(printed(machine.run("cargo build")).join("librocksdb.a").is_file(), "changed in the cache");
+
+    fs::remove_dir_all(directory).unwrap();
+    machine.program("mvn", &UNPACK.replace("echo code", "echo other"));
+    let output = machine.run("cargo build");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("is not the pinned library"), "{output:?}");
+    assert!(printed(output).join("librocksdb.a").is_file(), "changed in the registry");
 }
 
 #[test]
@@ -202,34 +200,9 @@ fn stages_end_with_the_runner() {
 }
 
 #[test]
-fn another_checkout_builds_only_after_the_running_tests_have_ended() {
-    for task in ["test build", "cargo nextest run"] {
-        let machine = Machine::new();
-        let pipe = machine.at("pipe");
-        assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
-        machine.program("cargo", &format!("[ $1 = --version ] || exec cat {pipe:?}"));
-        let tests = machine.xtask(task).spawn().unwrap();
-        let keeps_them_running = fs::File::create(&pipe).unwrap();
-        assert!(machine.run("cargo --version").status.success(), "the same checkout does not wait");
-
-        machine.write("other/Cargo.lock", &fs::read_to_string(machine.at("checkout/Cargo.lock")).unwrap());
-        let mut other = machine.xtask("cargo --version").env("XTASK_CHECKOUT", machine.at("other")).spawn().unwrap();
-        let mut message = String::new();
-        BufReader::new(other.stderr.as_mut().unwrap()).read_line(&mut message).unwrap();
-        assert!(message.contains("waiting for the tasks of"), "{task}: {message}");
-        let owner = || PathBuf::from(fs::read_to_string(machine.at("cache/target/checkout")).unwrap().trim());
-        assert_eq!(owner(), machine.at("checkout"));
-
-        drop(keeps_them_running);
-        assert!(tests.wait_with_output().unwrap().status.success() && other.wait().unwrap().success());
-        assert_eq!(owner(), machine.at("other"));
-    }
-}
-
-#[test]
 fn lead_is_installed_without_compiling_rocksdb() {
     let machine = Machine::new();
-    machine.write("cache/target/release/d-engine-lead", "");
+    machine.write("checkout/target/release/d-engine-lead", "");
     assert!(machine.run("install-lead prefix").status.success());
     assert!(machine.at("checkout/prefix/bin/d-engine-lead").exists() && !machine.at("calls").exists());
 }
@@ -271,8 +244,8 @@ fn long_stages_run_by_their_inputs_and_the_remaining_time_and_the_report_names_t
         assert!(late.contains(&format!("{stage}: not run: it does not fit")), "{late}");
     }
     assert!(late.contains(", 7 left out"), "{late}");
-    let tight = after(60, "5");
-    assert!(tight.contains("\nguard  ") && tight.contains("fuzz: not run: it does not fit"), "{tight}");
+    let tight = after(52, "5");
+    assert!(tight.contains("\nfuzz  ") && tight.contains("guard: not run: it does not fit"), "{tight}");
     fs::remove_dir_all(machine.at("cache/passed")).unwrap();
     let early = after(0, "0");
     assert!(starts_first(&early, "uniffi", "targets") && starts_first(&early, "targets", "swift"), "{early}");
@@ -285,7 +258,7 @@ fn long_stages_run_by_their_inputs_and_the_remaining_time_and_the_report_names_t
 
     assert!(changed.contains("etcd: not run: its tests need") && changed.contains("upgrade: not run"), "{changed}");
     assert!(!machine.run("test etcd").status.success() && !machine.run("test upgrade").status.success());
-    machine.program("cargo", "exit 1");
+    machine.program("cargo", "[ $1 != test ]");
     assert!(!machine.run("test uniffi").status.success());
     assert!(after(0, "0").contains("\nuniffi  "), "a failure takes back the earlier pass");
 }

@@ -45,7 +45,7 @@ impl Postgres {
         let (host, port) = split(address)?;
         make_directory(directory)?;
         let directory = directory.canonicalize()?;
-        Ok(Self { name: name(agent), host, port, directory, programs: programs()?, process: None })
+        Ok(Self { name: name(agent), host, port, directory, programs: programs(), process: None })
     }
 
     fn data(&self) -> PathBuf {
@@ -281,12 +281,10 @@ fn make_directory(path: &Path) -> Result<()> {
     run(command.args(["-m", "755", "-d"]).arg(path)).map(drop)
 }
 
-/// Where Debian has the programs of PostgreSQL; the newest version, if there are several.
-fn programs() -> Result<PathBuf> {
-    let versions = fs::read_dir("/usr/lib/postgresql").map_err(|_| "no PostgreSQL here: apt-get install postgresql")?;
-    let version = |entry: std::io::Result<fs::DirEntry>| entry.ok()?.file_name().to_str()?.parse::<u32>().ok();
-    let newest = versions.filter_map(version).max().ok_or("no PostgreSQL in /usr/lib/postgresql")?;
-    Ok(format!("/usr/lib/postgresql/{newest}/bin").into())
+/// The directory with PostgreSQL's programs. Without `pg_config`, it is empty, and they are looked up on the PATH.
+fn programs() -> PathBuf {
+    let printed = Command::new("pg_config").arg("--bindir").output().map(|output| output.stdout).unwrap_or_default();
+    String::from_utf8_lossy(&printed).trim_end().into()
 }
 
 /// Replaces a file atomically and durably.

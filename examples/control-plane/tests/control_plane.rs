@@ -169,9 +169,8 @@ impl Drop for Agents {
 }
 
 fn psql() -> PathBuf {
-    let versions = std::fs::read_dir("/usr/lib/postgresql").expect("PostgreSQL is installed: scripts/setup test");
-    let newest = versions.map(|entry| entry.unwrap().path()).max().expect("a version of PostgreSQL");
-    newest.join("bin/psql")
+    let directory = Command::new("pg_config").arg("--bindir").output().map(|output| output.stdout).unwrap_or_default();
+    Path::new(String::from_utf8_lossy(&directory).trim_end()).join("psql")
 }
 
 /// The result of a statement on an agent's PostgreSQL; `None` if it failed, or if its outcome is unknown.

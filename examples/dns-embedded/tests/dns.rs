@@ -61,7 +61,7 @@ impl Servers {
         let address = self.address(node);
         let at = [format!("@{}", address.ip()), "-p".to_owned(), address.port().to_string()];
         let output = Command::new("dig").args(at).args(["+time=10", "+tries=3", "+noedns"]).args(question).output();
-        String::from_utf8(output.expect("dig is installed: scripts/setup test").stdout).unwrap()
+        String::from_utf8(output.expect("dig is installed: make setup").stdout).unwrap()
     }
 
     fn short(&self, node: u16, question: &[&str]) -> Vec<String> {

@@ -33,13 +33,16 @@ pub fn built(name: &str) -> PathBuf {
         .take(2)
         .map(|directory| directory.join(name))
         .find(|path| path.is_file())
-        .unwrap_or_else(|| panic!("no {name} near {}: run `cargo build --workspace --bins` first", exe.display()))
+        .unwrap_or_else(|| panic!("no {name} near {}: run `scripts/test build` first", exe.display()))
 }
 
 /// A command whose process the kernel kills when the thread that started it ends, so that a test that dies leaves no
-/// server behind. Start it from a thread that lives long enough: not by `spawn_blocking`.
+/// server behind. Start it from a thread that lives long enough: not by `spawn_blocking`. Only Linux can do that.
 #[must_use]
 pub fn bound_to_this_thread(program: &Path) -> Command {
+    if !cfg!(target_os = "linux") {
+        return Command::new(program);
+    }
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL"]).arg(program);
     command

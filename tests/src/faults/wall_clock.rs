@@ -47,7 +47,8 @@ impl WallClock {
 #[must_use]
 pub fn libfaketime() -> PathBuf {
     const WITHIN: &str = "faketime/libfaketimeMT.so.1";
-    let mut directories = std::fs::read_dir("/usr/lib").expect("a system has libraries").flatten();
-    let library = directories.find_map(|directory| Some(directory.path().join(WITHIN)).filter(|path| path.exists()));
+    // Debian has it in the directory of its architecture, and Fedora in /usr/lib64.
+    let directories = ["/usr/lib", "/usr"].into_iter().flat_map(std::fs::read_dir).flatten().flatten();
+    let library = directories.map(|directory| directory.path().join(WITHIN)).find(|path| path.exists());
     library.expect("faketime is installed: see scripts/setup")
 }

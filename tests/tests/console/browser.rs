@@ -232,7 +232,7 @@ async fn start_driver(directory: &Path, port: u16) -> Process {
     let mut driver = Process::start(command, &directory.join("driver.log"));
     wait::until("chromedriver", PATIENCE, || {
         let (ended, output) = (driver.ended(), driver.output());
-        assert!(ended.is_none(), "chromedriver, which `scripts/setup test` installs, has exited: {output}");
+        assert!(ended.is_none(), "chromedriver, which `make setup` installs, has exited: {output}");
         async move { output.contains("started successfully").then_some(()) }
     })
     .await;

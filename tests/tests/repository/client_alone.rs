@@ -1,5 +1,4 @@
-//! What programs depend on: the client alone needs no server code, and no crate that nobody has decided on; and the
-//! demo and the clients of other languages need nothing that the tests would have to compile again.
+//! What programs depend on: the client alone needs no server code, and no crate that nobody has decided on.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +19,7 @@ tracing tracing-attributes tracing-core try-lock unicode-ident want wide
 ";
 
 /// The lines that `cargo tree` prints with these arguments.
-fn tree(arguments: &[&str]) -> BTreeSet<String> {
+pub(super) fn tree(arguments: &[&str]) -> BTreeSet<String> {
     let output = cargo()
         .args(["tree", "--prefix", "none", "--locked"])
         .args(arguments)
@@ -68,14 +67,4 @@ fn a_manifest_with_the_released_patch_resolves_to_the_real_crate() {
     let arguments = ["tree", "--offline", "--invert", "base2histogram", "--depth", "0"];
     let output = cargo().args(arguments).current_dir(program.path()).output().expect("cargo runs");
     assert!(output.stdout.starts_with(b"base2histogram v0.2."), "{output:?}");
-}
-
-/// Cargo compiles a crate once for each set of features: a set that only a test asks for costs minutes, twice.
-#[test]
-fn tests_need_no_crate_with_other_features_than_programs_do() {
-    // The generator is built only when it is run.
-    let built = ["--workspace", "--exclude", "d-engine-proto-generate", "--format", "{p} with {f}", "--edges"];
-    let [programs, tests] = ["normal,build", "normal,build,dev"].map(|edges| tree(&[&built[..], &[edges]].concat()));
-    let anew: Vec<_> = programs.difference(&tests).collect();
-    assert!(anew.is_empty(), "ask in tests/Cargo.toml, under [dependencies], for what the tests add to {anew:#?}");
 }

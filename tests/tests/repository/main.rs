@@ -2,7 +2,8 @@
 //! in the documents.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a failed step ends the test")]
 
-mod apple_durability;
+mod build_script;
+mod builds;
 mod client_alone;
 mod deploy;
 mod doc_examples;

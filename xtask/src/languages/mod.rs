@@ -144,15 +144,11 @@ pub fn build_test_libraries(x: &Checkout) -> Result<()> {
 
 /// Builds the library of a crate in `bindings/`, and returns the directory that it is in. For a TARGET, cargo-zigbuild
 /// builds it, on Linux for glibc 2.17 and later. For iOS, there is only a static library.
-///
-/// A library for users is built in the checkout's own `target`, as pip does it, unless CARGO_TARGET_DIR names another
-/// directory. So an installation neither waits for the tests in the shared build directory nor disturbs them.
 pub fn build_library(x: &Checkout, package: &str, profile: &str) -> Result<PathBuf> {
     if profile == "dev" && x.setting("TARGET").is_none() {
         build_test_libraries(x)?;
         return Ok(x.debug());
     }
-    let x = &if x.target == x.cache.join("target") { x.with_target(&x.root.join("target")) } else { x.clone() };
     let directory = if profile == "dev" { "debug" } else { profile };
     let Some(target) = x.setting("TARGET") else {
         let x = cargo::prepare(x, Rocksdb::Unused)?;

@@ -1,6 +1,7 @@
 //! The Rust workspace: the server, the CLI, the Rust client and the examples.
 
 use std::env;
+use std::ffi::OsStr;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
@@ -15,21 +16,42 @@ use crate::{librocksdb, platform};
 /// With the tests on x86-64 Linux with glibc, these cover every system, architecture and C library.
 const OTHER_PLATFORMS: [&str; 3] = ["aarch64-apple-darwin", "aarch64-unknown-linux-musl", "x86_64-pc-windows-gnu"];
 
-/// The tests of the stage `integrations`, as a filter for nextest. They run a browser, Prometheus or PostgreSQL.
-const INTEGRATIONS: &str = "binary_id(d-engine-tests::console) | package(d-engine-example-control-plane)
-    | package(d-engine-tests) & test(/(^|::)(alerts|prometheus)[:_]|patroni/)";
+/// The packages that `make check` and `make test` build: the server, the CLI, the Rust client and their test harness.
+/// tests/tests/repository/builds.rs checks that they share all crates with the workspace.
+const CORE: [&str; 9] = [
+    "d-engine",
+    "d-engine-cli",
+    "d-engine-cli-common",
+    "d-engine-client",
+    "d-engine-common",
+    "d-engine-console",
+    "d-engine-proto",
+    "d-engine-server",
+    "d-engine-tests",
+];
+
+/// The test binaries of those packages that `make test` runs, beside the unit tests.
+const CORE_BINARIES: [&str; 8] =
+    ["calls", "client", "cluster", "commands", "embedded", "faults", "released", "repository"];
+
+/// The tests in those binaries that need more than `make test` installs and builds, as a filter for nextest: Prometheus,
+/// PostgreSQL, a proxy, Go, an example or `d-engine-lead`.
+const NEED_MORE: &str = "package(d-engine-tests) & (
+    test(/(^|::)(alerts|prometheus)[:_]|patroni|haproxy|nginx|^command_line::/)
+    | test(a_member_that_differs_by_one_byte_is_found_by_itself) | test(kubernetes_knows_every_field)
+    | test(the_example_of_service_discovery) | test(the_options_of_the_agent_and_the_proxy))";
 
 /// The tests of the stage `rustdoc`. They need cargo's lock on the build directory, and the whole machine.
 const RUSTDOC: &str = "package(d-engine-tests) & test(/^(api|doc_examples)::/)";
 
-/// The stage `build`: everything that the other stages of `make test` run or link.
+/// The stage `build`: everything that the other stages of `make test-all` run or link.
 pub fn build(x: &Checkout) -> Result<()> {
     let x = cargo::prepare(x, Rocksdb::Prebuilt)?;
     Ok(cmd!(x, "cargo build --workspace --all-targets").run()?)
 }
 
-/// Builds binaries. They are selected from the whole workspace, so that their dependencies have the features of every
-/// other such build, and are not compiled again.
+/// Builds binaries. They are selected from the whole workspace, and with fault points, so that their dependencies have the
+/// features that they have in the tests, and are not compiled again.
 pub fn build_binaries(x: &Checkout, binaries: &[&str]) -> Result<()> {
     let x = cargo::prepare(x, Rocksdb::Prebuilt)?;
     let binaries = binaries.iter().flat_map(|binary| ["--bin", binary]);
@@ -53,32 +75,44 @@ pub fn lint(x: &Checkout) -> Result<()> {
 
 /// The stage `quick_tests`: the unit tests, among them the server's in-process clusters, and the client's tests.
 pub fn test_quickly(x: &Checkout) -> Result<()> {
-    nextest(x, &["--lib", "--test=client"])
+    nextest(x, core_targets(&["client"]), "all()")
 }
 
 /// The stage `tests`.
 pub fn test(x: &Checkout) -> Result<()> {
-    nextest(x, &["--filterset", &format!("not ({INTEGRATIONS} | {RUSTDOC})")])
+    nextest(x, core_targets(&CORE_BINARIES).chain(["--bin=d-engine".to_owned()]), &core_filter())
 }
 
 /// The stage `rustdoc`: runs the examples in the documentation, and compares the public API with the releases.
 pub fn test_with_rustdoc(x: &Checkout) -> Result<()> {
-    nextest(x, &["--filterset", RUSTDOC])
+    nextest(x, ["--workspace"], RUSTDOC)
 }
 
-/// The stage `integrations`.
+/// The stage `integrations`: every test in Rust that no other stage runs.
 pub fn test_integrations(x: &Checkout) -> Result<()> {
-    nextest(x, &["--filterset", INTEGRATIONS])
+    nextest(x, ["--workspace"], &format!("not (({}) | ({RUSTDOC}))", core_filter()))
+}
+
+/// The arguments of cargo that select the unit tests of the [`CORE`] libraries, and these test binaries.
+fn core_targets(binaries: &[&str]) -> impl Iterator<Item = String> {
+    let packages = CORE.iter().map(|name| format!("--package={name}"));
+    packages.chain(["--lib".to_owned()]).chain(binaries.iter().map(|name| format!("--test={name}")))
+}
+
+/// The tests of `make test`.
+fn core_filter() -> String {
+    let (packages, binaries) = (CORE.join("|"), CORE_BINARIES.join("|"));
+    format!("package(/^({packages})$/) & (kind(lib) | binary(/^(d-engine|{binaries})$/)) - ({NEED_MORE}) - ({RUSTDOC})")
 }
 
 /// All runs write the same report, so no two stages may call this at the same time.
-fn nextest(x: &Checkout, selection: &[&str]) -> Result<()> {
+fn nextest(x: &Checkout, targets: impl IntoIterator<Item: AsRef<OsStr>>, filter: &str) -> Result<()> {
     let x = cargo::prepare(x, Rocksdb::Prebuilt)?;
     // Most of the time, a test waits for a timeout or for another process.
     let threads = (process::cores() * if suite::is_ci(&x) { 4 } else { 6 }).to_string();
     let report = "target/nextest/default/junit.xml";
     x.remove_path(report)?;
-    let result = cmd!(x, "cargo nextest run --workspace --test-threads {threads} {selection...}").run();
+    let result = cmd!(x, "cargo nextest run {targets...} --test-threads {threads} --filterset {filter}").run();
     if let Ok(xml) = x.read_binary_file(report) {
         match junit::describe(&String::from_utf8_lossy(&xml)) {
             Ok(description) => println!("{description}"),

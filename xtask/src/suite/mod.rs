@@ -26,6 +26,13 @@ use crate::process::{self, Reported};
 /// Set for stages that the user asked for by name.
 pub const BY_NAME: &str = "XTASK_BY_NAME";
 
+/// What `make test` says at its end.
+const LEFT_OUT: &str = "\
+This run covers the server, the CLI and the Rust client. It leaves out:
+  the other clients: make test-c, test-go, test-kotlin, test-node, test-python or test-swift
+  the linearizability checks, the etcd API, d-engine-lead, the examples, the linters, and the tests that need a
+  browser, a proxy, Prometheus or PostgreSQL: make test-all, which runs everything";
+
 const LOGS: &str = "target/test-logs";
 
 /// After this time without output, a line says which stages are running.
@@ -78,7 +85,7 @@ pub fn run(x: &Checkout, options: &Options) -> Result<()> {
     let seed_line = format!("seed {seed}: `SEED={seed} {}` repeats this run", options.command());
     println!("{seed_line}\nthe output of each stage goes to {LOGS}");
 
-    let mut budget = rotation::Budget::new(x)?;
+    let budget = rotation::Budget::new(x)?;
     let logs = x.create_dir(LOGS)?;
     let saved = logs.join("outcomes.json");
     let mut outcomes = if options.remaining { report::load(&saved) } else { Vec::new() };
@@ -93,7 +100,7 @@ pub fn run(x: &Checkout, options: &Options) -> Result<()> {
     }
     for candidate in if has_no_build(&outcomes) { Vec::new() } else { candidates } {
         if options.stages.is_empty()
-            && let Some(reason) = candidate.reason_to_leave_out(earlier + started.elapsed(), &mut budget)
+            && let Some(reason) = candidate.reason_to_leave_out(earlier + started.elapsed(), &budget)
         {
             outcomes.push(Outcome::left_out(candidate.stage.name, reason));
             continue;
@@ -104,6 +111,9 @@ pub fn run(x: &Checkout, options: &Options) -> Result<()> {
     report::save(&saved, &outcomes)?;
     let seconds = started.elapsed().as_secs();
     println!("\nin all {} min {} s", seconds / 60, seconds % 60);
+    if options.command() == "make test" {
+        println!("{LEFT_OUT}");
+    }
     print!("{}", report::summary(&outcomes, &seed_line));
     if outcomes.iter().any(Outcome::failed) { Err(Reported.into()) } else { Ok(()) }
 }

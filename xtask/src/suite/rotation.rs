@@ -21,23 +21,18 @@ const SETUP: Duration = Duration::from_secs(150);
 /// How far into a run the rotating stages must end.
 pub struct Budget {
     limit: Duration,
-    is_first_turn: bool,
 }
 
 impl Budget {
     pub fn new(x: &Checkout) -> Result<Self> {
         let minutes = x.setting("LIMIT_MINUTES").map_or(Ok(LIMIT_MINUTES_DEFAULT), |minutes| minutes.trim().parse());
         let minutes = minutes.context("LIMIT_MINUTES must be a number of minutes")?;
-        Ok(Self { limit: Duration::from_mins(minutes.into()), is_first_turn: true })
+        Ok(Self { limit: Duration::from_mins(minutes.into()) })
     }
 
-    /// Admits a stage that would end at this time, if a quarter of the limit is left then. The first stage needs to leave
-    /// only a tenth, or the longest ones would never run on a new machine.
-    fn admit(&mut self, end: Duration) -> bool {
-        let spare = self.limit / if self.is_first_turn { 10 } else { 4 };
-        let fits = SETUP + end + spare <= self.limit;
-        self.is_first_turn &= !fits;
-        fits
+    /// Whether a quarter of the limit is left after a stage that ends at this time.
+    fn admits(&self, end: Duration) -> bool {
+        SETUP + end + self.limit / 4 <= self.limit
     }
 }
 
@@ -52,11 +47,11 @@ pub struct Candidate {
 
 impl Candidate {
     /// Why the stage is left out of a run that has taken this long so far.
-    pub fn reason_to_leave_out(&self, elapsed: Duration, budget: &mut Budget) -> Option<&'static str> {
+    pub fn reason_to_leave_out(&self, elapsed: Duration, budget: &Budget) -> Option<&'static str> {
         if self.pass.as_ref().is_some_and(|pass| pass.exists()) {
             Some("its inputs have not changed since it passed")
         } else {
-            (!budget.admit(elapsed + self.duration)).then_some("it does not fit into the remaining time")
+            (!budget.admits(elapsed + self.duration)).then_some("it does not fit into the remaining time")
         }
     }
 

@@ -1,24 +1,35 @@
-//! A build for macOS either makes RocksDB's writes durable, or fails and says how to.
+//! The server's build script keeps fault points out of releases, and writes durable on macOS.
 
 use std::process::Command;
 
+use tempfile::TempPath;
+
 use super::root;
+
+fn compiled() -> TempPath {
+    let script = tempfile::NamedTempFile::new().unwrap().into_temp_path();
+    let mut rustc = Command::new("rustc");
+    rustc.arg("--edition=2024").arg(root().join("server/build.rs")).arg("-o").arg(&script);
+    assert!(rustc.status().unwrap().success());
+    script
+}
+
+#[test]
+fn a_release_build_has_no_fault_points_even_with_their_feature() {
+    let script = compiled();
+    let has_points = |variables: &[(&str, &str)]| {
+        let printed = Command::new(&script).env_clear().envs(variables.iter().copied()).output().unwrap().stdout;
+        String::from_utf8(printed).unwrap().contains("rustc-cfg=fault_points")
+    };
+    let feature = ("CARGO_FEATURE_FAULT_POINTS", "1");
+    assert!(has_points(&[("PROFILE", "debug"), feature]));
+    assert!(!has_points(&[("PROFILE", "release"), feature]));
+    assert!(!has_points(&[("PROFILE", "debug")]));
+}
 
 #[test]
 fn a_build_for_macos_without_full_fsync_fails_with_the_remedy() {
-    let directory = tempfile::tempdir().unwrap();
-    let script = directory.path().join("build-script");
-    let mut rustc = Command::new("rustc");
-    assert!(
-        rustc
-            .arg("--edition=2024")
-            .arg(root().join("server/build.rs"))
-            .arg("-o")
-            .arg(&script)
-            .status()
-            .unwrap()
-            .success()
-    );
+    let script = compiled();
     let error = |vendor: &str, variables: &[(&str, &str)]| {
         let target = [("TARGET", "aarch64-apple-darwin"), ("HOST", "aarch64-apple-darwin")];
         let mut script = Command::new(&script);

@@ -1,0 +1,169 @@
+//! Installs the tools that go into the cache directory.
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use xshell::cmd;
+
+use super::install_packages;
+use crate::checkout::{Checkout, same_content};
+
+/// What the newest etcd (bench/etcd/go.mod) and Kubernetes (tests/kubernetes/go.mod) require.
+const GO_NEEDED: &str = "1.26";
+const NODE_NEEDED: &str = "20";
+const NODE_VERSION: &str = "22";
+const MDBOOK_VERSION: &str = "0.5.2";
+const HELM: &str = "helm.sh/helm/v4/cmd/helm@v4.3.2";
+
+/// Whether a version, after any prefix such as `v` or `go`, is at least the needed one.
+fn at_least(needed: &str, found: &str) -> bool {
+    let numbers = |version: &str| -> Vec<u32> {
+        version.split(|c: char| !c.is_ascii_digit()).filter_map(|number| number.parse().ok()).collect()
+    };
+    numbers(found) >= numbers(needed)
+}
+
+pub fn install_node(x: &Checkout) -> Result<()> {
+    let found = || cmd!(x, "node --version").ignore_stderr().read().unwrap_or_else(|_| "none".to_owned());
+    let is_fine = || at_least(NODE_NEEDED, &found()) && x.has("npm");
+    if is_fine() {
+        return Ok(());
+    }
+    // Debian 12 has Node.js 18.
+    if debian_has(x, "nodejs", NODE_NEEDED) {
+        install_packages(x, &["nodejs"])?;
+        // Some builds of that package include npm, and conflict with Debian's.
+        if !x.has("npm") {
+            install_packages(x, &["npm"])?;
+        }
+    }
+    if !is_fine() && x.has("micromamba") {
+        install_from_conda_forge(x, "node", &format!("nodejs={NODE_VERSION}"))?;
+        link_program(x, "node", "bin/node")?;
+        link_program(x, "node", "bin/npm")?;
+    }
+    if !is_fine() {
+        bail!(
+            "Node.js {NODE_NEEDED} or newer is needed, with npm; found Node.js: {}. Install both from \
+             https://nodejs.org/en/download, or install micromamba, and run this again",
+            found()
+        );
+    }
+    Ok(())
+}
+
+pub fn install_go(x: &Checkout) -> Result<()> {
+    // Outside of any module, whose go.mod could make Go switch toolchains.
+    let x = &x.at(x.create_dir(x.tools())?);
+    let found = || cmd!(x, "go env GOVERSION").ignore_stderr().read().unwrap_or_else(|_| "none".to_owned());
+    let is_fine = || at_least(GO_NEEDED, &found());
+    // Debian 12 has Go 1.19.
+    if !is_fine() && debian_has(x, "golang-go", GO_NEEDED) {
+        install_packages(x, &["golang-go"])?;
+    }
+    if !is_fine() && x.has("micromamba") {
+        install_from_conda_forge(x, "go", &format!("go-nocgo={GO_NEEDED}"))?;
+        // That package disables cgo, which the client needs. The file is a hard link into micromamba's cache.
+        let (file, defaults) = ("go/go/go.env", x.read_file("go/go/go.env")?);
+        x.remove_path(file)?;
+        x.write_file(file, format!("{defaults}\nCC=cc\nCXX=c++\nCGO_ENABLED=1\n"))?;
+        link_program(x, "go", "bin/gofmt")?;
+        link_program(x, "go", "bin/go")?;
+    }
+    ensure!(
+        is_fine(),
+        "Go {GO_NEEDED} or newer is needed; found: {}. Install it from https://go.dev/dl, or install micromamba, and run \
+         this again",
+        found()
+    );
+    Ok(())
+}
+
+/// Whether apt would install at least this version of a package.
+fn debian_has(x: &Checkout, package: &str, needed: &str) -> bool {
+    let policy = cmd!(x, "apt-cache policy {package}").env("LC_ALL", "C").ignore_stderr().read().unwrap_or_default();
+    let packaged = policy.lines().find_map(|line| line.trim().strip_prefix("Candidate: ")).unwrap_or_default();
+    at_least(needed, packaged.split_once(':').map_or(packaged, |(_epoch, version)| version))
+}
+
+fn install_from_conda_forge(x: &Checkout, directory: &str, package: &str) -> Result<()> {
+    let prefix = x.tools().join(directory);
+    println!("setup: installing {package} from conda-forge into {}", prefix.display());
+    x.remove_path(&prefix)?;
+    Ok(cmd!(x, "micromamba create --yes --quiet --prefix {prefix} --override-channels --channel conda-forge {package}")
+        .run()?)
+}
+
+/// Builds Helm unless it is on the PATH. That takes minutes, so only the tasks that need it call this.
+pub fn install_helm(x: &Checkout) -> Result<()> {
+    if !x.has("helm") {
+        println!("setup: installing {HELM} into {}", x.tools().display());
+        cmd!(x, "go install {HELM}").env("GOBIN", x.tools().join("bin")).run()?;
+    }
+    Ok(())
+}
+
+pub fn install_mdbook(x: &Checkout) -> Result<()> {
+    if !x.has("mdbook") {
+        let tools = x.tools();
+        cmd!(x, "cargo install --locked --root {tools} --version {MDBOOK_VERSION} mdbook").run()?;
+    }
+    Ok(())
+}
+
+pub fn install_wheel(x: &Checkout, name: &str, package: &str, program: &str) -> Result<()> {
+    let directory = x.tools().join(name);
+    let installed = directory.join(package);
+    if !installed.exists() {
+        println!("setup: installing {package} into {}", x.tools().display());
+        x.remove_path(&directory)?;
+        cmd!(
+            x,
+            "python3 -m pip install --quiet --disable-pip-version-check --root-user-action ignore --no-deps
+                --target {directory} {package}"
+        )
+        .run()?;
+        x.write_file(installed, "")?;
+    }
+    link_program(x, name, program)
+}
+
+pub fn install_environment(x: &Checkout, directory: &str, requirements: &str) -> Result<()> {
+    let directory = x.tools().join(directory);
+    let installed = directory.join("requirements.txt");
+    if !same_content(&x.path(requirements), &installed) {
+        println!("setup: installing the packages in {requirements} into {}", directory.display());
+        virtual_environment(x, &directory, &["-r", requirements])?;
+        x.copy_file(requirements, installed)?;
+    }
+    Ok(())
+}
+
+/// Creates an empty Python environment, and runs `pip install` in it.
+pub fn virtual_environment(x: &Checkout, directory: &Path, packages: &[&str]) -> Result<()> {
+    cmd!(x, "python3 -m venv --clear {directory}").run()?;
+    Ok(cmd!(x, "{directory}/bin/pip install --quiet --disable-pip-version-check {packages...}").run()?)
+}
+
+/// Puts a program of a tool on the PATH of all tasks.
+fn link_program(x: &Checkout, directory: &str, program: &str) -> Result<()> {
+    let name = Path::new(program).file_name().context("a program needs a name")?;
+    x.link(format!("../{directory}/{program}"), x.tools().join("bin").join(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_compare_by_number() {
+        for found in ["go1.26", "go1.26.8", "go1.100.0", "go1.27rc1"] {
+            assert!(at_least("1.26", found), "{found}");
+        }
+        for found in ["go1.9", "go1.19.8", ""] {
+            assert!(!at_least("1.26", found), "{found}");
+        }
+        assert!(at_least("20", "v20.20.2"));
+        assert!(!at_least("20", "18.20.4+dfsg-1~deb12u1") && !at_least("20", "(none)"));
+    }
+}
