@@ -27,7 +27,7 @@ use crate::storage::layout::{etcd_marker, has_node_data, replacement};
 pub fn check(config: &RaftNodeConfig) -> Result<Vec<String>, NodeError> {
     let config = &mut config.clone();
     config.resolve_paths();
-    crate::tls::check_ports(config)?;
+    let mut warnings = crate::tls::check_ports(config)?;
     if let Some(directory) = &config.cluster.log_dir {
         let remedy = "name a directory that this user can write, or remove the setting";
         may_use_directory(directory).map_err(|error| unwritable("cluster.log_dir", directory, &error, remedy))?;
@@ -35,7 +35,7 @@ pub fn check(config: &RaftNodeConfig) -> Result<Vec<String>, NodeError> {
     load_issuer(config)?;
     audit_file(config)?;
     let root = &config.cluster.db_root_dir;
-    let mut warnings = Vec::from_iter(if etcd_mode::will_convert(config)? { None } else { data_directory(root)? });
+    warnings.extend(if etcd_mode::will_convert(config)? { None } else { data_directory(root)? });
     warnings.extend(crate::tls::OwnCertificates::check_files(config));
     let remedy = "name a directory that this user can write";
     match may_use_directory(root) {

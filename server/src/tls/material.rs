@@ -1,7 +1,6 @@
 //! The contents of the files, checked as a whole: a certificate without its key, or one that the peers would refuse,
 //! never comes into force.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,14 +10,13 @@ use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, VerifierBuilderError, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 use x509_cert::Certificate;
-use x509_cert::crl::CertificateList;
 use x509_cert::der::{DateTime, Decode};
 use x509_cert::time::{Time, Validity};
 
@@ -27,6 +25,7 @@ use super::identity::Identity;
 use super::peer_port::PeerRules;
 use super::provider::PROVIDER;
 use super::rejection::{Recording, Rejection};
+use super::revocation::{RevocationLists, Unrevoked};
 use super::self_signed::{AnyServer, Generated};
 use crate::config::{ClientAuth, TlsConfig};
 
@@ -160,6 +159,8 @@ pub(super) struct Material {
     pub(super) members: Option<Members>,
     /// Of this node's certificate.
     validity: Validity,
+    /// What looks like a mistake, but does not keep the files from coming into force.
+    pub(super) warning: Option<TlsError>,
 }
 
 /// How members know each other.
@@ -240,7 +241,16 @@ impl Material {
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
         let members = members.map(|(members, _)| members);
-        Ok(Self { contents, server: Arc::new(server), verifier, members, validity })
+        let warning = foreign_list(&verifiers.lists, &contents, rules);
+        Ok(Self { contents, server: Arc::new(server), verifier, members, validity, warning })
+    }
+
+    /// Logs what the operator should know about files that come into force.
+    pub(super) fn warn(&self, config: &TlsConfig, rules: &Rules) {
+        warn_of_readable_key(config, rules);
+        if let Some(warning) = &self.warning {
+            tracing::warn!("{warning}");
+        }
     }
 
     /// When the first of this port's certificates expires, and its setting unless it is the server certificate.
@@ -477,58 +487,45 @@ fn members_of_peer_port(
     Ok(Members { outgoing, proof: Proof::Rules(rules.clone(), Arc::new(roots.clone())) })
 }
 
-/// Builds the verifiers of a port, all with its revocation lists. As in etcd, a CA needs no list, and a list does not
-/// expire.
+/// Builds the verifiers of a port, all with its revocation lists.
 struct Verifiers {
     provider: Arc<CryptoProvider>,
-    crls: Vec<CertificateRevocationListDer<'static>>,
-    crl_file: Option<PathBuf>,
+    lists: Arc<RevocationLists>,
 }
 
 impl Verifiers {
     fn new(crl: Option<&[u8]>, rules: &Rules, provider: &Arc<CryptoProvider>) -> Result<Self, TlsError> {
-        let crl_file = rules.policy.crl_file.clone();
-        let pem = text::pem(crl.unwrap_or_default().to_vec());
-        let crls: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(&pem).collect();
-        let mut crls =
-            crls.map_err(|error| wrong(CRL_FILE, &crl_file, format!("the file is not valid PEM: {error}"), VALID_CRL))?;
-        if crls.is_empty() {
-            crls.extend(crl.map(|der| CertificateRevocationListDer::from(der.to_vec())));
-        }
-        // rustls consults only the first list of a CA, so one that was appended would silently revoke nothing.
-        let lists = crls.iter().filter_map(|crl| CertificateList::from_der(crl).ok());
-        let mut seen = BTreeSet::new();
-        let mut issuers = lists.map(|list| list.tbs_cert_list.issuer.to_string());
-        if let Some(issuer) = issuers.find(|issuer| !seen.insert(issuer.clone())) {
-            let problem = format!("the file has several lists of the CA `{issuer}`");
-            return Err(wrong(CRL_FILE, &crl_file, problem, "keep only the newest list of each CA"));
-        }
-        Ok(Self { provider: Arc::clone(provider), crls, crl_file })
+        let lists = crl.map(RevocationLists::parse).transpose();
+        let lists = lists.map_err(|error| wrong(CRL_FILE, &rules.policy.crl_file, error.to_string(), VALID_CRL))?;
+        Ok(Self { provider: Arc::clone(provider), lists: Arc::new(lists.unwrap_or_default()) })
     }
 
     fn incoming(&self, roots: &RootCertStore, auth: ClientAuth) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
         let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots.clone()), Arc::clone(&self.provider));
         let builder = if auth == ClientAuth::Required { builder } else { builder.allow_unauthenticated() };
-        builder
-            .with_crls(self.crls.clone())
-            .allow_unknown_revocation_status()
-            .build()
-            .map_err(|error| self.unusable(&error))
+        Ok(Arc::new(self.with_lists(builder.build())?))
     }
 
-    fn outgoing(&self, roots: &RootCertStore) -> Result<Arc<WebPkiServerVerifier>, TlsError> {
+    fn outgoing(&self, roots: &RootCertStore) -> Result<Arc<dyn ServerCertVerifier>, TlsError> {
         let builder = WebPkiServerVerifier::builder_with_provider(Arc::new(roots.clone()), Arc::clone(&self.provider));
-        builder
-            .with_crls(self.crls.clone())
-            .allow_unknown_revocation_status()
-            .build()
-            .map_err(|error| self.unusable(&error))
+        Ok(Arc::new(self.with_lists(builder.build())?))
     }
 
-    /// The CAs have been checked by now, so only a list can be at fault.
-    fn unusable(&self, error: &VerifierBuilderError) -> TlsError {
-        wrong(CRL_FILE, &self.crl_file, error.to_string(), VALID_CRL)
+    /// A builder fails only without a CA, which [`roots`] has ruled out.
+    fn with_lists<V: ?Sized>(&self, built: Result<Arc<V>, VerifierBuilderError>) -> Result<Unrevoked<V>, TlsError> {
+        let inner = built.map_err(|error| wrong(PEER_CA_FILE, &None, error.to_string(), FRESH))?;
+        Ok(Unrevoked { inner, lists: Arc::clone(&self.lists) })
     }
+}
+
+/// Only a warning, because the list may be that of an intermediate CA, which clients present.
+fn foreign_list(lists: &RevocationLists, contents: &Contents, rules: &Rules) -> Option<TlsError> {
+    let files = contents.client_ca.iter().chain(&contents.peer_ca);
+    let issuer =
+        lists.foreign_issuer(files.flat_map(|pem| CertificateDer::pem_slice_iter(pem).map_while(Result::ok)))?;
+    let problem = format!("the list of `{}` belongs to no CA that this port trusts", text::visible(issuer));
+    let remedy = "unless that is an intermediate CA, install the list of the CA that has issued the certificates";
+    Some(wrong(CRL_FILE, &rules.policy.crl_file, problem, remedy).on(rules))
 }
 
 /// For connections to peers.
@@ -548,7 +545,7 @@ fn client_config(
 }
 
 /// Warns if every user of this machine can read the private key.
-pub(super) fn warn_of_readable_key(config: &TlsConfig, rules: &Rules) {
+fn warn_of_readable_key(config: &TlsConfig, rules: &Rules) {
     use std::os::unix::fs::PermissionsExt;
     const OTHERS: u32 = 0o004;
     let readable = |path: &Path| std::fs::metadata(path).is_ok_and(|file| file.permissions().mode() & OTHERS != 0);

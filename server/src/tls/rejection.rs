@@ -1,4 +1,4 @@
-//! Explains why a client's certificate is rejected: its subject, the reason and the remedy. Only rustls decides whether
+//! Explains why a client's certificate is rejected: its subject, the reason and the remedy. It does not decide whether
 //! a handshake succeeds.
 
 use std::cell::Cell;
@@ -87,10 +87,7 @@ fn unsupported(leaf: &TbsCertificate) -> Option<(String, &'static str)> {
 
 fn unverified(leaf: &TbsCertificate, error: &Error) -> (String, &'static str) {
     let issuer = shown(&leaf.issuer);
-    let Error::InvalidCertificate(error) = error else {
-        let reason = format!("the revocation list for its issuer {issuer} cannot be used: {error}");
-        return (reason, "install a list that this CA has signed");
-    };
+    let Error::InvalidCertificate(error) = error else { return (error.to_string(), REISSUE) };
     match error {
         CertificateError::UnknownIssuer => (
             format!("its issuer {issuer} is not trusted"),

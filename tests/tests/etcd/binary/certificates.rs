@@ -137,13 +137,52 @@ async fn check_config_and_the_handshake_agree_on_client_certificates() {
 #[test]
 fn a_revocation_list_that_would_be_ignored_stops_the_start() {
     let members = Members::with_ca("https", P256);
-    members.revoke("server");
-    members.write("twice.pem", &members.read("crl.pem").repeat(2));
-    for (file, reason) in [("twice.pem", "several lists"), ("ca.pem", "version 2 CRL"), ("/dev/null", "version 2 CRL")]
-    {
+    for (file, reason) in [("ca.pem", "version 2 CRL"), ("/dev/null", "version 2 CRL")] {
         let line = format!("etcd --check-config {} --client-crl-file={file}", members.alone(CLIENT_PORT));
         let (succeeded, printed) = members.run(d_engine(), &line);
         assert!(!succeeded && printed.contains(reason) && printed.contains("--client-crl-file"), "{printed}");
+    }
+}
+
+#[test]
+fn a_list_revokes_the_certificates_of_its_ca_however_it_names_that_ca() {
+    let members = Members::with_ca("https", P256);
+    let issue_first = |name: &str| {
+        members.issue(name, P256, CLIENT);
+        members.openssl(&format!(
+            "x509 -req -in request -CA ca.pem -CAkey ca.key -extfile extensions -set_serial 1 -out {name}.pem"
+        ));
+    };
+    let new_ca = |name: &str| {
+        members.openssl(&format!("req -x509 -newkey {P256} -nodes -keyout ca.key -out ca.pem -subj /CN={name}"));
+        members.read("ca.pem")
+    };
+    let mut trusted = members.read("ca.pem");
+    members.issue("random", P256, CLIENT);
+    issue_first("counted");
+    // As cfssl does, the lists name the CA in another string type than its certificate.
+    members.write("printable.cnf", "[req]\ndistinguished_name=name\nstring_mask=default\n[name]\n");
+    members.openssl("req -x509 -config printable.cnf -key ca.key -out ca.pem -subj /CN=ca");
+    members.revoke("random");
+    let older_list = members.read("crl.pem");
+    members.revoke("counted");
+    members.write("lists.pem", &(older_list + &members.read("crl.pem")));
+    trusted += &new_ca("ca");
+    members.issue("renewed", P256, CLIENT);
+    trusted += &new_ca("other");
+    issue_first("unrelated");
+    members.write("trusted.pem", &trusted);
+
+    let flags = members.alone(&format!("{CLIENT_PORT} --client-crl-file=lists.pem"));
+    for (name, is_revoked) in [("random", true), ("counted", true), ("renewed", false), ("unrelated", false)] {
+        let line = format!("etcd {flags} --trusted-ca-file=trusted.pem --check-client-cert {name}.pem");
+        let (is_accepted, printed) = members.run(d_engine(), &line);
+        assert_eq!((!is_accepted, printed.contains("is revoked")), (is_revoked, is_revoked), "{name}: {printed}");
+    }
+    for (cas, warns) in [("trusted.pem", false), ("ca.pem", true)] {
+        let (succeeded, printed) =
+            members.run(d_engine(), &format!("etcd {flags} --trusted-ca-file={cas} --check-config"));
+        assert!(succeeded && printed.contains("the list of `CN=ca` belongs to no CA") == warns, "{cas}: {printed}");
     }
 }
 

@@ -1,0 +1,191 @@
+//! Rejects the certificates on a port's revocation lists.
+//!
+//! rustls applies a list only if its issuer's name has the very bytes of the certificate's. It would ignore the list that
+//! cfssl writes for a CA from OpenSSL, and reject every certificate of a new CA with the name of the old one. So, as in
+//! etcd, the serial number decides, and the file is trusted like the CA file: a list needs no valid signature, and does
+//! not expire.
+
+use std::collections::BTreeSet;
+use std::iter;
+use std::sync::Arc;
+
+use d_engine_common::text;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::pki_types::pem::{self, PemObject};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use x509_cert::crl::CertificateList;
+use x509_cert::der::asn1::OctetString;
+use x509_cert::der::oid::AssociatedOid;
+use x509_cert::der::{self, Decode};
+use x509_cert::ext::Extension;
+use x509_cert::ext::pkix::{AuthorityKeyIdentifier, SubjectKeyIdentifier};
+use x509_cert::name::Name;
+use x509_cert::{Certificate, TbsCertificate};
+
+/// A serial number of this length is random, so it identifies a certificate among those of all CAs. A shorter one may
+/// come from a counter.
+const RANDOM_SERIAL_BYTES_MIN: usize = 8;
+
+/// Why a file has no usable lists.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ListError {
+    #[error("the file is not valid PEM: {0}")]
+    Pem(#[from] pem::Error),
+    #[error("the list cannot be parsed: {0}")]
+    Der(#[from] der::Error),
+}
+
+/// The lists of one port.
+#[derive(Debug, Default)]
+pub(super) struct RevocationLists(Vec<List>);
+
+impl RevocationLists {
+    /// Reads one list in DER, or any number in PEM.
+    pub(super) fn parse(file: &[u8]) -> Result<Self, ListError> {
+        let pem = text::pem(file.to_vec());
+        let mut lists: Vec<_> = CertificateRevocationListDer::pem_slice_iter(&pem).collect::<Result<_, _>>()?;
+        if lists.is_empty() {
+            lists.push(file.to_vec().into());
+        }
+        Ok(Self(lists.iter().map(|list| List::parse(list)).collect::<Result<_, _>>()?))
+    }
+
+    /// The name of the first list's issuer that is none of these CAs.
+    pub(super) fn foreign_issuer<'a>(&self, trusted: impl Iterator<Item = CertificateDer<'a>>) -> Option<&str> {
+        let trusted = trusted.filter_map(|ca| Certificate::from_der(&ca).ok());
+        let trusted: Vec<_> = trusted.map(|ca| Authority::subject_of(&ca.tbs_certificate)).collect();
+        let foreign = self.0.iter().find(|list| !trusted.iter().any(|ca| ca.matches(&list.issuer)))?;
+        Some(&foreign.issuer.name)
+    }
+
+    fn check(&self, leaf: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>]) -> Result<(), CertificateError> {
+        if self.0.is_empty() {
+            return Ok(());
+        }
+        for certificate in iter::once(leaf).chain(intermediates) {
+            let certificate = Certificate::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
+            if self.0.iter().any(|list| list.revokes(&certificate.tbs_certificate)) {
+                return Err(CertificateError::Revoked);
+            }
+        }
+        Ok(())
+    }
+}
+
+#[derive(Debug)]
+struct List {
+    issuer: Authority,
+    serials: BTreeSet<Vec<u8>>,
+}
+
+impl List {
+    fn parse(der: &[u8]) -> Result<Self, der::Error> {
+        let list = CertificateList::from_der(der)?.tbs_cert_list;
+        let revoked = list.revoked_certificates.iter().flatten();
+        Ok(Self {
+            issuer: Authority::issuer(&list.issuer, list.crl_extensions.as_deref()),
+            serials: revoked.map(|entry| entry.serial_number.as_bytes().to_vec()).collect(),
+        })
+    }
+
+    fn revokes(&self, certificate: &TbsCertificate) -> bool {
+        let serial = certificate.serial_number.as_bytes();
+        let issuer = || Authority::issuer(&certificate.issuer, certificate.extensions.as_deref());
+        self.serials.contains(serial) && (serial.len() >= RANDOM_SERIAL_BYTES_MIN || self.issuer.matches(&issuer()))
+    }
+}
+
+/// A CA, as a certificate or a list names it.
+#[derive(Debug)]
+struct Authority {
+    /// As text, whichever ASN.1 string type it had.
+    name: String,
+    key_id: Option<OctetString>,
+}
+
+impl Authority {
+    fn issuer(name: &Name, extensions: Option<&[Extension]>) -> Self {
+        let extension = extensions.into_iter().flatten().find(|found| found.extn_id == AuthorityKeyIdentifier::OID);
+        let identifier = extension.and_then(|found| AuthorityKeyIdentifier::from_der(found.extn_value.as_bytes()).ok());
+        Self { name: name.to_string(), key_id: identifier.and_then(|identifier| identifier.key_identifier) }
+    }
+
+    fn subject_of(ca: &TbsCertificate) -> Self {
+        let key_id = ca.get::<SubjectKeyIdentifier>().ok().flatten().map(|(_, SubjectKeyIdentifier(id))| id);
+        Self { name: ca.subject.to_string(), key_id }
+    }
+
+    fn matches(&self, other: &Self) -> bool {
+        match (&self.key_id, &other.key_id) {
+            (Some(one), Some(other)) => one == other,
+            _ => self.name.eq_ignore_ascii_case(&other.name),
+        }
+    }
+}
+
+/// A verifier that accepts what `inner` does, unless a certificate of the chain is revoked.
+#[derive(Debug)]
+pub(super) struct Unrevoked<V: ?Sized> {
+    pub(super) inner: Arc<V>,
+    pub(super) lists: Arc<RevocationLists>,
+}
+
+/// The methods for the signature of a handshake, which the verifiers of both sides have.
+macro_rules! delegate_signatures {
+    ($($method:ident),*) => {
+        $(fn $method(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            self.inner.$method(message, certificate, signature)
+        })*
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            self.inner.supported_verify_schemes()
+        }
+    };
+}
+
+impl<V: ClientCertVerifier + ?Sized> ClientCertVerifier for Unrevoked<V> {
+    fn verify_client_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        let verified = self.inner.verify_client_cert(leaf, intermediates, now)?;
+        self.lists.check(leaf, intermediates)?;
+        Ok(verified)
+    }
+
+    fn client_auth_mandatory(&self) -> bool {
+        self.inner.client_auth_mandatory()
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.inner.root_hint_subjects()
+    }
+
+    delegate_signatures!(verify_tls12_signature, verify_tls13_signature);
+}
+
+impl<V: ServerCertVerifier> ServerCertVerifier for Unrevoked<V> {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let verified = self.inner.verify_server_cert(leaf, intermediates, name, ocsp_response, now)?;
+        self.lists.check(leaf, intermediates)?;
+        Ok(verified)
+    }
+
+    delegate_signatures!(verify_tls12_signature, verify_tls13_signature);
+}
