@@ -460,24 +460,22 @@ fn module_paths(file: &SourceFile) -> Vec<String> {
     paths
 }
 
-/// A target without tests has `test = false` and `bench = false`, which saves linking an empty test binary, and maybe
-/// `doctest = false`. Cargo would silently skip a test that is added to it later.
+/// A target without tests has `test = false` and `bench = false`, which saves linking an empty test binary.
+/// Cargo would silently skip a test that is added to it later.
 fn disabled_tests(files: &[SourceFile], violations: &mut Vec<Violation>) {
     for manifest in files {
         let Some(directory) = manifest.path.strip_suffix("Cargo.toml") else { continue };
         let Ok(table) = manifest.text.parse::<toml::Table>() else { continue };
-        let mut reject = |roots: Vec<String>, find: fn(&SourceFile) -> Option<usize>, remedy: &str| {
+        let mut reject = |roots: Vec<String>, remedy: &str| {
             for file in with_modules(files, roots) {
                 let rule = format!("this test never runs: {remedy}");
-                violations.extend(find(file).map(|line| Violation { path: file.path.clone(), line, rule }));
+                violations.extend(first_test(file).map(|line| Violation { path: file.path.clone(), line, rule }));
             }
         };
         for (target, roots) in targets(&table) {
-            for (key, find) in [("test", first_test as fn(&SourceFile) -> Option<usize>), ("doctest", first_doctest)] {
-                if target.get(key).and_then(toml::Value::as_bool) == Some(false) {
-                    let roots = roots.iter().map(|root| format!("{directory}{root}")).collect();
-                    reject(roots, find, &format!("remove `{key} = false` from {}", manifest.path));
-                }
+            if target.get("test").and_then(toml::Value::as_bool) == Some(false) {
+                let roots = roots.iter().map(|root| format!("{directory}{root}")).collect();
+                reject(roots, &format!("remove `test = false` from {}", manifest.path));
             }
         }
         let examples = format!("{directory}examples/");
@@ -486,7 +484,7 @@ fn disabled_tests(files: &[SourceFile], violations: &mut Vec<Violation>) {
             name.is_some_and(|name| !name.trim_end_matches("/main.rs").contains('/'))
         };
         let roots = files.iter().map(|file| &file.path).filter(is_example).cloned().collect();
-        reject(roots, first_test, "Cargo only builds examples, so move it to tests/");
+        reject(roots, "Cargo only builds examples, so move it to tests/");
     }
 }
 
@@ -523,20 +521,6 @@ fn with_modules(files: &[SourceFile], mut paths: Vec<String>) -> Vec<&SourceFile
 fn first_test(file: &SourceFile) -> Option<usize> {
     let is_test = |attribute: &str| attribute.split(['(', ')', ']', ':', ',']).any(|word| word.trim() == "test");
     code(file).find(|(_, text)| text.trim_start().strip_prefix("#[").is_some_and(is_test)).map(|(line, _)| line)
-}
-
-/// The line of the first code block in a doc comment that may be Rust, or of the first included document.
-fn first_doctest(file: &SourceFile) -> Option<usize> {
-    let mut is_in_block = false;
-    let index = file.text.lines().map(str::trim).position(|text| {
-        let Some(comment) = text.strip_prefix("///").or(text.strip_prefix("//!")) else {
-            return text.starts_with('#') && text.contains("doc = include_str!");
-        };
-        let Some(language) = comment.trim_start().strip_prefix("```") else { return false };
-        is_in_block = !is_in_block;
-        is_in_block && !["text", "console", "sh", "toml", "json", "yaml", "c"].contains(&language)
-    });
-    index.map(|index| index + 1)
 }
 
 /// The name in `mod name;`, with any visibility.

@@ -196,9 +196,4 @@ fn a_test_that_cargo_would_skip_is_seen() {
         assert!(!skipped("[lib]\ntest = false", "a/src/of_main.rs", test));
         assert!(!skipped("[lib]\ndoctest = false", "a/src/of_lib.rs", test));
     }
-    for example in ["/// ```\n/// f();\n/// ```", "//! ```no_run", "#![doc = include_str!(\"a.md\")]"] {
-        assert!(skipped("[lib]\ndoctest = false", "a/src/of_lib.rs", example));
-        assert!(!skipped("[lib]\ntest = false", "a/src/of_lib.rs", example));
-    }
-    assert!(!skipped("[lib]\ndoctest = false", "a/src/of_lib.rs", "//! ```text\n//! a diagram\n//! ```"));
 }
