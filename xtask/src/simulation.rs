@@ -43,12 +43,10 @@ pub fn build(x: &Checkout) -> Result<PathBuf> {
     let (profile, directory) =
         if x.setting("OPTIMISED").is_some() { ("simulation", "simulation") } else { ("dev", "debug") };
     let cargo = cargo::prepare(x, Rocksdb::Prebuilt)?.with("RUSTC_WORKSPACE_WRAPPER", x.path("tests/simulation/rustc"));
-    cmd!(
-        cargo,
-        "cargo build --quiet --profile {profile} --config profile.dev.package.d-engine-tests.opt-level=2
-            {SELECTION...}"
-    )
-    .run()?;
+    // These are compiled for the simulation anyway, and a seed takes many times as long without optimisation.
+    let optimised = ["client", "common", "proto", "server", "simulation", "tests"]
+        .map(|name| format!("--config=profile.dev.package.d-engine-{name}.opt-level=2"));
+    cmd!(cargo, "cargo build --quiet --profile {profile} {optimised...} {SELECTION...}").run()?;
     let built = x.target.join(directory);
     go::build_checker(x, &built)?;
     Ok(built.join("d-engine-simulation"))
