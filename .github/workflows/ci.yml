@@ -29,6 +29,8 @@ jobs:
           fetch-depth: 0
       # The checkout belongs to another user than the container's root.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      # .ci/run fetches from it, for which git checks this path.
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE/.git"
       - uses: actions/setup-go@v5
         with:
           go-version: stable
