@@ -1,18 +1,23 @@
 # What the Makefiles of the examples share. Each names the PROGRAMS it needs.
 
 CACHE_DIR := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/d-engine
-export CARGO_TARGET_DIR ?= $(abspath ../../target)
-BINARIES ?= $(CARGO_TARGET_DIR)/debug
+# Relative, because make would split the checkout's path at a space.
+DEBUG_DIR := $(or $(CARGO_TARGET_DIR),../../target)/debug
+BINARIES ?= $(DEBUG_DIR)
 # The tools that `scripts/setup` installs, such as Go, come first. Debian has haproxy in /usr/sbin, which is not in the
 # PATH of ordinary users.
 export PATH := $(CACHE_DIR)/tools/bin:$(PATH):/usr/sbin
 
 # The PROGRAMS that cargo builds. Programs that BINARIES or a variable of their own names elsewhere are used as they
 # are. So are all programs in a copy of an example, which has no sources: that is how the tests run examples.
-built = $(if $(wildcard ../../scripts/cargo),$(filter $(CARGO_TARGET_DIR)/debug/%,$(PROGRAMS)))
+built = $(if $(wildcard ../../scripts/cargo),$(filter $(DEBUG_DIR)/%,$(PROGRAMS)))
 
 # $(call setup,postgres): installs the missing tools for that purpose, except in a copy of an example.
 setup = $(if $(wildcard ../../scripts/setup),../../scripts/setup $(1))
+
+# `build: needs-curl` installs Debian's package of that name if the program is missing.
+needs-%:
+	@command -v $* >/dev/null || ../../scripts/install-packages $*
 
 .PHONY: build
 # Always runs cargo, which knows what is out of date.

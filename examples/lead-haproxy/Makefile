@@ -14,7 +14,7 @@ run = $(call start,$(1),run/$(1).pid,>>logs/$(1).out,$(2))
 # $(call await,url): waits until it answers 200.
 await = curl --silent --fail --output /dev/null --retry 600 --retry-all-errors --retry-delay 0 --retry-max-time 60 $(1)
 
-start: build
+start: needs-curl needs-haproxy needs-python3 build
 	@[ ! -d run ] || { echo "it runs already, or make clean"; exit 1; }
 	@mkdir -p logs run $(REPLICAS:%=data/replica%)
 	@$(call run,d-engine,$(D_ENGINE) server --dev --monitoring-address 127.0.0.1:9181)

@@ -16,7 +16,7 @@ endif
 .DEFAULT_GOAL := start
 .PHONY: setup start start-store primary kill-primary stop clean $(foreach n,1 2,start-patroni$(n))
 
-build: setup
+build: needs-curl setup
 setup:
 	@$(call setup,patroni)
 
@@ -33,8 +33,8 @@ start-patroni1 start-patroni2: start-patroni%: build
 	@$(call start,patroni$*,data/pid$*,>>data/log$*,env \
 	    PATRONI_NAME=postgres$* PATRONI_RESTAPI_LISTEN=127.0.0.1:561$* PATRONI_RESTAPI_CONNECT_ADDRESS=127.0.0.1:561$* \
 	    PATRONI_POSTGRESQL_LISTEN=127.0.0.1:560$* PATRONI_POSTGRESQL_CONNECT_ADDRESS=127.0.0.1:560$* \
-	    PATRONI_POSTGRESQL_DATA_DIR=$(CURDIR)/data/postgres$*/data PATRONI_POSTGRESQL_PGPASS=$(CURDIR)/data/postgres$*/pgpass \
-	    PATRONI_POSTGRESQL_BIN_DIR=$$(pg_config --bindir 2>/dev/null) HOME=$(CURDIR)/data/postgres$* \
+	    PATRONI_POSTGRESQL_DATA_DIR="$(CURDIR)"/data/postgres$*/data PATRONI_POSTGRESQL_PGPASS="$(CURDIR)"/data/postgres$*/pgpass \
+	    PATRONI_POSTGRESQL_BIN_DIR=$$(pg_config --bindir 2>/dev/null) HOME="$(CURDIR)"/data/postgres$* \
 	    $(AS_POSTGRES) $(PATRONI) patroni.yml)
 
 # Waits until there is a primary, and Patroni has recorded that the standby has everything that the primary

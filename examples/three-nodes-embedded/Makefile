@@ -16,7 +16,7 @@ $(NODES:%=start-node%): start-node%: build
 	@exec $(PROGRAM) $(call arguments,$*)
 $(NODES:%=start-node-%): start-node-%: start-node%
 
-start-cluster: build
+start-cluster: needs-curl build
 	@mkdir -p data logs run
 	@for n in $(NODES); do \
 	    $(call start,node $$n,run/n$$n.pid,>>logs/n$$n.out,$(PROGRAM) $(call arguments,$$n)); \
@@ -27,8 +27,8 @@ start-cluster: build
 	    echo "node $$n is ready at http://127.0.0.1:808$$n"; \
 	done
 
-# In the foreground, until Ctrl-C; needs Debian's haproxy.
-start-haproxy:
+# In the foreground, until Ctrl-C.
+start-haproxy: needs-haproxy
 	@exec haproxy -f haproxy.cfg
 
 stop-cluster:

@@ -16,7 +16,7 @@ $(NODES:%=start-node%): start-node%: build
 	@exec $(D_ENGINE) server --config config/n$*.toml
 $(NODES:%=start-node-%): start-node-%: start-node%
 
-start-cluster: build
+start-cluster: needs-curl build
 	@mkdir -p data logs run
 	@for n in $(NODES); do \
 	    $(call start,node $$n,run/n$$n.pid,>>logs/n$$n.out,$(D_ENGINE) server --config config/n$$n.toml); \
