@@ -154,6 +154,8 @@ impl Purpose {
                     Package("nginx-light", "command -v nginx"),
                     // The alerts are evaluated on the metrics of broken clusters.
                     Package("prometheus", "command -v promtool"),
+                    // The stage `models` runs in the background, where it cannot ask before it uses sudo.
+                    Package("spin", "command -v spin"),
                     // The console is tested in a browser.
                     Package("chromium", "command -v chromium"),
                     Package("chromium-driver", "command -v chromedriver"),
