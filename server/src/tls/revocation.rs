@@ -15,13 +15,11 @@ use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
-use x509_cert::crl::CertificateList;
+use x509_cert::crl::{CertificateList, TbsCertList};
 use x509_cert::der::asn1::OctetString;
 use x509_cert::der::oid::AssociatedOid;
 use x509_cert::der::{self, Decode};
-use x509_cert::ext::Extension;
 use x509_cert::ext::pkix::{AuthorityKeyIdentifier, SubjectKeyIdentifier};
-use x509_cert::name::Name;
 use x509_cert::{Certificate, TbsCertificate};
 
 /// A serial number of this length is random, so it identifies a certificate among those of all CAs. A shorter one may
@@ -85,15 +83,16 @@ impl List {
         let list = CertificateList::from_der(der)?.tbs_cert_list;
         let revoked = list.revoked_certificates.iter().flatten();
         Ok(Self {
-            issuer: Authority::issuer(&list.issuer, list.crl_extensions.as_deref()),
+            issuer: Authority::issuer_of(&list),
             serials: revoked.map(|entry| entry.serial_number.as_bytes().to_vec()).collect(),
         })
     }
 
     fn revokes(&self, certificate: &TbsCertificate) -> bool {
         let serial = certificate.serial_number.as_bytes();
-        let issuer = || Authority::issuer(&certificate.issuer, certificate.extensions.as_deref());
-        self.serials.contains(serial) && (serial.len() >= RANDOM_SERIAL_BYTES_MIN || self.issuer.matches(&issuer()))
+        // Not by the key identifier, which may change when a CA's certificate is renewed.
+        let has_same_issuer = || self.issuer.name.eq_ignore_ascii_case(&certificate.issuer.to_string());
+        self.serials.contains(serial) && (serial.len() >= RANDOM_SERIAL_BYTES_MIN || has_same_issuer())
     }
 }
 
@@ -106,10 +105,10 @@ struct Authority {
 }
 
 impl Authority {
-    fn issuer(name: &Name, extensions: Option<&[Extension]>) -> Self {
-        let extension = extensions.into_iter().flatten().find(|found| found.extn_id == AuthorityKeyIdentifier::OID);
+    fn issuer_of(list: &TbsCertList) -> Self {
+        let extension = list.crl_extensions.iter().flatten().find(|found| found.extn_id == AuthorityKeyIdentifier::OID);
         let identifier = extension.and_then(|found| AuthorityKeyIdentifier::from_der(found.extn_value.as_bytes()).ok());
-        Self { name: name.to_string(), key_id: identifier.and_then(|identifier| identifier.key_identifier) }
+        Self { name: list.issuer.to_string(), key_id: identifier.and_then(|identifier| identifier.key_identifier) }
     }
 
     fn subject_of(ca: &TbsCertificate) -> Self {
@@ -118,10 +117,8 @@ impl Authority {
     }
 
     fn matches(&self, other: &Self) -> bool {
-        match (&self.key_id, &other.key_id) {
-            (Some(one), Some(other)) => one == other,
-            _ => self.name.eq_ignore_ascii_case(&other.name),
-        }
+        let mut key_ids = self.key_id.iter().zip(&other.key_id);
+        self.name.eq_ignore_ascii_case(&other.name) && key_ids.all(|(one, other)| one == other)
     }
 }
 
