@@ -61,10 +61,10 @@ build: setup-install ## Builds `d-engine`, the server and the command line, as i
 install-lead: setup-compiler ## Installs `d-engine-lead`, which routes traffic to the active replica; PREFIX as for install
 	@$(XTASK) install-lead $(PREFIX)
 
-install-c: ## Installs the C client: the header, the library and d_engine.pc; PREFIX as for install
+install-c: setup-library ## Installs the C client: the header, the library and d_engine.pc; PREFIX as for install
 	@$(XTASK) c install $(PREFIX)
 
-go: ## Builds the native library of the Go client
+go: setup-library ## Builds the native library of the Go client
 	@$(XTASK) go build
 
 packages: setup-arm64 ## Builds and tests all packages from the last commit; TO=target/packages

@@ -7,6 +7,8 @@ use clap::ValueEnum;
 pub enum Purpose {
     /// Compiling what contains no RocksDB
     Compiler,
+    /// Building the native library of a client
+    Library,
     /// Building the server as it is shipped
     Install,
     /// The demo, the examples and `make install`
@@ -109,6 +111,7 @@ impl Purpose {
         use Purpose::*;
         match self {
             Compiler => (&[], &[Package("g++", "command -v c++"), Package("make", "command -v make")]),
+            Library => (&[Compiler], &[PYTHON]),
             // The bindings for RocksDB are generated with libclang, which comes with clang. The build finds it itself.
             Install => (&[Compiler], &[Package("clang", "[ -n \"$LIBCLANG_PATH\" ] || command -v clang")]),
             Demo => (&[Install], &[Tool::RocksdbDownloader]),
