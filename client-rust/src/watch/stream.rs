@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use d_engine_common::exclusive::poll_cooperatively;
 use d_engine_common::without;
-use d_engine_proto::{ErrorCode, Revision, v1};
+use d_engine_proto::{DetailedStatus, ErrorCode, Revision, v1};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, Stream};
 use tokio::sync::watch;
@@ -395,6 +395,12 @@ impl Resumable {
 
     /// Records where the watch begins, and that the node answered.
     fn created(&mut self, created: &v1::WatchCreated) -> Result<Revision, Failure> {
+        // A watch can be opened during an outage. But to resume there would report stale data as current again and again.
+        if created.is_stale && self.opened {
+            let detail = v1::ErrorDetail::of(ErrorCode::Unavailable, v1::Outcome::NotApplied);
+            let message = "the node has no leader".to_owned();
+            return Err(Failure::ServerError(Box::new(DetailedStatus { message, detail })));
+        }
         if let Some(active) = &self.active {
             let shared = self.client.shared();
             shared.record_answer(&active.address, created.header.as_ref(), active.begun.elapsed())?;

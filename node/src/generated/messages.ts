@@ -1248,7 +1248,7 @@ export interface StatusResponse {
   diskBytes: number;
   /** Version of the server software. */
   version: string;
-  /** Whether the node is ready: it is initialized, knows a leader, has caught up since it started, and has not failed. */
+  /** Whether the node is ready: it is initialized, knows a leader, is not far behind that leader, and has not failed. */
   ready: boolean;
   /** Why the node is not ready; empty if it is ready. */
   problem: string;

@@ -2041,7 +2041,7 @@ pub struct StatusResponse {
     /// Version of the server software.
     #[prost(string, tag = "9")]
     pub version: ::prost::alloc::string::String,
-    /// Whether the node is ready: it is initialized, knows a leader, has caught up since it started, and has not failed.
+    /// Whether the node is ready: it is initialized, knows a leader, is not far behind that leader, and has not failed.
     #[prost(bool, tag = "10")]
     pub ready: bool,
     /// Why the node is not ready; empty if it is ready.
@@ -6966,6 +6966,9 @@ pub struct WatchCreated {
     /// The first revision that will be delivered.
     #[prost(uint64, tag = "2")]
     pub from_revision: u64,
+    /// Set if the node has had no leader for five seconds. The watch is open, but the cluster may have newer changes.
+    #[prost(bool, tag = "3")]
+    pub is_stale: bool,
 }
 /// Events of complete revisions, in order. Only a response with `incomplete` set ends in the middle of a revision.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -334,7 +334,7 @@ impl EmbeddedEngine {
     ///
     /// Once leadership has ended, by the clock, `work` stops at the first of these:
     ///
-    /// - It awaits a request or a watch event of the engine or of its direct client, even one that is ready at once. A
+    /// - It awaits a request or a watch event of the engine or of a d-engine client, even one that is ready at once. A
     ///   write at which it stops may have been applied.
     /// - It awaits any other future that suspends it. A future that is ready at once does not; Tokio's channels and
     ///   sockets are ready at most 128 times in a row. In a loop over those, check [`is_leader`](Self::is_leader).

@@ -189,7 +189,8 @@ impl Events {
         }
         let watch = self.engine.watch_in(create, &self.lane)?;
         let header = self.engine.header(watch.applied());
-        let created = v1::WatchCreated { header, from_revision: watch.from().get() };
+        let is_stale = self.engine.consensus().leaderless_for() >= Some(WATCH_WITHOUT_LEADER_MAX);
+        let created = v1::WatchCreated { header, from_revision: watch.from().get(), is_stale };
         let (over, registration) = AbortHandle::new_pair();
         let (range, shared) = (create.range.clone(), create.shared);
         let group = Group { ids: vec![id], names: None, range, shared, watch, delivery: None, over };
@@ -402,17 +403,14 @@ impl Stream for Sending {
 
 /// Ready once this node has known no leader for [`WATCH_WITHOUT_LEADER_MAX`]. To its client, a watch would only be
 /// silent, while a majority may go on without this node.
-///
-/// The time belongs to the node, not to the stream: a client that reconnects is rejected at the first poll.
 pub(super) async fn cut_off(engine: Engine) {
     let mut leader = engine.consensus().leader_changes();
-    loop {
-        match engine.consensus().leaderless_for() {
-            Some(time) if time >= WATCH_WITHOUT_LEADER_MAX => return,
-            Some(time) => tokio::time::sleep(WATCH_WITHOUT_LEADER_MAX - time).await,
-            // An end of the channel is the end of the node, which has its own error.
-            None if leader.changed().await.is_err() => break,
-            None => {}
+    // An end of the channel is the end of the node, which has its own error.
+    while leader.wait_for(Option::is_none).await.is_ok() {
+        match tokio::time::timeout(WATCH_WITHOUT_LEADER_MAX, leader.wait_for(Option::is_some)).await {
+            Ok(Ok(_)) => {}
+            Ok(Err(_)) => break,
+            Err(_) => return,
         }
     }
     future::pending::<()>().await;

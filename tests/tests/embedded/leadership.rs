@@ -7,7 +7,7 @@ use std::task::Poll;
 
 use d_engine::proto::v1;
 use d_engine::server::consensus::MemberChange;
-use d_engine::{EmbeddedEngine, RaftNodeConfig};
+use d_engine::{Connect, EmbeddedEngine, RaftNodeConfig};
 use d_engine_tests::cluster::embedded::Fleet;
 use d_engine_tests::wait::{self, PATIENCE};
 use futures_util::FutureExt;
@@ -84,11 +84,11 @@ async fn call_that_is_ready_at_once_does_not_return_to_a_deposed_leader() {
     let mut fleet = configured(2, "[runtime]\nworker_threads = 1\n");
     fleet.start(1).await;
     fleet.start(2).await;
-    for name in ["read", "invalid write", "watch", "protocol read", "wait_ready"] {
+    for name in ["read", "invalid write", "watch", "protocol read", "wait_ready", "full client's watch"] {
         let engine = fleet.leader().await;
-        let client = engine.client();
+        let (client, full) = (engine.client(), engine.connect().await.unwrap());
         let (store, consensus) = (client.engine().unwrap(), engine.consensus().unwrap());
-        let mut jobs = client.watch("job").await.unwrap();
+        let (mut jobs, mut full_jobs) = (client.watch("job").await.unwrap(), full.watch("job").await.unwrap());
         client.put("job", "").await.unwrap();
         let read = Some(v1::ReadOptions { consistency: v1::Consistency::Eventual.into(), ..Default::default() });
         let call: LocalBoxFuture<'_, ()> = match name {
@@ -99,7 +99,8 @@ async fn call_that_is_ready_at_once_does_not_return_to_a_deposed_leader() {
                 let request = v1::GetManyRequest { keys: vec!["job".into()], read };
                 store.get_many(request, client.deadline()).map(drop).boxed_local()
             }
-            _ => engine.wait_ready(PATIENCE).map(drop).boxed_local(),
+            "wait_ready" => engine.wait_ready(PATIENCE).map(drop).boxed_local(),
+            _ => full_jobs.next().map(drop).boxed_local(),
         };
         let work = async {
             block_until(wait::until("a transfer", PATIENCE, || async {

@@ -1,10 +1,11 @@
 //! A member does not report stale data as current.
 
-use std::time::Duration;
+use std::cell::RefCell;
 
 use d_engine::client::CacheState;
 use d_engine::prelude::*;
 use d_engine_tests::cluster::embedded::Fleet;
+use futures_util::FutureExt;
 
 use super::leadership::runtime;
 use super::parts::until;
@@ -17,8 +18,15 @@ async fn cache_stays_stale_until_its_node_has_a_leader_again() {
     let cache = client.cache_prefix("services/").await.unwrap();
     other.stop().await.unwrap();
     until("a stale cache", || cache.state() == CacheState::Stale).await;
-    client.watch("key").timeout(Duration::from_secs(1)).await.expect_err("the node accepts watches again");
-    assert_eq!(cache.state(), CacheState::Stale);
+    let resumes = client.stats().watch_resumes;
+    let watch = RefCell::new(client.watch("key").await.expect("a new watch opens without a leader"));
+    // That takes seconds, in which the cache tries to resume.
+    until("the end of its stream", || {
+        let watch = &mut *watch.borrow_mut();
+        watch.next().now_or_never().is_none() && !watch.is_live()
+    })
+    .await;
+    assert_eq!((cache.state(), client.stats().watch_resumes), (CacheState::Stale, resumes));
     fleet.start(other.node_id()).await;
     until("a fresh cache", || cache.state() == CacheState::Fresh).await;
     fleet.stop().await;

@@ -37,7 +37,7 @@ const CORE_BINARIES: [&str; 8] =
 /// The tests in those binaries that need more than `make test` installs and builds, as a filter for nextest: Prometheus,
 /// PostgreSQL, a proxy, Go, an example or `d-engine-lead`.
 const NEED_MORE: &str = "package(d-engine-tests) & (
-    test(/(^|::)(alerts|prometheus)[:_]|patroni|haproxy|nginx|^command_line::/)
+    test(/(^|::)(alerts|prometheus)[:_]|patroni|haproxy|^(balancers|command_line)::/)
     | test(a_member_that_differs_by_one_byte_is_found_by_itself) | test(kubernetes_knows_every_field)
     | test(the_example_of_service_discovery) | test(the_options_of_the_agent_and_the_proxy))";
 

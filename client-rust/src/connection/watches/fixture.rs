@@ -16,7 +16,7 @@ pub(super) fn events(revisions: &[u64], incomplete: bool) -> v1::WatchEvents {
 }
 
 pub(super) fn created(from_revision: u64) -> Kind {
-    Kind::Created(v1::WatchCreated { header: None, from_revision })
+    Kind::Created(v1::WatchCreated { header: None, from_revision, is_stale: false })
 }
 
 /// An event that takes a quarter of a mailbox.

@@ -117,7 +117,8 @@ impl WatchesOfStream<'_> {
             return self.send(id, ended(ErrorCode::Compacted, compacted)).await;
         }
         self.watches.insert(id, (create, from.saturating_sub(repeats).max(1)));
-        self.send(id, Kind::Created(v1::WatchCreated { header: Some(header), from_revision: from })).await
+        self.send(id, Kind::Created(v1::WatchCreated { header: Some(header), from_revision: from, is_stale: false }))
+            .await
     }
 
     /// Sends all events that are due.
