@@ -69,7 +69,7 @@ impl Space {
         let promised = (history.unwritten_bytes + merge_bytes).saturating_sub(history.temporary_bytes);
         let available = disk.free_bytes.saturating_sub(promised);
         let reclaim_bytes_min = reserve / 16;
-        // RocksDB merges as soon as the first deleted versions are removed. It then rewrites all the others, with their
+        // RocksDB may merge before the deleted versions are removed. It then rewrites all of them, with their
         // tombstones and index entries, while the last snapshot still links the old tables.
         let later_merge_bytes = (history.bytes() + history.deletion_bytes / 2).min(MERGE_BYTES_MAX);
         let headroom = available.saturating_sub(reserve + history.deletion_bytes + later_merge_bytes - merge_bytes);

@@ -224,8 +224,6 @@ mod tests {
         for key in 0..100_u8 {
             puts.put([0xff, key], vec![1; 10_000]);
             removals.delete([0xff, key]);
-            // RocksDB merges a table by itself if it has little else than deletions.
-            removals.put([0xfe, key], b"");
         }
         for batch in [puts, removals] {
             database.write(batch).unwrap();
