@@ -146,7 +146,10 @@ impl Claim {
         let (claim, mut place) = Self::join_again(client, wish, &mut None).await?;
         match claim.while_alive(place.blockers()).await? {
             None => Ok(Ok(claim.won(wish, place.token))),
-            Some(blockers) => claim.leave(None).await.map(|()| Err((place, blockers))),
+            Some(blockers) => {
+                claim.leave(None).await?;
+                Ok(Err((place, blockers)))
+            }
         }
     }
 
