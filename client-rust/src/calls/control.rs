@@ -135,14 +135,14 @@ impl Attempts {
         self.logged_in &= announcer.is_none();
         self.was_overdue = matches!(end, End::Overdue(_));
         match end {
-            End::Rejected => do_without(shared).await,
+            End::Rejected => self.fall_back(shared).await,
             End::Failed(failure) if failure.is_refused_as(ErrorCode::Unauthenticated) => {
                 shared.network.log_in(&address, &connection);
                 self.tried.pop();
                 // Only a shared connection can log in.
                 let was_shared = !std::mem::take(&mut self.needs_own_connection);
                 if was_shared && !shared.can_log_in_after(&failure, &mut self.logged_in) {
-                    do_without(shared).await;
+                    self.fall_back(shared).await;
                 }
             }
             End::Failed(failure) => stream.fail(&failure),
@@ -158,6 +158,13 @@ impl Attempts {
                 stream.leave(after);
             }
         }
+    }
+
+    /// Does without the stream for a while. Renewals wait during the next attempt, so that goes to the member that has
+    /// just responded, after the shortest backoff.
+    async fn fall_back(&mut self, shared: &Shared) {
+        do_without(shared).await;
+        (self.tried, self.failures) = (Vec::new(), 0);
     }
 }
 

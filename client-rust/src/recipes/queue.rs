@@ -382,7 +382,7 @@ impl Drop for Claim {
         if !self.claims().record_release(self.id, self.queue.name()) {
             return;
         }
-        // The client may be about to be closed or releasing: the reservation delays the one, the clone the other.
+        // The client may be about to be closed or dropped: the reservation delays the one, the clone the other.
         let (client, id) = (self.client.clone(), self.id);
         let reservation = client.shared().in_flight.reserve();
         self.client.shared().network.tasks.spawn(async move {
