@@ -119,7 +119,12 @@ impl Attempts {
             }
         };
         // The connect timeout covers neither a DNS lookup nor a login.
-        let connection = match timeout(shared.settings.connect_timeout.saturating_mul(2), connecting).await {
+        let mut limit = shared.settings.connect_timeout.saturating_mul(2);
+        // An unreachable member must not use up a short lease. After further failures, a slow one gets more time.
+        if let Some(ttl) = shared.renewals.shortest_ttl() {
+            limit = limit.min((ttl / 6).max(TIMEOUT_MIN).saturating_mul(self.failures.max(1)));
+        }
+        let connection = match timeout(limit, connecting).await {
             Ok(Ok(connection)) => connection,
             Ok(Err(failure)) => return shared.note_stream_failure(&address, &failure),
             Err(_) => return,

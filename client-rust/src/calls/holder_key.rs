@@ -38,6 +38,15 @@ pub(crate) enum KeyState {
 }
 
 impl HolderKey {
+    /// Whether the leader has the key. Like a renewal, this waits neither for the log nor in the client's pipeline.
+    /// False proves nothing.
+    pub(crate) async fn is_seen_by_leader(&self, shared: &Shared, deadline: &Deadline<'_>) -> bool {
+        let Ok(address) = shared.choose(ServedBy::Leader, &[], deadline).await else { return false };
+        let leads = shared.state.lock().topology.leads_at(&address);
+        let request = self.request(v1::Consistency::Eventual, Revision(0));
+        leads && shared.ask_node(&address, request, deadline, None).await.is_ok_and(|found| self.is_in(&found))
+    }
+
     /// Reads the key. An error leaves the question open.
     pub(crate) async fn verify(&self, shared: &Arc<Shared>, deadline: &Deadline<'_>) -> Result<KeyState, Error> {
         let mut found = read(shared, self.request(v1::Consistency::Linearizable, Revision(0)), deadline).await;

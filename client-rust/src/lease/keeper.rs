@@ -345,7 +345,13 @@ async fn renew_by_call(shared: &Arc<Shared>, hold: &Hold) -> Option<LossReason> 
     let request = v1::LeaseRenewRequest { lease: hold.lease.get() };
     match shared.own_call(request, policy, &shared.deadline(Instant::now() + timeout)).await {
         Ok((answer, sent)) => {
-            confirm(shared, hold, sent, v1::RenewalResult { ttl_ms: answer.ttl_ms, ..Default::default() }).await
+            let mut result = v1::RenewalResult { ttl_ms: answer.ttl_ms, ..Default::default() };
+            if let Some(key) = hold.key.get()
+                && key.is_seen_by_leader(shared, &shared.deadline(Instant::now() + timeout / 2)).await
+            {
+                result.set_holder(v1::HolderState::Confirmed);
+            }
+            confirm(shared, hold, sent, result).await
         }
         Err(error) => failed(shared, &error).await,
     }

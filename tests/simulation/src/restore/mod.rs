@@ -46,7 +46,7 @@ impl OldClient {
 
     async fn check_notices_restore(&self, lock: Option<LockGuard>) -> Result<(), String> {
         match self.client.put("by a client of the old cluster", "").await {
-            Err(error) if error.kind() == ErrorKind::WrongCluster => wait::pass(Duration::from_secs(1)).await,
+            Err(error) if error.kind() == ErrorKind::WrongCluster => wait::pass(Duration::from_secs(3)).await,
             response => return Err(format!("a client of the old cluster was told: {response:?}")),
         }
         if lock.is_some_and(|lock| lock.is_held()) {
