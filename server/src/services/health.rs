@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use d_engine_proto::v1::{
-    access_server, clients_server, cluster_server, kv_server, lease_server, maintenance_server, peer_server,
-    pipeline_server, session_server, watch_server,
+    access_server, clients_server, cluster_server, control_server, kv_server, lease_server, maintenance_server,
+    peer_server, pipeline_server, session_server, watch_server,
 };
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
@@ -15,11 +15,12 @@ use crate::engine::Engine;
 const PERIOD: Duration = Duration::from_millis(500);
 
 /// Services that serve while the node is ready; the empty name stands for the server as a whole.
-const SERVICES: [&str; 8] = [
+const SERVICES: [&str; 9] = [
     "",
     access_server::SERVICE_NAME,
     kv_server::SERVICE_NAME,
     pipeline_server::SERVICE_NAME,
+    control_server::SERVICE_NAME,
     lease_server::SERVICE_NAME,
     session_server::SERVICE_NAME,
     maintenance_server::SERVICE_NAME,

@@ -36,6 +36,11 @@ const STEP_BYTES: usize = 128 << 10;
 /// How long a mass deletion stays in memory for the watches that have not begun to send it.
 const MASS_DELETION_GRACE: Duration = Duration::from_secs(2);
 
+async fn keep_for_watches(changes: Arc<Vec<Change>>) {
+    tokio::time::sleep(MASS_DELETION_GRACE).await;
+    block_if_many(changes.len(), || drop(changes));
+}
+
 /// Bounds of a hub.
 #[derive(Clone, Debug)]
 pub struct HubSettings {
@@ -380,11 +385,6 @@ impl Windows {
             dropped.extend(group.upgrade().and_then(|group| group.shorten()));
         }
     }
-}
-
-async fn keep_for_watches(changes: Arc<Vec<Change>>) {
-    tokio::time::sleep(MASS_DELETION_GRACE).await;
-    block_if_many(changes.len(), || drop(changes));
 }
 
 /// Not to be called under a lock: what is woken may run at once.
