@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use d_engine_client::{ErrorKind, JobRun, KeyRange, Once, OnceResult, RunStatus, SkipReason};
 use d_engine_tests::cluster::{Cluster, Shape};
-use d_engine_tests::wait::PATIENCE;
+use d_engine_tests::wait::{self, PATIENCE};
 use tokio::task::JoinSet;
 
 const YEAR: Duration = Duration::from_secs(365 * 86_400);
@@ -106,7 +106,8 @@ async fn a_recorded_result_counts_even_if_the_release_fails() {
     let mut cluster = Cluster::start_with(Shape { nodes: 1, faulty: true, ..Shape::default() }).await;
     let client = cluster.client(PATIENCE);
     let run = win(client.once("job", hour(1))).await;
-    // A release first reads the holder's key.
+    // Unless the claim was brief, a release first reads the holder's key.
+    wait::pass(Duration::from_millis(200)).await;
     cluster.node_mut(1).faults().arm("received/Get", 100_000, "refuse Unavailable NotApplied").await;
     run.finish_within(Ok(()), Duration::from_secs(10)).await.unwrap();
     assert_eq!(client.range(KeyRange::key(run.key())).all().await.unwrap().len(), 1);

@@ -17,15 +17,16 @@ fn not_shared(first: &str, second: &str) -> Vec<String> {
 
 #[test]
 fn tests_reuse_what_the_demo_has_compiled() {
-    // The generator is built only when it is run.
-    let workspace = "--workspace --exclude=d-engine-proto-generate";
-    let again = not_shared(&format!("{workspace} --features=d-engine-tests/fault-points --edges=no-dev"), workspace);
+    let again = not_shared("--workspace --features=d-engine-tests/fault-points --edges=no-dev", "--workspace");
     assert!(again.is_empty(), "ask in tests/Cargo.toml, under [dependencies], for what the tests add to {again:#?}");
 }
 
 #[test]
 fn the_workspace_reuses_what_make_test_has_compiled() {
-    let again = not_shared("-p d-engine -p d-engine-cli -p d-engine-server -p d-engine-tests", "--workspace");
+    let again = not_shared(
+        "-p d-engine -p d-engine-cli -p d-engine-client -p d-engine-server -p d-engine-tests",
+        "--workspace",
+    );
     assert!(again.is_empty(), "ask at the end of tests/Cargo.toml for what other packages add to {again:#?}");
 }
 
