@@ -17,7 +17,14 @@ fn not_shared(first: &str, second: &str) -> Vec<String> {
 
 #[test]
 fn tests_reuse_what_the_demo_has_compiled() {
-    let again = not_shared("--workspace --features=d-engine-tests/fault-points --edges=no-dev", "--workspace");
+    let in_selection = |packages: &str| {
+        not_shared(&format!("{packages} --features=d-engine-tests/fault-points --edges=no-dev"), packages)
+    };
+    // The demo has the features of the whole workspace, but does not build what only the generator needs.
+    let beside_generator = in_selection("--workspace --exclude=d-engine-proto-generate");
+    let mut again = in_selection("--workspace");
+    let name = |line: &str| line.split(" with").next().map(str::to_owned);
+    again.retain(|line| beside_generator.iter().any(|other| name(other) == name(line)));
     assert!(again.is_empty(), "ask in tests/Cargo.toml, under [dependencies], for what the tests add to {again:#?}");
 }
 
