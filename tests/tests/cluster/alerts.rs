@@ -399,18 +399,19 @@ fn a_disk_that_stands_still_is_seen() {
             (status.committed_index > status.applied_index + 1000).then_some(())
         })
         .await;
-        recording.scrape(&cluster).await;
-        recording.fires(&rules(), A_WHILE, &[], &["DEngineApplyBehind", "DEngineMemberLags"]);
+        cluster.node(follower).until_metric("d_engine_ready", |value| value == 0.0).await;
+        recording.scrape_outage(&cluster).await;
+        recording.fires(&rules(), A_WHILE, &[], &["DEngineApplyBehind", "DEngineMemberLags", "DEngineNodeNotReady"]);
 
         // With the leader's disk, a majority stands still. Heartbeats need no disk.
         let leader = cluster.leader(&[]).await;
         let mut recording = Recording::every(OFTEN);
-        recording.scrape(&cluster).await;
+        recording.scrape_outage(&cluster).await;
         let disks = [disk, cluster.disk_mut(leader).unwrap().stand_still()];
         let writing = tokio::spawn(async move { client.put("key", "value").await });
         cluster.node(leader).until_metric("d_engine_proposals_pending_bytes", |value| value > 0.0).await;
         recording.scrape_outage(&cluster).await;
-        let alerts = ["DEngineApplyBehind", "DEngineMemberLags", "DEngineWritesHang"];
+        let alerts = ["DEngineApplyBehind", "DEngineMemberLags", "DEngineNodeNotReady", "DEngineWritesHang"];
         recording.fires(&rules(), A_WHILE, &[], &alerts);
         writing.abort();
         drop(disks);
