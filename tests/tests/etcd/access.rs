@@ -400,6 +400,8 @@ async fn etcdctl_goes_on_watching_when_users_are_switched_on_and_a_password_is_s
 
     let mut command = bound_to_this_thread(Path::new("etcdctl"));
     command.args(["--endpoints", &address.to_string(), "--user", "root:a password", "watch", "--prefix", "a/"]);
+    // It covers the login, which takes longer than the default of 2 s on a busy machine.
+    command.arg("--dial-timeout=60s");
     let watch = Process::start(command, &cluster.directory().join("watch.log"));
     let sees_writes = async |writer: &Client, what: &str| {
         let seen = watch.output().matches("PUT").count();

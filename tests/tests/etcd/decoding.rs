@@ -117,7 +117,9 @@ async fn no_method_decodes_a_large_message_without_credentials() {
             // A pipeline decides for each operation, and this message has none.
             Ok(responses) if responses.is_empty() && path.ends_with("Exchange") && !gzip => {}
             // These streams end at a request that they cannot read.
-            Ok(responses) if responses.is_empty() && (path.ends_with("KeepAlive") || path.contains("reflection")) => {}
+            Ok(responses)
+                if responses.is_empty()
+                    && ["KeepAlive", "Control/", "reflection"].iter().any(|it| path.contains(it)) => {}
             Err(denied) if denied.code() == Code::Unauthenticated || denied.message() == NO_USER => {}
             other => panic!("{path}, gzip {gzip}: {other:?}"),
         }
