@@ -86,8 +86,8 @@ pub const STAGES: &[Stage] = &[
     Stage { name: "kotlin", set: TestAll, start: After(&["python", "node"]), run: kotlin::test },
     // Also waits for `tests`, because it starts dozens of servers.
     Stage { name: "conformance", set: TestAll, start: TESTS_AND_CLIENTS, run: conformance::test },
-    // Takes the place of two clients.
-    Stage { name: "faults", set: TestAll, start: After(&["c_client"]), run: faults::test },
+    // Its unoptimised servers have production timeouts, and keep no leader if other stages take the processors.
+    Stage { name: "faults", set: TestAll, start: Alone, run: faults::test },
     Stage { name: "integrations", set: TestAll, start: Alone, run: rust::test_integrations },
     Stage { name: "adapters", set: TestAll, start: Alone, run: adapters::test },
     Stage { name: "dependencies", set: TestAll, start: Alone, run: sources::check_dependencies },
