@@ -258,7 +258,9 @@ fn long_stages_run_by_their_inputs_and_the_remaining_time_and_the_report_names_t
 
     assert!(changed.contains("etcd: not run: its tests need") && changed.contains("upgrade: not run"), "{changed}");
     assert!(!machine.run("test etcd").status.success() && !machine.run("test upgrade").status.success());
-    machine.program("cargo", "[ $1 != test ]");
+    let working_cargo = fs::read_to_string(machine.at("bin/cargo")).unwrap();
+    machine.program("cargo", "exit 1");
     assert!(!machine.run("test uniffi").status.success());
+    machine.write("bin/cargo", &working_cargo);
     assert!(after(0, "0").contains("\nuniffi  "), "a failure takes back the earlier pass");
 }
