@@ -26,7 +26,7 @@ use super::peer_port::PeerRules;
 use super::provider::PROVIDER;
 use super::rejection::{Recording, Rejection};
 use super::revocation::{RevocationLists, Unrevoked};
-use super::self_signed::{AnyServer, Generated};
+use super::self_signed::{self, AnyServer, Generated};
 use crate::config::{ClientAuth, TlsConfig};
 
 const CERT_FILE: &str = "tls.cert_file";
@@ -114,18 +114,23 @@ impl Contents {
         })
     }
 
-    /// As [`read`](Self::read), but generates a self-signed certificate that is missing.
+    /// As [`read`](Self::read), but generates a self-signed certificate that is missing, or is etcd's.
     fn read_or_generate(config: &TlsConfig, rules: &Rules, purpose: Purpose) -> Result<Self, TlsError> {
-        let files = config.cert_file.as_ref().zip(config.key_file.as_ref());
-        let Some((cert_file, key_file)) = files.filter(|(file, _)| rules.policy.self_signed && !file.exists()) else {
+        let files = config.cert_file.as_ref().zip(config.key_file.as_ref()).filter(|_| rules.policy.self_signed);
+        let is_from_etcd = files.is_some_and(|(file, _)| self_signed::is_from_etcd(file));
+        let Some((cert_file, key_file)) = files.filter(|(file, _)| is_from_etcd || !file.exists()) else {
             return Self::read(config, rules);
         };
         let failed = |error: std::io::Error| {
             let remedy = "let this user write the directory, and delete a key file that has no certificate";
             wrong(CERT_FILE, &config.cert_file, format!("cannot be generated: {error}"), remedy)
         };
-        let generated = Generated::new(&rules.own_hosts, key_file).map_err(failed)?;
+        let generated =
+            Generated::new(&rules.own_hosts, (!is_from_etcd).then_some(key_file.as_path())).map_err(failed)?;
         if purpose == Purpose::Serve {
+            if is_from_etcd {
+                self_signed::move_aside(cert_file, key_file).map_err(failed)?;
+            }
             generated.save(cert_file, key_file).map_err(failed)?;
         }
         let others = Self::read(&TlsConfig { cert_file: None, key_file: None, ..config.clone() }, rules)?;
@@ -523,7 +528,7 @@ fn foreign_list(lists: &RevocationLists, contents: &Contents, rules: &Rules) -> 
     let files = contents.client_ca.iter().chain(&contents.peer_ca);
     let issuer =
         lists.foreign_issuer(files.flat_map(|pem| CertificateDer::pem_slice_iter(pem).map_while(Result::ok)))?;
-    let problem = format!("the list of `{}` belongs to no CA that this port trusts", text::visible(issuer));
+    let problem = format!("the list of `{}` belongs to no CA that this port trusts", text::visible(&issuer));
     let remedy = "unless that is an intermediate CA, install the list of the CA that has issued the certificates";
     Some(wrong(CRL_FILE, &rules.policy.crl_file, problem, remedy).on(rules))
 }

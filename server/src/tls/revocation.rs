@@ -20,6 +20,7 @@ use x509_cert::der::asn1::OctetString;
 use x509_cert::der::oid::AssociatedOid;
 use x509_cert::der::{self, Decode};
 use x509_cert::ext::pkix::{AuthorityKeyIdentifier, SubjectKeyIdentifier};
+use x509_cert::name::Name;
 use x509_cert::{Certificate, TbsCertificate};
 
 /// A serial number of this length is random, so it identifies a certificate among those of all CAs. A shorter one may
@@ -51,11 +52,11 @@ impl RevocationLists {
     }
 
     /// The name of the first list's issuer that is none of these CAs.
-    pub(super) fn foreign_issuer<'a>(&self, trusted: impl Iterator<Item = CertificateDer<'a>>) -> Option<&str> {
+    pub(super) fn foreign_issuer<'a>(&self, trusted: impl Iterator<Item = CertificateDer<'a>>) -> Option<String> {
         let trusted = trusted.filter_map(|ca| Certificate::from_der(&ca).ok());
         let trusted: Vec<_> = trusted.map(|ca| Authority::subject_of(&ca.tbs_certificate)).collect();
-        let foreign = self.0.iter().find(|list| !trusted.iter().any(|ca| ca.matches(&list.issuer)))?;
-        Some(&foreign.issuer.name)
+        let foreign = self.0.iter().find(|list| !trusted.iter().any(|ca| list.issuer.matches(ca)))?;
+        Some(foreign.issuer.name.to_string())
     }
 
     fn check(&self, leaf: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>]) -> Result<(), CertificateError> {
@@ -91,7 +92,7 @@ impl List {
     fn revokes(&self, certificate: &TbsCertificate) -> bool {
         let serial = certificate.serial_number.as_bytes();
         // Not by the key identifier, which may change when a CA's certificate is renewed.
-        let has_same_issuer = || self.issuer.name.eq_ignore_ascii_case(&certificate.issuer.to_string());
+        let has_same_issuer = || self.issuer.may_have_name(&certificate.issuer);
         self.serials.contains(serial) && (serial.len() >= RANDOM_SERIAL_BYTES_MIN || has_same_issuer())
     }
 }
@@ -99,8 +100,7 @@ impl List {
 /// A CA, as a certificate or a list names it.
 #[derive(Debug)]
 struct Authority {
-    /// As text, whichever ASN.1 string type it had.
-    name: String,
+    name: Name,
     key_id: Option<OctetString>,
 }
 
@@ -108,17 +108,26 @@ impl Authority {
     fn issuer_of(list: &TbsCertList) -> Self {
         let extension = list.crl_extensions.iter().flatten().find(|found| found.extn_id == AuthorityKeyIdentifier::OID);
         let identifier = extension.and_then(|found| AuthorityKeyIdentifier::from_der(found.extn_value.as_bytes()).ok());
-        Self { name: list.issuer.to_string(), key_id: identifier.and_then(|identifier| identifier.key_identifier) }
+        Self { name: list.issuer.clone(), key_id: identifier.and_then(|identifier| identifier.key_identifier) }
     }
 
     fn subject_of(ca: &TbsCertificate) -> Self {
         let key_id = ca.get::<SubjectKeyIdentifier>().ok().flatten().map(|(_, SubjectKeyIdentifier(id))| id);
-        Self { name: ca.subject.to_string(), key_id }
+        Self { name: ca.subject.clone(), key_id }
+    }
+
+    /// Whether this issuer of a list may be the CA with this name. Go's library, which cfssl uses, changes the string types
+    /// and the order of the attributes, and drops those that it does not know, such as the email address.
+    fn may_have_name(&self, name: &Name) -> bool {
+        let attributes = |name: &Name| -> BTreeSet<String> {
+            name.0.iter().flat_map(|part| part.0.iter()).map(|attribute| attribute.to_string().to_lowercase()).collect()
+        };
+        attributes(&self.name).is_subset(&attributes(name))
     }
 
     fn matches(&self, other: &Self) -> bool {
         let mut key_ids = self.key_id.iter().zip(&other.key_id);
-        self.name.eq_ignore_ascii_case(&other.name) && key_ids.all(|(one, other)| one == other)
+        self.may_have_name(&other.name) && key_ids.all(|(one, other)| one == other)
     }
 }
 

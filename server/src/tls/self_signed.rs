@@ -5,16 +5,23 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
+use d_engine_common::text;
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, Error, SignatureScheme};
+use x509_cert::Certificate;
+use x509_cert::der::Decode;
 
 use super::peer_port::host_of;
 use super::provider::PROVIDER;
 use crate::config::{MemberUrl, RaftNodeConfig};
 use crate::storage::create_durably;
+
+/// The length of a public key on the curve P-521.
+const P521_PUBLIC_KEY_BYTES: usize = 133;
 
 /// A certificate that does not expire, and its private key, in PEM.
 pub(super) struct Generated {
@@ -24,10 +31,10 @@ pub(super) struct Generated {
 
 impl Generated {
     /// Uses the key in `key_file` if there is one, such as that of a start that was interrupted.
-    pub(super) fn new(hosts: &[String], key_file: &Path) -> io::Result<Self> {
-        let key = match fs::read_to_string(key_file) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256),
-            pem => KeyPair::from_pem(&pem?),
+    pub(super) fn new(hosts: &[String], key_file: Option<&Path>) -> io::Result<Self> {
+        let key = match key_file.filter(|file| file.exists()) {
+            Some(file) => KeyPair::from_pem(&fs::read_to_string(file)?),
+            None => KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256),
         };
         let key = key.map_err(io::Error::other)?;
         let mut parameters = CertificateParams::new(hosts).map_err(io::Error::other)?;
@@ -43,6 +50,29 @@ impl Generated {
         create(key_file, &self.key, 0o600)?;
         create(cert_file, &self.certificate, 0o644)
     }
+}
+
+/// Whether etcd's auto-TLS has generated this certificate. Its key is on the curve P-521, with which a node cannot sign.
+pub(super) fn is_from_etcd(cert_file: &Path) -> bool {
+    let certificate = CertificateDer::from_pem_file(cert_file).ok().and_then(|der| Certificate::from_der(&der).ok());
+    certificate.map(|certificate| certificate.tbs_certificate).is_some_and(|certificate| {
+        let key = certificate.subject_public_key_info.subject_public_key.raw_bytes();
+        certificate.issuer.to_string() == "O=etcd" && key.len() == P521_PUBLIC_KEY_BYTES
+    })
+}
+
+/// Renames etcd's files. The certificate goes last, so that the next start recognizes it after a crash.
+pub(super) fn move_aside(cert_file: &Path, key_file: &Path) -> io::Result<()> {
+    for file in [key_file, cert_file].into_iter().filter(|file| file.exists()) {
+        fs::rename(file, file.with_added_extension("etcd"))?;
+        fs::File::open(file.with_file_name("."))?.sync_all()?;
+    }
+    tracing::warn!(
+        "replacing the certificate that etcd has generated, because its P-521 key is not supported: clients that trust {} \
+         need the new file; the old files now end in .etcd",
+        text::path(cert_file)
+    );
+    Ok(())
 }
 
 /// Creates a file atomically and durably, unless it exists.

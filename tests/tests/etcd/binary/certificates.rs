@@ -157,17 +157,17 @@ fn a_list_revokes_the_certificates_of_its_ca_however_it_names_that_ca() {
         members.openssl(&format!("req -x509 -newkey {P256} -nodes -keyout ca.key -out ca.pem -subj /CN={name}"));
         members.read("ca.pem")
     };
-    let mut trusted = members.read("ca.pem");
+    let mut trusted = new_ca("ca/O=org/emailAddress=ca@example.org");
     members.issue("random", P256, CLIENT);
     issue_first("counted");
-    // As cfssl does, the lists name the CA in another string type than its certificate.
+    // As cfssl does, the lists name the CA in another string type and order, and without its email address.
     members.write("printable.cnf", "[req]\ndistinguished_name=name\nstring_mask=default\n[name]\n");
-    members.openssl("req -x509 -config printable.cnf -key ca.key -out ca.pem -subj /CN=ca");
+    members.openssl("req -x509 -config printable.cnf -key ca.key -out ca.pem -subj /O=org/CN=ca");
     members.revoke("random");
     let older_list = members.read("crl.pem");
     members.revoke("counted");
     members.write("lists.pem", &(older_list + &members.read("crl.pem")));
-    trusted += &new_ca("ca");
+    trusted += &new_ca("ca/O=org/emailAddress=ca@example.org");
     members.issue("renewed", P256, CLIENT);
     trusted += &new_ca("other");
     issue_first("unrelated");
@@ -182,7 +182,10 @@ fn a_list_revokes_the_certificates_of_its_ca_however_it_names_that_ca() {
     for (cas, warns) in [("trusted.pem", false), ("ca.pem", true)] {
         let (succeeded, printed) =
             members.run(d_engine(), &format!("etcd {flags} --trusted-ca-file={cas} --check-config"));
-        assert!(succeeded && printed.contains("the list of `CN=ca` belongs to no CA") == warns, "{cas}: {printed}");
+        assert!(
+            succeeded && printed.contains("the list of `CN=ca,O=org` belongs to no CA") == warns,
+            "{cas}: {printed}"
+        );
     }
 }
 
