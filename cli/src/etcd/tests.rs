@@ -225,3 +225,9 @@ fn a_file_replaces_flags_and_variables() {
         assert!(error.contains(named), "{error}");
     }
 }
+
+#[test]
+fn enabling_the_v2_api_warns_that_it_is_not_served() {
+    let warns = |line| translated(line).unwrap().warnings.iter().any(|warning| warning.contains("v2 API"));
+    assert_eq!(["--enable-v2", "ETCD_ENABLE_V2=true", "--enable-v2=false"].map(warns), [true, true, false]);
+}

@@ -146,6 +146,12 @@ impl<'a> Translation<'a> {
                 false => given.flag.name == "proxy" && ["off", "false"].contains(&given.value.as_str()),
             };
             match given.flag.treatment {
+                Treatment::Ignored if given.flag.name.starts_with("enable-v2") && !is_off => {
+                    self.warnings.push(format!(
+                        "{}: d-engine does not serve the v2 API, so its clients will fail; move them to the v3 API",
+                        given.origin
+                    ))
+                }
                 Treatment::Ignored => self.ignored.push(given.origin.clone()),
                 Treatment::Unsupported(reason) if !is_off => return Err(given.error(reason)),
                 Treatment::Unsupported(_) | Treatment::Translated => {}

@@ -5,12 +5,21 @@ use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
 
-/// The response to `/health`, `/livez` or `/readyz`. `fault` is why the node cannot go on, and `problem` why it does
-/// not serve now.
-pub(crate) fn respond(uri: &Uri, fault: Option<&str>, problem: Option<&str>) -> Response {
+/// The response to `/health`, `/livez` or `/readyz`, or to a single check below the last two. `fault` is why the node
+/// cannot go on, and `problem` why it does not serve now.
+pub(crate) fn respond(uri: &Uri, fault: Option<&str>, problem: Option<&str>, is_learner: bool) -> Response {
     // A member that finds its data corrupt stops, so that is a fault.
     let checks = [("serializable_read", fault), ("data_corruption", fault), ("linearizable_read", fault.or(problem))];
-    let checks = if is_liveness(uri) { &checks[..1] } else { &checks[..] };
+    // A learner serves all requests here, so this check is no part of `/readyz`.
+    let voting = [("non_learner", is_learner.then_some("this member is a learner"))];
+    let checks = match uri.path() {
+        _ if is_liveness(uri) => &checks[..1],
+        "/health" | "/readyz" => &checks[..],
+        path => match checks.iter().chain(&voting).find(|(name, _)| path.strip_prefix("/readyz/") == Some(*name)) {
+            Some(check) => std::slice::from_ref(check),
+            None => return StatusCode::NOT_FOUND.into_response(),
+        },
+    };
     let failure = checks.iter().find_map(|(_, failure)| *failure);
     let body = if uri.path() == "/health" {
         Json(json!({ "health": failure.is_none().to_string(), "reason": failure.unwrap_or_default() })).into_response()
@@ -28,7 +37,7 @@ pub(crate) fn respond(uri: &Uri, fault: Option<&str>, problem: Option<&str>) -> 
 
 /// Whether a request only asks if the node is alive, which needs no quorum.
 pub(crate) fn is_liveness(uri: &Uri) -> bool {
-    uri.path() == "/livez"
+    matches!(uri.path(), "/livez" | "/livez/serializable_read")
         || uri.path() == "/health" && parameters(uri).any(|parameter| parameter == "serializable=true")
 }
 

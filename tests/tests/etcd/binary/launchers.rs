@@ -15,7 +15,7 @@ const REMOVED: &str = "the member has been permanently removed from the cluster"
 
 impl Members {
     /// Waits until a path has this status, and returns the body.
-    async fn responds(&self, port: u16, path: &str, status: u16) -> String {
+    pub(crate) async fn responds(&self, port: u16, path: &str, status: u16) -> String {
         let get = || async { http::get((self.host, port).into(), path).await.ok().filter(|(code, _)| *code == status) };
         wait::until(path, PATIENCE, get).await.1
     }
@@ -55,9 +55,15 @@ async fn health_on_the_metrics_port_is_that_of_etcd() {
         assert_eq!(members.responds(port, "/health?serializable=true", 200).await, HEALTHY);
         assert!(members.responds(port, "/health", 503).await.contains(r#""health":"false""#));
         assert!(members.responds(port, "/readyz?verbose", 503).await.contains("[-]linearizable_read failed"));
+        for path in ["/livez/serializable_read", "/readyz/serializable_read", "/readyz/data_corruption"] {
+            assert_eq!(members.responds(port, path, 200).await, "ok\n");
+        }
+        members.responds(port, "/readyz/linearizable_read", 503).await;
+        members.responds(port, "/livez/linearizable_read", 404).await;
     }
     members.start(2, &list);
     assert_eq!(members.responds(2391, "/health", 200).await, HEALTHY);
+    members.responds(2391, "/readyz/non_learner", 200).await;
 }
 
 #[tokio::test]
