@@ -116,6 +116,11 @@ impl Caller {
         }
     }
 
+    /// The token of the caller's password.
+    pub(super) fn token(&self) -> Option<&Token> {
+        if let Claim::Token(token) = &self.claim { token.as_ref() } else { None }
+    }
+
     /// Whether the caller authenticated on a member without a quorum.
     pub(super) fn has_provisional_token(&self) -> bool {
         matches!(&self.claim, Claim::Token(Some(token)) if token.is_provisional())

@@ -122,6 +122,7 @@ async fn respond(
     lease: u64,
     renewed: Result<u64, EngineError>,
 ) -> Result<etcd::LeaseKeepAliveResponse, Status> {
+    engine.note_token_use();
     let ttl_ms = match engine.audit("Lease/KeepAlive", renewed) {
         Ok(ttl_ms) => ttl_ms,
         Err(_) if has_ended(&engine) => return Err(status(STOPPED)),

@@ -172,6 +172,7 @@ impl Session {
     }
 
     fn create(&mut self, create: &etcd::WatchCreateRequest) -> Result<(), Status> {
+        self.engine.note_token_use();
         let revision = self.engine.revision();
         let refused = |session: &Self, reason: String| etcd::WatchResponse {
             created: true,

@@ -71,13 +71,26 @@ impl Expiry {
 impl Engine {
     /// Whether `text` is the token of a password and has expired. Counts as a use of the token.
     pub(crate) fn has_token_expired(&self, text: &str) -> bool {
+        let Some(now) = self.inner.logins.expiry.now() else { return false };
+        Token::parse(text).is_some_and(|token| !self.use_token(&token, now))
+    }
+
+    /// Counts a request on an open stream as a use of the caller's token. A token that has expired stays expired.
+    pub(crate) fn note_token_use(&self) {
+        if let Some(token) = self.caller.as_ref().and_then(|caller| caller.token())
+            && let Some(now) = self.inner.logins.expiry.now()
+        {
+            self.use_token(token, now);
+        }
+    }
+
+    /// Returns whether the token may be used `now`.
+    fn use_token(&self, token: &Token, now: u64) -> bool {
         let expiry = &self.inner.logins.expiry;
-        let Some(now) = expiry.now() else { return false };
-        let Some(token) = Token::parse(text) else { return false };
         let is_genuine = || self.inner.kv.with_store(|store| token.is_known(store.access()));
         match token.issued_ms {
-            Some(issued) => !expiry.admits((token.number, issued), now, is_genuine),
-            None => !expiry.admits_timeless(now),
+            Some(issued) => expiry.admits((token.number, issued), now, is_genuine),
+            None => expiry.admits_timeless(now),
         }
     }
 }
