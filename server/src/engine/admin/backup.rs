@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use d_engine_proto::v1;
 use futures_util::Stream;
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
@@ -52,17 +52,39 @@ impl Engine {
     pub async fn backup(
         &self,
     ) -> Result<impl Stream<Item = Result<v1::SnapshotPiece, EngineError>> + use<>, EngineError> {
-        deliver(self.backup_as(Backup::write_archive).await).await
+        let turn = async {
+            let reason = "another backup of this node is under way: wait for its end, or ask another member".to_owned();
+            self.inner.backups.turn.clone().try_acquire_owned().map_err(|_| EngineError::Overloaded { reason })
+        };
+        deliver(self.backup_as(Backup::write_archive, turn).await).await
     }
 
-    /// As [`backup`](Self::backup), in any format.
-    pub(crate) async fn backup_as(
+    /// As [`backup`](Self::backup), in any format. It waits for earlier backups, because etcd's clients do not retry.
+    pub(crate) async fn backup_in_turn(&self, format: Format) -> Result<PieceStream, EngineError> {
+        let Backups { turn, stopped, .. } = &self.inner.backups;
+        let turn = async {
+            if turn.available_permits() == 0 {
+                tracing::info!("a backup waits until the client of an earlier one has received all of it");
+            }
+            let turn = stopped.run_until_cancelled(turn.clone().acquire_owned()).await;
+            let turn = turn.and_then(Result::ok).ok_or(EngineError::Stopped)?;
+            // The backup has the writes up to now, so the permissions of now count.
+            self.audit_denial("Maintenance/Snapshot", self.permit_admin())?;
+            // A new member that has not caught up has only the beginning of the cluster's history.
+            if self.is_joining() { Err(self.unavailable("it has no data to back up yet")) } else { Ok(turn) }
+        };
+        self.backup_as(format, turn).await
+    }
+
+    async fn backup_as(
         &self,
         format: Format,
-    ) -> Result<impl Stream<Item = Result<v1::SnapshotPiece, EngineError>> + use<>, EngineError> {
+        turn: impl Future<Output = Result<OwnedSemaphorePermit, EngineError>>,
+    ) -> Result<PieceStream, EngineError> {
         let permitted = self.permit_admin();
         self.write_check("Maintenance/Snapshot", None, permitted.as_ref().copied());
         permitted?;
+        let turn = turn.await?;
         let backups = &self.inner.backups;
         let failed = self.inner.consensus.failure().borrow().as_ref().map(ToString::to_string);
         if let Some(failure) = failed {
@@ -70,10 +92,6 @@ impl Engine {
         }
         let (Some(directory), Some(cluster_id)) = (backups.directory.clone(), self.inner.consensus.cluster_id()) else {
             return Err(self.unavailable("it has no data to back up yet"));
-        };
-        let Ok(turn) = backups.turn.clone().try_acquire_owned() else {
-            let reason = "another backup of this node is under way: wait for its end, or ask another member".to_owned();
-            return Err(EngineError::Overloaded { reason });
         };
         let now = unix_time();
         let unix_ms = milliseconds(now);
@@ -113,6 +131,7 @@ fn explain(error: crate::backup::BackupError) -> EngineError {
     }
 }
 
+type PieceStream = ReceiverStream<Result<v1::SnapshotPiece, EngineError>>;
 type Pieces = mpsc::Sender<Result<v1::SnapshotPiece, EngineError>>;
 
 fn send(backup: &Backup, format: Format, mut sender: Sender, metrics: &Metrics, now: Duration) {
