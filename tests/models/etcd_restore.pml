@@ -16,12 +16,12 @@
 
 mtype = {
     restore_term,   /* A restored member begins with the time as its term. */
-    restore_vote,   /* Until it has a new entry, it votes for no longer log that ends in an earlier term. */
+    restore_vote,   /* Until it has a new entry, it votes for no longer log that ends before its restore. */
     log_conflict    /* A member stops if a leader contradicts an entry that the member knows to be committed. */
 };
 
 #define OLD_ENTRY ENTRY(2, 1)
-#define MAY_PREDATE_RESTORE (receiver.length == 1 && message.length > 1 && TERM_AT(message, message.length) < receiver.term)
+#define MAY_PREDATE_RESTORE (receiver.length == 1 && message.length > 1 && TERM_AT(message, message.length) < 2 + message.to)
 
 bit has_stopped[VOTERS];
 

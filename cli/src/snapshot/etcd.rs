@@ -258,6 +258,7 @@ pub(super) fn restore(
     }
     let mut options = RestoreOptions::new(node.data_directory.clone(), members.own, members.addresses.clone());
     options.client_address = Some(node.client_address.clone());
+    options.names.clone_from(&members.names);
     token.clone_into(&mut options.cluster_token);
     options.revision_bump = args.bump_revision.unwrap_or(0);
     options.without_users = without_users;

@@ -38,6 +38,8 @@ pub(super) struct Members {
     pub(super) own: NodeId,
     /// The peer address of each member, including that node.
     pub(super) addresses: BTreeMap<NodeId, String>,
+    /// Their names, if the list has names.
+    pub(super) names: BTreeMap<NodeId, String>,
 }
 
 impl Members {
@@ -72,12 +74,17 @@ impl MemberArgs {
         let advertised = advertised.map(address_of);
         let id = self.node_id.unwrap_or(1);
         let members = match (&self.initial_cluster, &self.name, &advertised) {
-            (None, _, None) => Members { own: NodeId(id), addresses: [(NodeId(id), self.address.clone())].into() },
+            (None, _, None) => Members {
+                own: NodeId(id),
+                addresses: [(NodeId(id), self.address.clone())].into(),
+                names: BTreeMap::new(),
+            },
             (None, _, Some(address)) => validated("--initial-advertise-peer-urls", id, &format!("{id}={address}"))?,
             (Some(list), None, _) => validated("--initial-cluster", id, list)?,
             (Some(list), Some(name), _) => {
                 let numbered = numbered(list, name)?;
-                validated("--initial-cluster", numbered.own.get(), &numbered.list())?
+                let members = validated("--initial-cluster", numbered.own.get(), &numbered.list())?;
+                Members { names: numbered.names, ..members }
             }
         };
         match advertised {
@@ -105,7 +112,12 @@ fn numbered(list: &str, own: &str) -> Result<Members, Failure> {
         let names = urls.into_keys().collect::<Vec<_>>().join(", ");
         return Err(Failure::Usage(format!("--name {own} is not in --initial-cluster, which has the names {names}")));
     };
-    Ok(Members { own: NodeId(id), addresses: (1..).map(NodeId).zip(urls.into_values().map(address_of)).collect() })
+    let names = (1..).map(NodeId).zip(urls.keys().map(|name| (*name).to_owned())).collect();
+    Ok(Members {
+        own: NodeId(id),
+        names,
+        addresses: (1..).map(NodeId).zip(urls.into_values().map(address_of)).collect(),
+    })
 }
 
 /// The host and port of a peer URL.
@@ -125,7 +137,7 @@ fn validated(flag: &str, own: u32, list: &str) -> Result<Members, Failure> {
     };
     let members = validate().map_err(|error| Failure::Usage(error.to_string()))?.cluster.initial_cluster;
     let addresses = members.into_iter().map(|member| (NodeId(member.id), member.address)).collect();
-    Ok(Members { own: NodeId(own), addresses })
+    Ok(Members { own: NodeId(own), addresses, names: BTreeMap::new() })
 }
 
 #[cfg(test)]

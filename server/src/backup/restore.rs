@@ -19,7 +19,7 @@ use crate::clock::unix_time;
 use crate::consensus::{Member, ReplayError, begin_alone, newest_sound, replay, replay_onto_snapshot, was_restored};
 use crate::state_machine::kv::{KvStateMachine, VERSIONS};
 use crate::storage::layout::{
-    LOG_DIRECTORY, SNAPSHOT_DIRECTORY, STATE_DIRECTORY, WorkingCopy, divergence, etcd_marker,
+    LOG_DIRECTORY, SNAPSHOT_DIRECTORY, STATE_DIRECTORY, WorkingCopy, divergence, etcd_marker, node_directory,
 };
 use crate::storage::log_engine::{LogEngine, open_log};
 use crate::storage::versions::{self, StoreState, VersionStore};
@@ -100,6 +100,7 @@ pub fn recover(survivor: &Path, node: &NewNode) -> Result<Restored, BackupError>
 /// # Errors
 /// As [`recover`].
 pub fn force_recover(survivor: &Path, node: &NewNode) -> Result<Restored, BackupError> {
+    let survivor = &node_directory(survivor);
     let log = survivor.join(LOG_DIRECTORY);
     fs::metadata(&log).map_err(io_error("open", &log))?;
     build(node, |state| {
@@ -138,7 +139,7 @@ fn catch_up(state: &Path, log: &Path, snapshots: &Path) -> Result<KvStateMachine
 /// # Errors
 /// [`BackupError`]
 pub fn forget_users(data_directory: &Path) -> Result<(), BackupError> {
-    Ok(KvStateMachine::open(&data_directory.join(STATE_DIRECTORY))?.forget_users()?)
+    Ok(KvStateMachine::open(&node_directory(data_directory).join(STATE_DIRECTORY))?.forget_users()?)
 }
 
 /// Refuses a data directory whose restore was interrupted.
@@ -169,8 +170,10 @@ pub(crate) fn create_node<T, E: From<BackupError>>(
     create_durably(root).map_err(io_error("create", root))?;
     for entry in fs::read_dir(root).map_err(io_error("list", root))? {
         let found = entry.map_err(io_error("list", root))?.file_name().to_string_lossy().into_owned();
+        let path = root.join(&found);
+        let is_only_marker = etcd_marker::is_marker(&path) && node_directory(&path) == path;
         // The first is a file system's own directory at the top of a volume.
-        if found != "lost+found" && !etcd_marker::is_marker(&root.join(&found)) {
+        if found != "lost+found" && !is_only_marker {
             return Err(BackupError::NotEmpty { path: root.to_owned(), found }.into());
         }
     }

@@ -6,7 +6,7 @@ use d_engine_proto::NodeId;
 
 use super::BackupError;
 use crate::storage::LogPosition;
-use crate::storage::layout::{LOG_DIRECTORY, WorkingCopy, divergence};
+use crate::storage::layout::{LOG_DIRECTORY, WorkingCopy, divergence, node_directory};
 use crate::storage::log_engine::open_log;
 
 /// The data directory of a stopped node.
@@ -30,7 +30,7 @@ impl Survivor {
     /// # Errors
     /// [`BackupError::Storage`] if the node runs, or its log cannot be read.
     pub fn read(data_directory: &Path, scratch: &Path) -> Result<Self, BackupError> {
-        let copy = WorkingCopy::of_log(data_directory, scratch)?;
+        let copy = WorkingCopy::of_log(&node_directory(data_directory), scratch)?;
         let log = open_log(None, &scratch.join(LOG_DIRECTORY)).and_then(|log| log.state());
         let log = log.map_err(|error| copy.name_original(error))?;
         Ok(Self {

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use d_engine_common::text;
 
 use super::{ClientAuth, ConfigError, InitialClusterState, Place, RaftNodeConfig};
-use crate::storage::layout::LOG_DIRECTORY;
+use crate::storage::has_log;
 
 const PREFIX: &str = "ETCD_";
 
@@ -135,7 +135,7 @@ impl Demand {
         let RaftNodeConfig { cluster, tls, peer, .. } = config;
         let has_plain = tls.allow_plain || !config.extra_addresses.plain.is_empty();
         // A node with data takes its members from there, as etcd does.
-        let has_cluster = || cluster.initial_cluster.len() > 1 || cluster.db_root_dir.join(LOG_DIRECTORY).exists();
+        let has_cluster = || cluster.initial_cluster.len() > 1 || has_log(&cluster.db_root_dir);
         match self {
             Self::Tls => tls.is_on() && (!peer.is_separate() || peer.ca_file.is_some()),
             Self::ClientCertificates => tls.is_on() && !has_plain && tls.client_auth() == ClientAuth::Required,
@@ -229,7 +229,7 @@ mod tests {
     #[test]
     fn a_node_with_data_restarts_whatever_cluster_the_variables_name() {
         let data = tempfile::tempdir().unwrap();
-        std::fs::create_dir(data.path().join(LOG_DIRECTORY)).unwrap();
+        std::fs::create_dir(data.path().join("log")).unwrap();
         let settings = [("cluster.db_root_dir", data.path().to_str().unwrap())];
         assert!(outcome("ETCD_INITIAL_CLUSTER=a=http://a:1,b=http://b:1", &settings).is_ok());
     }

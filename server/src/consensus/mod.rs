@@ -57,6 +57,7 @@ mod types;
 pub(crate) use crate::feature_level::FeatureLevel;
 pub(crate) use election::publish_new;
 pub use election::{LeaderInfo, Role, Stamp, TransferError};
+pub(crate) use election::{RESTORED_POSITION, term_of_restore};
 pub use failure::{MembershipRefused, Poison, StartError};
 pub(crate) use handle::Unsupported;
 pub use handle::{Consensus, RaftProgress};

@@ -128,6 +128,23 @@ impl Auth {
         })
     }
 
+    /// Reports the passwords that [`from_records`](Self::from_records) has left out, and that were not set in etcd.
+    pub(super) fn import_warning(&self) -> Option<String> {
+        let needs_password = |user: &&User| user.options.as_ref().is_some_and(|options| !options.no_password);
+        let lost: Vec<_> = self.users.iter().filter(needs_password).filter(|user| user.password.is_empty()).collect();
+        let remedy = match self.is_enabled && lost.iter().any(|user| user.name == ROOT) {
+            true => {
+                "authentication is enabled and root has no password, so use a client certificate with the common name \
+                 root, or restore d-engine's original backup, or restore with `d-engine snapshot restore --without-users`"
+            }
+            false => "set them with `etcdctl user passwd`",
+        };
+        let users = lost.len();
+        (users > 0).then(|| {
+            format!("passwords are missing ({users} in all), as after etcd has run on a backup of d-engine: {remedy}")
+        })
+    }
+
     pub(super) fn users(&self) -> u64 {
         self.users.len() as u64
     }

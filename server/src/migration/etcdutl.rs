@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use d_engine_proto::NodeId;
+use d_engine_proto::{NodeId, Term};
 use prost::Message;
 use serde_json::Value;
 
@@ -43,6 +44,9 @@ pub(crate) struct EtcdutlRestore {
     database: PathBuf,
     node_id: NodeId,
     members: BTreeMap<NodeId, String>,
+    names: BTreeMap<NodeId, String>,
+    /// When the WAL was written or copied here, in Unix seconds.
+    pub(crate) restored_at: Term,
     /// etcdutl derives it from the members and its `--initial-cluster-token`.
     cluster_id: u64,
 }
@@ -68,6 +72,8 @@ impl EtcdutlRestore {
             }
             Ok(())
         })?;
+        // Not the time of modification: a copy that is put back a second time would keep that.
+        let changed = file.metadata().map_err(io_error("read", file))?.ctime();
         // In the order of the names, as `d-engine etcd` numbers them.
         let numbered = || (1..).map(NodeId).zip(members.values());
         let own = numbered().find(|(_, (id, _))| *id == metadata.member_id);
@@ -75,6 +81,8 @@ impl EtcdutlRestore {
             database: member.join("snap/db"),
             node_id,
             members: numbered().map(|(id, (_, address))| (id, address.clone())).collect(),
+            names: (1..).map(NodeId).zip(members.keys().cloned()).collect(),
+            restored_at: Term(changed.unsigned_abs()),
             cluster_id: metadata.cluster_id,
         }))
     }
@@ -87,6 +95,7 @@ impl EtcdutlRestore {
         let options = RestoreOptions {
             cluster_token: format!("{:x}", self.cluster_id),
             log_engine,
+            names: self.names,
             is_from_etcdutl: true,
             ..RestoreOptions::new(into.to_owned(), self.node_id, self.members)
         };

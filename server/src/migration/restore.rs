@@ -21,6 +21,7 @@ use super::source::{EtcdData, Event, Lease, check_key, for_each_event};
 use super::{MigrationError, Pass, Progress};
 use crate::backup::{create_node, io_error};
 use crate::clock::unix_time;
+use crate::config::Profile;
 use crate::consensus::{Member, begin_cluster};
 use crate::state_machine::kv::{Importer, KvStateMachine, REVISION_GAP, epoch_of_bump};
 use crate::storage::StorageOperation;
@@ -42,6 +43,8 @@ pub struct RestoreOptions {
     pub node_id: NodeId,
     /// The peer address of every voter, as host:port.
     pub members: BTreeMap<NodeId, String>,
+    /// The names that etcd's member list shows until the members have started.
+    pub names: BTreeMap<NodeId, String>,
     /// Where clients reach the node, if it is the only member. The members of a larger cluster report their client
     /// addresses when they start.
     pub client_address: Option<String>,
@@ -66,6 +69,7 @@ impl RestoreOptions {
             data_directory,
             node_id,
             members,
+            names: BTreeMap::new(),
             client_address: None,
             cluster_token: String::new(),
             revision_bump: 0,
@@ -176,9 +180,11 @@ impl EtcdData {
         let derive = |purpose: &str| hmac::sign(&seed, purpose.as_bytes()).as_ref().get_u64().max(1);
         let members = options.members.iter().map(|(id, address)| {
             let client_address = options.client_address.as_ref().filter(|_| options.members.len() == 1);
+            let profile = options.names.get(id).map(|name| Profile { name, client_urls: Vec::new(), moved_from: None });
             let member = Member {
                 peer_address: address.clone(),
                 client_address: client_address.unwrap_or(address).clone(),
+                application_address: profile.map(|profile| profile.to_string()).unwrap_or_default(),
                 incarnation: derive(&format!("incarnation of {id}")),
                 ..Member::default()
             };
@@ -254,6 +260,9 @@ impl EtcdData {
         if !self.orphans.is_empty() {
             let keys = self.orphans.len();
             warnings.push(format!("keys whose lease does not exist in etcd were restored without one ({keys} in all)"));
+        }
+        if self.extension.is_none() && !options.without_users {
+            warnings.extend(self.auth.import_warning());
         }
         let has_passwords = !options.without_users && self.auth.has_passwords();
         if has_passwords && options.members.len() > 1 && options.cluster_token.len() < SECRET_BYTES_MIN {

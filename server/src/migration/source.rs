@@ -27,7 +27,7 @@ use super::bolt::Bolt;
 use super::extension::Extension;
 use super::{MigrationError, Pass, Progress, wal};
 use crate::backup::io_error;
-use crate::storage::layout::{STATE_DIRECTORY, etcd_marker};
+use crate::storage::layout::{STATE_DIRECTORY, etcd_marker, node_directory};
 
 /// The newest etcd whose format is known, as major and minor version.
 const VERSION_MAX: (u32, u32) = (3, 7);
@@ -39,7 +39,7 @@ const CHECKSUM_BYTES: u64 = SHA256_OUTPUT_LEN as u64;
 /// its data there too, that is the newer one, and the result is `None`.
 #[must_use]
 pub fn etcd_member_directory(path: &Path) -> Option<PathBuf> {
-    etcd_marker::etcd_data(path).filter(|_| !path.join(STATE_DIRECTORY).exists())
+    etcd_marker::etcd_data(path).filter(|_| !node_directory(path).join(STATE_DIRECTORY).exists())
 }
 
 /// The description of a snapshot that d-engine has written in etcd's format; `None` for any other file, or one that

@@ -12,7 +12,8 @@ use crate::backup::refuse_unfinished;
 use crate::config::RaftNodeConfig;
 use crate::engine::{Issuer, refuse_if_marked};
 use crate::refusal;
-use crate::storage::layout::{etcd_marker, has_node_data, replacement};
+use crate::storage::layout::{QUARANTINE_DIRECTORY, etcd_marker, has_node_data, nesting, node_directory, replacement};
+use crate::storage::quarantine;
 
 /// Checks the files and directories that a [validated](RaftNodeConfig::validate) configuration names, and returns
 /// warnings in addition to [those of the configuration](RaftNodeConfig::warnings). Blocks.
@@ -112,15 +113,16 @@ pub(super) fn data_directory(root: &Path) -> Result<Option<String>, NodeError> {
         return Err(NodeError::Access {
             key: "cluster.db_root_dir",
             path: root.to_owned(),
-            problem: "has a restore that `d-engine etcd` did not finish".to_owned(),
+            problem: "has a restore or an upgrade that `d-engine etcd` did not finish".to_owned(),
             remedy: "start `d-engine etcd` on it again",
         });
     }
+    placement(root, etcd_marker::is_marked_as_nested)?;
     if etcd_marker::etcd_data(root).is_none() || etcd_marker::is_corrupt(root) {
         return Ok(None);
     }
     // Earlier releases started here, and their nodes must go on.
-    if has_node_data(root) {
+    if has_node_data(&node_directory(root)) {
         return Ok(Some(format!(
             "the data directory {} also contains etcd's data, which d-engine does not serve, and on which etcd could \
              start: move etcd's files away, and restart the node",
@@ -132,6 +134,45 @@ pub(super) fn data_directory(root: &Path) -> Result<Option<String>, NodeError> {
         path: root.to_owned(),
         problem: "is an etcd data directory, which d-engine cannot open".to_owned(),
         remedy: "name an empty directory, and migrate the data as docs/guides/etcd.md shows",
+    })
+}
+
+/// Checks that the node's data is in at most one place, and in one if the marker `promises_data`.
+pub(super) fn placement(root: &Path, promises_data: fn(&Path) -> bool) -> Result<(), NodeError> {
+    let node = node_directory(root);
+    let is_lost = || {
+        let was_moved_aside = node.join(QUARANTINE_DIRECTORY).exists() || quarantine::is_unfinished(&node);
+        !has_node_data(&node) && !was_moved_aside && member_is_readable(root).is_ok()
+    };
+    let (problem, remedy) = if etcd_marker::is_marker(root) && !has_node_data(root) {
+        ("is a copy of the directory `member`", "move it into an empty data directory, under the name `member`")
+    } else if node != root && has_node_data(root) {
+        (
+            "has data both in member/d-engine and beside `member`",
+            "to start with the data in `member`, move everything else away; otherwise move member/d-engine away",
+        )
+    } else if promises_data(root) && is_lost() {
+        (
+            "has d-engine's marker in member/snap/db, but not the data that belongs to it",
+            "copy the whole original data directory, or restore a snapshot; to start without data, delete `member`",
+        )
+    } else {
+        return Ok(());
+    };
+    Err(NodeError::Access { key: "cluster.db_root_dir", path: root.to_owned(), problem: problem.to_owned(), remedy })
+}
+
+/// Checks that a directory does not merely look empty, because another user has copied `member` into it.
+pub(super) fn member_is_readable(root: &Path) -> Result<(), NodeError> {
+    let is_denied = |path: &Path| path.read_dir().is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied);
+    if !is_denied(&nesting::nested_in(root)) || is_denied(root) || has_node_data(root) {
+        return Ok(());
+    }
+    Err(NodeError::Access {
+        key: "cluster.db_root_dir",
+        path: root.to_owned(),
+        problem: "has a directory `member` that this user cannot read".to_owned(),
+        remedy: "give it to the node's user with `chown -R`",
     })
 }
 

@@ -3,7 +3,8 @@
 //! | found | action |
 //! | --- | --- |
 //! | `member`, as `etcdutl snapshot restore` has written it | converts it |
-//! | the node's data, but no `member` any more | rejects the start |
+//! | the node's data without the marker, or the marker without the data | rejects the start |
+//! | the node's data beside `member` | moves it [inside](nesting) |
 //! | `--force-new-cluster`, which the previous start did not have | recovers a cluster of one from the node's data |
 //!
 //! etcd obeys that flag at every start. Left in a unit file, it splits a cluster that has grown since.
@@ -13,17 +14,22 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use d_engine_common::text;
-use d_engine_proto::{LogIndex, NodeId};
+use d_engine_proto::{NodeId, Term};
 
-use super::NodeError;
+use super::{NodeError, check};
 use crate::backup::{NewNode, recover, refuse_unfinished};
 use crate::config::{LogEngine, RaftNodeConfig};
+use crate::consensus::{RESTORED_POSITION, term_of_restore};
 use crate::engine::refuse_if_marked;
 use crate::migration::{EtcdutlRestore, MigrationError};
 use crate::storage::layout::replacement::{self, REPLACED};
-use crate::storage::layout::{ETCD_MODE_FILE, FORCED_FILE, LOG_DIRECTORY, etcd_marker, has_node_data};
+use crate::storage::layout::{
+    ETCD_MODE_FILE, FORCED_FILE, LOG_DIRECTORY, RESTORED_AT_FILE, etcd_marker, has_node_data, nesting, node_directory,
+};
 use crate::storage::log_engine::open_log;
-use crate::storage::{StorageError, create_durably, has_log, io_error};
+use crate::storage::{
+    Durability, StorageEngine, StorageError, StorageOperation, StorageState, Vote, create_durably, has_log, io_error,
+};
 
 /// Whether [`prepare`] would finish or begin a conversion, so that the directory's present contents are no obstacle.
 pub(super) fn will_convert(config: &RaftNodeConfig) -> Result<bool, NodeError> {
@@ -44,25 +50,53 @@ pub(super) fn prepare(config: &RaftNodeConfig) -> Result<(), NodeError> {
     match (has_force_flag(config), forced.exists()) {
         (true, false) => force_new_cluster(config, log_engine)?,
         (true, true) => tracing::warn!(
-            "ignoring --force-new-cluster, because the previous start had it too: remove the flag; to force another new \
-             cluster, delete {} and restart",
+            "ignoring --force-new-cluster, because the previous start had it too: remove the flag; if the cluster has lost \
+             its quorum for good, stop all members, run `rm '{}'` and start this member with the flag again",
             text::path(&forced)
         ),
         (false, _) => {}
     }
-    Ok(())
+    // Nothing is moved in a directory on which the node will not start.
+    check::data_directory(root)?;
+    Ok(nest(root)?)
+}
+
+/// A node must start even on a full disk, or with its log on another one.
+fn nest(root: &Path) -> Result<(), StorageError> {
+    match nesting::nest(root) {
+        Err(error @ StorageError::Io { .. }) if node_directory(root) == root => {
+            replacement::resume(root)?;
+            tracing::warn!(%error, "the node's data stays beside `member`: copy or delete only the whole data directory");
+            Ok(())
+        }
+        nested => nested,
+    }
 }
 
 /// Records a start, once the node holds the lock of its data. A second process that fails to get that lock must not make
 /// the running node's `--force-new-cluster` count again.
-pub(super) fn note_start(config: &RaftNodeConfig) -> Result<(), StorageError> {
-    let root = &config.cluster.db_root_dir;
+pub(super) fn note_start(config: &RaftNodeConfig, root: &Path, log: &dyn StorageEngine) -> Result<(), StorageError> {
     let forced = root.join(FORCED_FILE);
     if !has_force_flag(config) && forced.exists() {
         fs::remove_file(&forced).map_err(|error| io_error("remove", &forced, &error))?;
     }
+    let node = node_directory(root);
+    // The restored cluster's first term must be later than the restores: see `consensus::election::restored`.
+    if let Some(vote) = vote_of_restored(&log.state()?).filter(|_| !node.join(RESTORED_AT_FILE).exists()) {
+        write_restore_time(&node, vote.term)?;
+        let now = term_of_restore();
+        if now > vote.term && !vote.committed {
+            log.write(&[StorageOperation::SaveVote(Vote { term: now, ..vote })], Durability::Fsync)?;
+        }
+    }
+    if node != root
+        && let Err(error) = etcd_marker::write(root)
+    {
+        tracing::warn!(%error, "cannot repair the marker that keeps etcd from starting; the next start tries again");
+    }
     // From now on, whatever replaces or deletes the marker was meant for the member's data.
-    if etcd_marker::is_marked(root)
+    if node == root
+        && etcd_marker::is_marked(root)
         && !root.join(ETCD_MODE_FILE).exists()
         && let Err(error) = write(root, ETCD_MODE_FILE, "d-engine has run here in place of etcd.\n")
     {
@@ -75,24 +109,32 @@ fn has_force_flag(config: &RaftNodeConfig) -> bool {
     config.etcd.mode.as_ref().is_some_and(|mode| mode.force_new_cluster)
 }
 
-/// etcd's procedures empty a member by deleting `member`. If the members that a forced cluster has left behind started
-/// with their data after that, they would form the old cluster again. The data stays, because a rollback to 0.4.0
-/// deletes that directory too.
+/// Deleting etcd's files empties a member of etcd. If the members that a forced cluster has left behind started with their
+/// data after that, they would form the old cluster again. The data stays, because a downgrade deletes those files too.
 fn refuse_if_half_emptied(root: &Path) -> Result<(), NodeError> {
-    if !(has_node_data(root) && root.join(ETCD_MODE_FILE).exists() && etcd_marker::is_deleted(root)) {
+    let node = node_directory(root);
+    let remedy = if !has_node_data(&node) || !etcd_marker::is_deleted(root) {
         return Ok(());
-    }
+    } else if node != root {
+        "to start without that data, delete all of `member`; to keep it, run `mkdir -p member/snap member/wal && touch \
+         member/snap/db` there"
+    } else if root.join(ETCD_MODE_FILE).exists() {
+        "to start without that data, empty the whole directory; to keep it, delete the file ETCD_MODE there"
+    } else {
+        return Ok(());
+    };
     Err(NodeError::Access {
         key: "cluster.db_root_dir",
         path: root.to_owned(),
         problem: "still has the member's data, although member/snap/db was deleted".to_owned(),
-        remedy: "to start without that data, empty the whole directory; to keep it, delete the file ETCD_MODE there",
+        remedy,
     })
 }
 
 fn restored_by_etcdutl(config: &RaftNodeConfig) -> Result<Option<EtcdutlRestore>, NodeError> {
     let root = &config.cluster.db_root_dir;
     let Some(mode) = &config.etcd.mode else { return Ok(None) };
+    check::placement(root, etcd_marker::is_marked)?;
     refuse_if_half_emptied(root)?;
     let member = etcd_marker::etcd_data(root).filter(|member| member != root && !etcd_marker::is_corrupt(root));
     let Some(member) = member else { return Ok(None) };
@@ -117,8 +159,13 @@ fn restored_by_etcdutl(config: &RaftNodeConfig) -> Result<Option<EtcdutlRestore>
 
 fn convert(root: &Path, restored: EtcdutlRestore, log_engine: LogEngine) -> Result<(), NodeError> {
     tracing::info!("converting the data that etcdutl has restored");
-    let (had_data, replaced) = (has_node_data(root), root.join(REPLACED));
-    let migrated = replacement::replace(root, |new| restored.convert(new, log_engine));
+    let (had_data, replaced) = (has_node_data(&node_directory(root)), root.join(REPLACED));
+    let migrated = replacement::replace(root, |new| {
+        let restored_at = restored.restored_at;
+        let migrated = restored.convert(new, log_engine)?;
+        write_restore_time(new, restored_at)?;
+        Ok::<_, MigrationError>(migrated)
+    });
     let migrated = migrated.map_err(|error| match error {
         MigrationError::Backup(error) => error.into(),
         error => NodeError::Access {
@@ -151,7 +198,7 @@ fn force_new_cluster(config: &RaftNodeConfig, log_engine: LogEngine) -> Result<(
     let own = cluster.initial_cluster.iter().find(|member| member.id == cluster.node_id);
     let (Some(node_id), Some(own)) = (member_id(root)?, own) else {
         tracing::warn!(
-            "ignoring --force-new-cluster, because this member is new or was just restored: remove the flag"
+            "ignoring --force-new-cluster, because this member is new or was just restored alone: remove the flag"
         );
         return Ok(record(root)?);
     };
@@ -173,24 +220,33 @@ fn force_new_cluster(config: &RaftNodeConfig, log_engine: LogEngine) -> Result<(
     Ok(())
 }
 
-/// The node's ID, if it has taken part in a cluster.
+/// The node's ID, if it has taken part in a cluster, or was restored as one of several members.
 fn member_id(root: &Path) -> Result<Option<NodeId>, StorageError> {
     if !has_log(root) {
         return Ok(None);
     }
-    let log = open_log(None, &root.join(LOG_DIRECTORY))?.state()?;
-    // A restore of etcd's data leaves a log that is empty after its first entry.
-    let has_run = log.last.is_some() || log.purged.is_some_and(|purged| purged.index > LogIndex(1));
-    Ok(log.identity.filter(|_| has_run).map(|identity| identity.node_id))
+    let log = open_log(None, &node_directory(root).join(LOG_DIRECTORY))?.state()?;
+    let is_member = log.last.is_some() || log.purged > Some(RESTORED_POSITION) || vote_of_restored(&log).is_some();
+    Ok(log.identity.filter(|_| is_member).map(|identity| identity.node_id))
+}
+
+/// The vote of a member that was restored as one of several, and has received no entry since.
+fn vote_of_restored(log: &StorageState) -> Option<Vote> {
+    let is_as_restored = log.last.is_none() && log.purged == Some(RESTORED_POSITION);
+    log.vote.filter(|vote| is_as_restored && vote.term > RESTORED_POSITION.term)
+}
+
+fn write_restore_time(directory: &Path, time: Term) -> Result<(), StorageError> {
+    write(directory, RESTORED_AT_FILE, &format!("{}\n", time.get()))
 }
 
 /// Durable on return.
-fn write(directory: &Path, name: &str, explanation: &str) -> Result<(), StorageError> {
+fn write(directory: &Path, name: &str, content: &str) -> Result<(), StorageError> {
     let path = directory.join(name);
     let write = || -> io::Result<()> {
         create_durably(directory)?;
         let mut file = File::create(&path)?;
-        file.write_all(explanation.as_bytes())?;
+        file.write_all(content.as_bytes())?;
         file.sync_all()?;
         File::open(directory)?.sync_all()
     };

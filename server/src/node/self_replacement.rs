@@ -17,7 +17,7 @@ use crate::config::{MemberStatus, RaftNodeConfig};
 use crate::consensus::{AddressBook, Inquiry, StartError};
 use crate::limits::QUARANTINE_WAIT;
 use crate::metrics::Metrics;
-use crate::storage::layout::LOG_CONFLICT_FILE;
+use crate::storage::layout::{LOG_CONFLICT_FILE, node_directory};
 use crate::storage::{FileAccess, Identity, StorageError, quarantine, read_log_state};
 use crate::tls::PortsTls;
 
@@ -29,7 +29,7 @@ const TASK: &str = "moving corrupt data aside";
 /// started again: see `cluster.self_replacement`. Reads a small file.
 #[must_use]
 pub fn recovers_by_restart(config: &RaftNodeConfig) -> bool {
-    may_quarantine(config) && quarantine::marked(&config.cluster.db_root_dir).is_some()
+    may_quarantine(config) && quarantine::marked(&node_directory(&config.cluster.db_root_dir)).is_some()
 }
 
 /// A node that knows no other member may have the only copy. One that knows only joining members could form a new
@@ -46,7 +46,7 @@ pub(super) fn start(
     serves: bool,
 ) -> BoxFuture<'static, Result<Node, NodeError>> {
     Box::pin(async move {
-        let root = config.cluster.db_root_dir.clone();
+        let root = node_directory(&config.cluster.db_root_dir);
         let parts = |was_quarantined| Parts { was_quarantined, presence: presence.clone(), ..Parts::default() };
         let assemble = |was_quarantined| Node::assemble(config.clone(), parts(was_quarantined), serves);
         // Even if the setting was disabled since.
@@ -133,7 +133,7 @@ async fn move_aside_if_spare(config: &RaftNodeConfig, presence: &Presence, reaso
         tracing::error!("self-replacement: the corrupt data stays in place, because {obstacle}");
         return Ok(false);
     }
-    let root = config.cluster.db_root_dir.clone();
+    let root = node_directory(&config.cluster.db_root_dir);
     while_present(presence, move || quarantine::move_aside(&root, &reason)).await??;
     Ok(true)
 }
@@ -153,7 +153,8 @@ async fn wait_until_spare(config: &RaftNodeConfig, presence: &Presence) -> Resul
         (tls.transpose(), read_log_state(&loaded.cluster.db_root_dir).and_then(|log| log.identity))
     })
     .await?;
-    let inquiry = Inquiry::new(AddressBook::load(&cluster.db_root_dir).await, tls?.and_then(|tls| tls.peers));
+    let inquiry =
+        Inquiry::new(AddressBook::load(&node_directory(&cluster.db_root_dir)).await, tls?.and_then(|tls| tls.peers));
     let deadline = Moment::now() + QUARANTINE_WAIT;
     loop {
         let hellos = inquiry.survey(&addresses).await.map_err(|reasons| format!("no leader is known ({reasons})"));

@@ -1,11 +1,13 @@
 //! The layout of a node's data directory, `cluster.db_root_dir`.
 
 pub(crate) mod etcd_marker;
+pub(crate) mod nesting;
 pub(crate) mod replacement;
 mod working_copy;
 
 use std::path::Path;
 
+pub(crate) use nesting::node_directory;
 pub(crate) use working_copy::WorkingCopy;
 
 /// The Raft log, the vote and the node's identity.
@@ -35,15 +37,18 @@ pub(crate) const NEW_CLUSTER_FILE: &str = "NEW_CLUSTER";
 /// The file that keeps a node with `cluster.auto_node_id` from forming a cluster, after it has learned that it was a
 /// member of one.
 pub(crate) const FORMER_MEMBER_FILE: &str = "FORMER_MEMBER";
-/// The file that says that the last start had etcd's `--force-new-cluster`.
+/// The file that says that the last start had etcd's `--force-new-cluster`. It is outside `member`, so that the flag acts
+/// on a copy of that directory.
 pub(crate) const FORCED_FILE: &str = "FORCED_NEW_CLUSTER";
-/// The file that says that a node has run in etcd mode, and that the directory had the [`etcd_marker`] then.
+/// The file that says that a node has run in etcd mode with its data beside the [`etcd_marker`]: see [`nesting`].
 pub(crate) const ETCD_MODE_FILE: &str = "ETCD_MODE";
+/// The Unix time, in seconds, at which a member was restored together with others.
+pub(crate) const RESTORED_AT_FILE: &str = "RESTORED_AT";
 
 /// Whether a node has started on this data directory, or a backup was restored into it.
 #[must_use]
 pub fn has_log(data_directory: &Path) -> bool {
-    data_directory.join(LOG_DIRECTORY).exists()
+    node_directory(data_directory).join(LOG_DIRECTORY).exists()
 }
 
 /// As [`has_log`], and also if the directory has etcd's data, or its data is being replaced.
@@ -56,7 +61,7 @@ pub fn has_member_data(data_directory: &Path) -> bool {
 
 /// Whether a node keeps its log or its state in this directory. An embedding application may keep both elsewhere.
 pub(crate) fn has_node_data(data_directory: &Path) -> bool {
-    has_log(data_directory) || data_directory.join(STATE_DIRECTORY).exists()
+    [LOG_DIRECTORY, STATE_DIRECTORY].iter().any(|name| data_directory.join(name).exists())
 }
 
 /// Lets the nodes form a new cluster, this once, if this is the data directory of the one with the lowest id.
@@ -64,11 +69,11 @@ pub(crate) fn has_node_data(data_directory: &Path) -> bool {
 /// # Errors
 /// When the directory does not exist, or cannot be written to.
 pub fn allow_new_cluster(data_directory: &Path) -> std::io::Result<()> {
-    std::fs::File::create(data_directory.join(NEW_CLUSTER_FILE)).map(drop)
+    std::fs::File::create(node_directory(data_directory).join(NEW_CLUSTER_FILE)).map(drop)
 }
 
 /// What was found to be wrong with the state in `data_directory`, if it is marked.
 pub(crate) fn divergence(data_directory: &Path) -> Option<String> {
-    let found = std::fs::read_to_string(data_directory.join(DIVERGED_FILE)).ok()?;
+    let found = std::fs::read_to_string(node_directory(data_directory).join(DIVERGED_FILE)).ok()?;
     Some(found.trim_end().to_owned())
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use d_engine_common::text;
 use serde::{Deserialize, Serialize};
 
-use super::layout::{LOG_DIRECTORY, has_log};
+use super::layout::{LOG_DIRECTORY, has_log, node_directory};
 use super::{RocksDBStorageEngine, SegmentStorageEngine, StorageEngine, StorageError, StorageState, quarantine};
 
 /// Which files a Raft log is kept in. A log never changes its engine.
@@ -32,6 +32,7 @@ impl LogEngine {
 /// no log, or none that can be opened; the start of the node reports why. Blocks.
 #[must_use]
 pub fn read_log_state(data_directory: &Path) -> Option<StorageState> {
+    let data_directory = &node_directory(data_directory);
     // Opening the rest of a log that is being moved aside could create files in it.
     let is_there = has_log(data_directory) && !quarantine::is_unfinished(data_directory);
     is_there.then(|| open_log(None, &data_directory.join(LOG_DIRECTORY)))?.ok()?.state().ok()

@@ -17,7 +17,7 @@ use d_engine_common::text;
 use super::directory::{DirectoryLock, create_durably, io_error, lock_directory};
 use super::layout::{
     CORRUPT_FILE, DIVERGED_FILE, LOG_CONFLICT_FILE, LOG_DIRECTORY, NEW_CLUSTER_FILE, QUARANTINE_DIRECTORY,
-    ROLLED_BACK_FILE, SNAPSHOT_DIRECTORY, STATE_DIRECTORY, etcd_marker,
+    RESTORED_AT_FILE, ROLLED_BACK_FILE, SNAPSHOT_DIRECTORY, STATE_DIRECTORY, etcd_marker,
 };
 use super::versions::is_installed;
 use super::{StorageError, crash_points};
@@ -131,8 +131,16 @@ fn is_mount_point(error: &io::Error) -> bool {
 pub(super) fn is_node_data(name: &str) -> bool {
     generation(name).is_some()
         || RELOCATABLE.contains(&name)
-        || [STATE_DIRECTORY, DIVERGED_FILE, CORRUPT_FILE, NEW_CLUSTER_FILE, ROLLED_BACK_FILE, LOG_CONFLICT_FILE]
-            .contains(&name)
+        || [
+            STATE_DIRECTORY,
+            DIVERGED_FILE,
+            CORRUPT_FILE,
+            NEW_CLUSTER_FILE,
+            ROLLED_BACK_FILE,
+            LOG_CONFLICT_FILE,
+            RESTORED_AT_FILE,
+        ]
+        .contains(&name)
 }
 
 /// The number in `state.NUMBER`. The state may be opened from any such directory: see `versions::generations`.

@@ -376,7 +376,7 @@ fn peer_port_recognises_a_member_that_joined_later_while_dns_is_down() {
         members.start(2, &second);
         members.move_leader(id).await;
         for n in [1, 2] {
-            let file = members.directory.path().join(format!("m{n}.etcd/PEER_ADDRESSES"));
+            let file = members.directory.path().join(format!("m{n}.etcd/member/d-engine/PEER_ADDRESSES"));
             let saved = || async { std::fs::read_to_string(&file).ok().filter(|saved| saved.lines().count() == 2) };
             wait::until("the addresses to be saved", PATIENCE, saved).await;
         }

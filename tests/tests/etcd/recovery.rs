@@ -3,11 +3,14 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use d_engine_proto::etcd;
+use d_engine_tests::cluster::http;
 use d_engine_tests::cluster::process::d_engine;
 use d_engine_tests::wait::{self, PATIENCE};
 use serde_json::Value;
+use tokio_stream::StreamExt;
 use tonic::Code;
 
 use super::Client;
@@ -21,6 +24,11 @@ fn run(members: &Members, program: &Path, line: &str) -> String {
     let output = command.current_dir(&members.directory).args(line.split_whitespace()).output().unwrap();
     assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap()
+}
+
+fn shell(members: &Members, script: &str) {
+    let output = Command::new("sh").current_dir(&members.directory).args(["-ec", script]).output().unwrap();
+    assert!(output.status.success(), "{script}: {output:?}");
 }
 
 /// Runs the binary that ETCDUTL names, or else `etcdctl`, which has these commands up to etcd 3.5.
@@ -85,8 +93,16 @@ async fn etcd_keeps_users_and_roles_and_needs_their_passwords_again() {
     let (members, client) = single("").await;
     let mut root = enable_auth(&client).await;
     save(&root, members.directory.path()).await;
-    let closed = back_to_etcd(&members, "etcd.db").await;
+    let mut closed = back_to_etcd(&members, "etcd.db").await;
     assert!(keys_at(&closed.client, 0).await.is_err() && login(&closed.client, "root", "").await.is_err());
+    let has_version = || async {
+        let version = http::get(closed.address, "/version").await.ok()?.1;
+        (!version.contains("not_decided")).then_some(())
+    };
+    wait::until("etcd to record its version", PATIENCE, has_version).await;
+    closed.stop().await;
+    let back = "snapshot restore --from-data-dir etcd.db.etcd --ignore-wal --data-dir back --node-id 1";
+    shell(&members, &format!("'{}' {back} 2>&1 | grep 'root has no password'", d_engine().display()));
 
     root.auth.auth_disable(etcd::AuthDisableRequest {}).await.unwrap();
     run(&members, &d_engine(), &format!("--endpoints {}:2371 snapshot save open.db --format etcd", members.host));
@@ -198,18 +214,77 @@ async fn force_new_cluster_recovers_a_survivor_and_does_not_split_the_grown_clus
 }
 
 #[tokio::test]
-async fn member_that_was_emptied_like_etcd_does_not_serve_its_old_data() {
+async fn member_directory_is_the_data() {
     let (mut members, _) = single("").await;
     members.running.clear();
-    let (data, list) = (members.directory.path().join("m1.etcd"), members.initial_cluster(&[1]));
-    fs::remove_dir_all(data.join("member")).unwrap();
-    for flag in ["", "--force-new-cluster", "--check-config"] {
-        members.start(1, &format!("{list} {flag}"));
-        members.logs(1, "still has the member's data").await;
+    let list = members.initial_cluster(&[1]);
+    shell(&members, "mkdir new; cp -r m1.etcd/member new; mv m1.etcd/member copy");
+    assert!(Etcd::fails_on(&members.directory.path().join("new")).await.contains("member/snap/db"));
+    run(&members, &d_engine(), "snapshot inspect new");
+    let restore = format!("snapshot restore --from-data-dir copy {}", restore_flags(&members, 1, &[1]));
+    run(&members, &d_engine(), &format!("{restore} --data-dir recovered"));
+    shell(&members, &format!("'{}' {restore} --data-dir new 2>&1 | grep 'not empty'", d_engine().display()));
+    for (directory, keys) in [("new", 1), ("recovered", 1), ("m1.etcd", 0)] {
+        members.start(1, &format!("{list} --data-dir {directory}"));
+        assert_eq!(members.get(1, "first").await.len(), keys, "{directory}");
     }
-    fs::remove_file(data.join("ETCD_MODE")).unwrap();
+}
+
+#[tokio::test]
+async fn incomplete_member_directory_stops_the_start() {
+    let (mut members, _) = single("").await;
+    members.running.clear();
+    let list = format!("{} --data-dir data", members.initial_cluster(&[1]));
+    for (mistake, error) in [
+        ("rm -r member/d-engine", "but not the data"),
+        ("rm -r member/d-engine/*", "but not the data"),
+        ("rm -r member/d-engine; echo This is not an etcd database. >member/snap/db", "but not the data"),
+        ("mv member/* .", "is a copy of the directory"),
+        ("mv member/d-engine/log .", "has data both"),
+        ("mv member/d-engine/* .; rm -r member; touch ETCD_MODE", "still has the member's data"),
+        ("rm -r member/snap member/wal", "still has the member's data"),
+    ] {
+        shell(&members, &format!("rm -rf data; cp -r m1.etcd data; cd data; {mistake}"));
+        for flag in ["", "--force-new-cluster", "--check-config"] {
+            members.start(1, &format!("{list} {flag}"));
+            members.logs(1, error).await;
+        }
+    }
+    shell(&members, "cd data; mkdir -p member/snap member/wal && touch member/snap/db");
     members.start(1, &list);
     assert_eq!(members.get(1, "first").await.len(), 1);
+    shell(&members, "test -s data/member/snap/db");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn survivor_serves_overlapping_snapshots_and_warns() {
+    let mut members = Members::new("http");
+    let list = members.initial_cluster(&[1, 2]);
+    members.start(1, &list);
+    members.start(2, &list);
+    members.put(1, binary::put("key", "v")).await;
+    assert_eq!(members.get(1, "key").await.len(), 1);
+    members.running.remove(&2);
+    let client = members.client(1);
+    let warned = || async {
+        let save = || save(&client, members.directory.path());
+        let (file, ..) = tokio::join!(save(), save(), save());
+        members.running[&1].output().contains("may be stale").then_some(file)
+    };
+    members.responds(2371, "/health", 503).await;
+    assert_eq!(succeeded(inspect(&wait::until("the warning", PATIENCE, warned).await))["keys"], 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keep_alives_postpone_the_idle_timeout_of_a_token() {
+    let (_members, client) = single("--auth-token-ttl=5").await;
+    let grant = etcd::LeaseGrantRequest { id: LEASE, ttl: 600 };
+    client.lease.clone().lease_grant(grant).await.unwrap();
+    let mut root = enable_auth(&client).await;
+    let requests = tokio_stream::iter([etcd::LeaseKeepAliveRequest { id: LEASE }; 30]);
+    let renewals = root.lease.lease_keep_alive(requests.throttle(Duration::from_millis(200))).await.unwrap();
+    assert_eq!(renewals.into_inner().collect::<Result<Vec<_>, _>>().await.unwrap().len(), 30);
+    keys_at(&root, 0).await.unwrap();
 }
 
 #[tokio::test]

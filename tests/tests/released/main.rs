@@ -14,6 +14,7 @@ mod configuration;
 mod contents;
 mod conversation;
 mod counters;
+mod etcd_mode;
 mod folder;
 mod names;
 mod passwords;

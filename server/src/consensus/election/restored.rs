@@ -11,11 +11,17 @@
 //!
 //! - A member begins with the time of its restore as its term. So it follows no leader that was elected before, and the
 //!   first entry of the new cluster outranks every old log. The old member then stops: see `log::conflict`.
-//! - Until a member has received that entry, it votes for no log that ends in an earlier term than its own, except one
+//! - Until a member has received that entry, it votes for no log that ends in a term before its restore, except one
 //!   that is as it was restored.
+//!
+//! In etcd mode, the first start records the time of the restore in a file, and raises the term to the time of the start.
+//! So the new cluster's entries are later than the restores, and a member that starts late votes for them. Without that
+//! file, the member's term stands for the time of its restore.
 //!
 //! A member that is restored after the others have started raises the term, which costs them an election. Its log
 //! outranks none, so it cannot lead without their writes.
+
+use std::path::Path;
 
 use d_engine_proto::{LogIndex, Term};
 use openraft::LogState;
@@ -24,6 +30,7 @@ use openraft::raft::VoteRequest;
 use crate::clock::unix_time;
 use crate::consensus::types::{RaftVote, Types, from_position, to_position};
 use crate::storage::LogPosition;
+use crate::storage::layout::RESTORED_AT_FILE;
 
 /// The last entry that a state covers if it comes from no log.
 pub(crate) const RESTORED_POSITION: LogPosition = LogPosition { term: Term(1), index: LogIndex(1) };
@@ -33,11 +40,22 @@ pub(crate) fn term_of_restore() -> Term {
     Term(unix_time().as_secs())
 }
 
+/// The recorded time of the restore, as a term. `None` if the file is missing or incomplete.
+pub(crate) fn read_restore_time(data_directory: &Path) -> Option<Term> {
+    std::fs::read_to_string(data_directory.join(RESTORED_AT_FILE)).ok()?.strip_suffix('\n')?.parse().ok().map(Term)
+}
+
 /// Whether a node with this `log`, and `promised` as its vote on record, must deny `request`.
-pub(crate) fn may_predate_restore(request: &VoteRequest<Types>, log: &LogState<Types>, promised: &RaftVote) -> bool {
+pub(crate) fn may_predate_restore(
+    request: &VoteRequest<Types>,
+    log: &LogState<Types>,
+    promised: &RaftVote,
+    restored_at: Option<Term>,
+) -> bool {
     let restored = Some(from_position(RESTORED_POSITION));
     let is_as_restored = log.last_purged_log_id == restored && log.last_log_id == restored;
-    let is_old = request.last_log_id.is_some_and(|last| to_position(&last).term.get() < promised.leader_id().term);
+    let earliest = promised.leader_id().term.min(restored_at.map_or(u64::MAX, Term::get));
+    let is_old = request.last_log_id.is_some_and(|last| to_position(&last).term.get() < earliest);
     is_as_restored && request.last_log_id > restored && is_old
 }
 
@@ -52,7 +70,10 @@ mod tests {
         let denies = |candidate_log, purged, last| {
             let request = VoteRequest::new(RaftVote::new(200, 3), candidate_log);
             let log = LogState { last_purged_log_id: purged, last_log_id: last };
-            may_predate_restore(&request, &log, &RaftVote::new(100, 1))
+            let denies = may_predate_restore(&request, &log, &RaftVote::new(100, 1), None);
+            let after_late_start = may_predate_restore(&request, &log, &RaftVote::new(150, 1), Some(Term(100)));
+            assert_eq!(denies, after_late_start);
+            denies
         };
         assert!(denies(at(4, 90), at(1, 1), at(1, 1)));
         assert!(!denies(at(1, 1), at(1, 1), at(1, 1)), "the first election");

@@ -231,6 +231,12 @@ impl Etcd {
                 Some(Profile { name, client_urls, .. }) if !client_urls.is_empty() => {
                     (name.to_owned(), client_urls.into_iter().map(str::to_owned).collect())
                 }
+                // It was restored, and has not reported a client address yet.
+                Some(Profile { name, .. })
+                    if self.settings.limits.mode.is_some() && member.client_address == member.peer_address =>
+                {
+                    (name.to_owned(), Vec::new())
+                }
                 Some(Profile { name, .. }) => (name.to_owned(), url(speaks_tls, &member.client_address)),
                 None => (format!("node-{id}"), url(speaks_tls, &member.client_address)),
             };

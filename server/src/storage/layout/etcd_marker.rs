@@ -12,6 +12,7 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
+use super::nesting::{is_nested, nested_in, node_directory};
 use crate::storage::{StorageError, create_durably, io_error};
 
 pub(super) const MEMBER: &str = "member";
@@ -23,20 +24,24 @@ const WAL: &str = "wal";
 const FIRST_LINE: &str = "This is not an etcd database.\n";
 const EXPLANATION: &str = "The data directory belongs to d-engine, and this file keeps etcd from starting on it with an \
                            empty store.\nStart d-engine instead. Do not delete this file to make etcd start.\n";
+/// The text once the data is [inside `member`](super::nesting). Releases up to 0.5.0 would not find that data. They take a
+/// file with another first line and another length for etcd's database, and do not start.
+const NESTED_FIRST_LINE: &str = "This is not an etcd database: d-engine keeps this member's data in ../d-engine.\n";
 
 /// Marks a data directory, unless it is marked or etcd has data there. Durable on return. Blocks.
 pub(crate) fn write(data_directory: &Path) -> Result<(), StorageError> {
     let (member, unfinished) = (data_directory.join(MEMBER), data_directory.join(UNFINISHED));
     if is_corrupt(data_directory) {
-        return write_database(&member).map_err(|error| io_error("write to", &member, &error));
+        let first_line = if nested_in(data_directory).is_dir() { NESTED_FIRST_LINE } else { FIRST_LINE };
+        return write_database(&member, first_line).map_err(|error| io_error("write to", &member, &error));
     }
-    if looks_like_member(&member) {
+    if looks_like_member(&member) || is_nested(data_directory) {
         return Ok(());
     }
     let make = || -> io::Result<()> {
         create_durably(&unfinished.join("snap"))?;
         create_durably(&unfinished.join(WAL))?;
-        write_database(&unfinished)?;
+        write_database(&unfinished, FIRST_LINE)?;
         fs::rename(&unfinished, &member)?;
         File::open(data_directory)?.sync_all()
     };
@@ -47,10 +52,18 @@ pub(crate) fn write(data_directory: &Path) -> Result<(), StorageError> {
     })
 }
 
-fn write_database(member: &Path) -> io::Result<()> {
-    let mut database = File::create(member.join(DATABASE))?;
-    database.write_all([FIRST_LINE, EXPLANATION].concat().as_bytes())?;
+/// Changes the text of an existing marker. Durable on return. Blocks.
+pub(super) fn mark_as_nested(data_directory: &Path) -> Result<(), StorageError> {
+    let member = data_directory.join(MEMBER);
+    write_database(&member, NESTED_FIRST_LINE).map_err(|error| io_error("write to", &member, &error))
+}
+
+fn write_database(member: &Path, first_line: &str) -> io::Result<()> {
+    let unfinished = member.join(DATABASE).with_extension("partial");
+    let mut database = File::create(&unfinished)?;
+    database.write_all([first_line, EXPLANATION].concat().as_bytes())?;
     database.sync_all()?;
+    fs::rename(unfinished, member.join(DATABASE))?;
     File::open(member.join("snap"))?.sync_all()
 }
 
@@ -58,16 +71,22 @@ fn write_database(member: &Path) -> io::Result<()> {
 pub(crate) fn is_corrupt(data_directory: &Path) -> bool {
     let member = data_directory.join(MEMBER);
     let has_no_log = fs::read_dir(member.join(WAL)).is_ok_and(|mut files| files.next().is_none());
+    let length = |first_line: &str| (first_line.len() + EXPLANATION.len()) as u64;
     let has_no_database = match fs::metadata(member.join(DATABASE)) {
-        Ok(file) => [0, (FIRST_LINE.len() + EXPLANATION.len()) as u64].contains(&file.len()),
+        Ok(file) => [0, length(FIRST_LINE), length(NESTED_FIRST_LINE)].contains(&file.len()),
         Err(error) => error.kind() == io::ErrorKind::NotFound && member.join("snap").is_dir(),
     };
-    super::has_node_data(data_directory) && has_no_log && has_no_database && !is_marker(&member)
+    super::has_node_data(&node_directory(data_directory)) && has_no_log && has_no_database && !is_marker(&member)
 }
 
 /// Whether a data directory has an intact marker.
 pub(crate) fn is_marked(data_directory: &Path) -> bool {
     is_marker(&data_directory.join(MEMBER))
+}
+
+/// Whether its marker was written for data inside `member`.
+pub(crate) fn is_marked_as_nested(data_directory: &Path) -> bool {
+    starts_with(&data_directory.join(MEMBER), NESTED_FIRST_LINE)
 }
 
 /// Whether a data directory has neither the marker's file nor etcd's database in its place.
@@ -77,9 +96,13 @@ pub(crate) fn is_deleted(data_directory: &Path) -> bool {
 
 /// Whether this entry of a data directory is the marker.
 pub(crate) fn is_marker(entry: &Path) -> bool {
-    let mut start = [0; FIRST_LINE.len()];
-    let read = File::open(entry.join(DATABASE)).and_then(|mut database| database.read_exact(&mut start));
-    read.is_ok() && start == FIRST_LINE.as_bytes()
+    starts_with(entry, FIRST_LINE) || starts_with(entry, NESTED_FIRST_LINE)
+}
+
+fn starts_with(member: &Path, first_line: &str) -> bool {
+    let mut start = vec![0; first_line.len()];
+    let read = File::open(member.join(DATABASE)).and_then(|mut database| database.read_exact(&mut start));
+    read.is_ok() && start == first_line.as_bytes()
 }
 
 /// etcd's `member` directory, if `path` has one or is one. The marker does not count.

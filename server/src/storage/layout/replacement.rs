@@ -13,13 +13,13 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::etcd_marker::MEMBER;
-use super::{LOG_DIRECTORY, has_log};
+use super::{LOG_DIRECTORY, has_log, node_directory};
 use crate::storage::quarantine::is_node_data;
 use crate::storage::{StorageError, crash_points, create_durably, io_error, lock_directory};
 
 const PARTIAL: &str = "replacement.partial";
 const READY: &str = "replacement.ready";
-const MOVING: &str = "replacement.moving";
+pub(super) const MOVING: &str = "replacement.moving";
 /// Only the data of the last replacement is kept.
 pub(crate) const REPLACED: &str = "replaced";
 
@@ -32,8 +32,7 @@ pub(crate) fn replace<T, E: From<StorageError>>(
     build: impl FnOnce(&Path) -> Result<T, E>,
 ) -> Result<T, E> {
     let _lock = lock_directory(root)?;
-    let device = |path: &Path| path.metadata().map(|found| found.dev()).ok();
-    if let Some(path) = entries(root, is_data)?.into_iter().find(|it| it.is_symlink() || device(it) != device(root)) {
+    if let Some(path) = on_other_disk(root)? {
         let message = "it is a symbolic link or a mount point: restore into another directory with `d-engine snapshot \
                        restore --from-data-dir`";
         return Err(StorageError::Io { action: "replace", path, message: message.to_owned() }.into());
@@ -42,7 +41,7 @@ pub(crate) fn replace<T, E: From<StorageError>>(
     remove(&partial)?;
     let built = build(&partial).inspect_err(|_| drop(remove(&partial)))?;
     // A running node holds this lock.
-    let _log = has_log(root).then(|| lock_directory(&root.join(LOG_DIRECTORY))).transpose()?;
+    let _log = has_log(root).then(|| lock_directory(&node_directory(root).join(LOG_DIRECTORY))).transpose()?;
     remove(&root.join(REPLACED))?;
     rename(&partial, &root.join(READY))?;
     finish(root)?;
@@ -72,17 +71,26 @@ pub(crate) fn remove(directory: &Path) -> Result<(), StorageError> {
 }
 
 fn finish(root: &Path) -> Result<(), StorageError> {
-    let move_all = |paths: Vec<PathBuf>, into: &Path| {
-        paths.iter().try_for_each(|path| rename(path, &into.join(path.file_name().unwrap_or_default())))
-    };
     let [ready, moving, replaced] = [READY, MOVING, REPLACED].map(|name| root.join(name));
     if ready.exists() {
         create_durably(&replaced).map_err(|error| io_error("create", &replaced, &error))?;
-        move_all(entries(root, is_data)?, &replaced)?;
+        move_all(root, is_data, &replaced)?;
         rename(&ready, &moving)?;
     }
-    move_all(entries(&moving, |_| true)?, root)?;
+    move_all(&moving, |_| true, root)?;
     remove(&moving)
+}
+
+/// A part of the data that is a symbolic link or a mount point.
+pub(super) fn on_other_disk(root: &Path) -> Result<Option<PathBuf>, StorageError> {
+    let device = |path: &Path| path.metadata().map(|found| found.dev()).ok();
+    let mut parts = entries(root, is_data)?.into_iter().chain(entries(&node_directory(root), is_data)?);
+    Ok(parts.find(|part| part.is_symlink() || part.is_dir() && device(part) != device(root)))
+}
+
+/// Durable on return.
+pub(super) fn move_all(from: &Path, is_wanted: fn(&str) -> bool, into: &Path) -> Result<(), StorageError> {
+    entries(from, is_wanted)?.iter().try_for_each(|path| rename(path, &into.join(path.file_name().unwrap_or_default())))
 }
 
 fn is_data(name: &str) -> bool {
@@ -96,7 +104,7 @@ fn entries(directory: &Path, is_wanted: fn(&str) -> bool) -> Result<Vec<PathBuf>
 }
 
 /// Durable on return.
-fn rename(from: &Path, to: &Path) -> Result<(), StorageError> {
+pub(super) fn rename(from: &Path, to: &Path) -> Result<(), StorageError> {
     crash_points::reach("replacement/renaming")?;
     let sync = || [to, from].into_iter().filter_map(Path::parent).try_for_each(|parent| File::open(parent)?.sync_all());
     fs::rename(from, to).and_then(|()| sync()).map_err(|error| io_error("move", from, &error))

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{LOG_DIRECTORY, STATE_DIRECTORY};
+use super::{LOG_DIRECTORY, STATE_DIRECTORY, replacement};
 use crate::storage::StorageError;
 use crate::storage::directory::{DirectoryLock, copy_files, lock_directory};
 use crate::storage::versions::copy_newest;
@@ -23,6 +23,11 @@ impl WorkingCopy {
     /// # Errors
     /// [`StorageError::Locked`] if the node runs; [`StorageError::Io`].
     pub(crate) fn of_log(original: &Path, copy: &Path) -> Result<Self, StorageError> {
+        if replacement::is_unfinished(original) {
+            let message =
+                "a move of its data was interrupted: start `d-engine etcd` on it to finish the move".to_owned();
+            return Err(StorageError::Io { action: "read", path: original.to_owned(), message });
+        }
         let log = original.join(LOG_DIRECTORY);
         let lock = lock_directory(&log)?;
         copy_files(&log, &copy.join(LOG_DIRECTORY))?;

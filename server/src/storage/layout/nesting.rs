@@ -1,0 +1,141 @@
+//! Keeps the data of a node in etcd mode inside `member`, because etcd's procedures copy, replace and delete only that.
+//!
+//! `member/d-engine` has the layout of a data directory. Restores, and releases up to 0.5.0, put the data beside `member`,
+//! from where it is moved:
+//!
+//! | step | after a crash, this version and 0.5.0 |
+//! | --- | --- |
+//! | move each entry into `replacement.moving` | move them back, as for an interrupted [`replacement`] |
+//! | delete `ETCD_MODE`, and write a marker that 0.5.0 takes for etcd's database | the same |
+//! | rename `replacement.moving` to `member/d-engine` | this version serves the data; 0.5.0 rejects the directory |
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::etcd_marker::{self, MEMBER};
+use super::replacement::{self, MOVING};
+use super::{BACKUP_DIRECTORY, ETCD_MODE_FILE, FORMER_MEMBER_FILE, LOG_DIRECTORY, PEER_ADDRESSES_FILE};
+use crate::storage::quarantine::is_node_data;
+use crate::storage::{StorageError, crash_points, create_durably, io_error, lock_directory};
+
+const NESTED: &str = "d-engine";
+
+/// The directory with the node's log and state, for a data directory or a copy of its `member`.
+pub(crate) fn node_directory(path: &Path) -> PathBuf {
+    let nested = if etcd_marker::is_marker(path) { path.join(NESTED) } else { nested_in(path) };
+    if nested.is_dir() { nested } else { path.to_owned() }
+}
+
+/// Where the data of this data directory is, or would be, in etcd mode.
+pub(crate) fn nested_in(root: &Path) -> PathBuf {
+    root.join(MEMBER).join(NESTED)
+}
+
+/// Whether this is the `member/d-engine` of another data directory.
+pub(super) fn is_nested(directory: &Path) -> bool {
+    directory.ends_with(NESTED) && directory.parent().is_some_and(etcd_marker::is_marker)
+}
+
+/// Moves the node's data into `member`, unless it is there, or etcd's data is. Durable on return. Blocks.
+///
+/// # Errors
+/// [`StorageError::Locked`] if a node runs; [`StorageError::Io`], after which [`replacement::resume`] moves the data back.
+pub(crate) fn nest(root: &Path) -> Result<(), StorageError> {
+    let create = |path: &Path| create_durably(path).map_err(|error| io_error("create", path, &error));
+    let (log, moving, nested) = (root.join(LOG_DIRECTORY), root.join(MOVING), nested_in(root));
+    create(root)?;
+    let _root = lock_directory(root)?;
+    if nested.is_dir() {
+        return Ok(());
+    }
+    // Also for a new node, so that a marker without data always means that the data is lost.
+    create(&log)?;
+    let _log = lock_directory(&log)?;
+    etcd_marker::write(root)?;
+    if !etcd_marker::is_marked(root) {
+        return Ok(());
+    }
+    if let Some(path) = replacement::on_other_disk(root)? {
+        return Err(StorageError::Io {
+            action: "move",
+            path,
+            message: "it is a symbolic link or a mount point".into(),
+        });
+    }
+    create(&moving)?;
+    replacement::move_all(root, belongs_to_node, &moving)?;
+    crash_points::reach("nesting/gathered")?;
+    let note = root.join(ETCD_MODE_FILE);
+    if note.exists() {
+        let removed = fs::remove_file(&note).and_then(|()| fs::File::open(root)?.sync_all());
+        removed.map_err(|error| io_error("remove", &note, &error))?;
+    }
+    crash_points::reach("nesting/marking")?;
+    etcd_marker::mark_as_nested(root)?;
+    replacement::rename(&moving, &nested)
+}
+
+/// Includes what an interrupted backup or snapshot has left, which the node deletes when it starts.
+fn belongs_to_node(name: &str) -> bool {
+    is_node_data(name.strip_suffix(".new").unwrap_or(name))
+        || [PEER_ADDRESSES_FILE, FORMER_MEMBER_FILE, BACKUP_DIRECTORY].contains(&name.trim_end_matches(".tmp"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::crash_points::tests::interrupted;
+    use crate::storage::layout::has_node_data;
+
+    const DATA: [&str; 6] = ["log/1", "state/1", "state.2/1", "snapshots/1", "ROLLED_BACK", "FORMER_MEMBER"];
+
+    fn released() -> tempfile::TempDir {
+        let root = tempfile::tempdir().unwrap();
+        for file in DATA.iter().chain(&[ETCD_MODE_FILE, "audit.log"]).map(|name| root.path().join(name)) {
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, "").unwrap();
+        }
+        etcd_marker::write(root.path()).unwrap();
+        root
+    }
+
+    fn is_complete(directory: &Path) -> bool {
+        DATA.iter().all(|name| directory.join(name).exists())
+    }
+
+    #[test]
+    fn two_crashes_at_any_steps_lose_nothing() {
+        let start = |root: &Path, steps| {
+            let is_done = interrupted(steps, || replacement::resume(root).and_then(|()| nest(root))).0.is_ok();
+            assert!(replacement::is_unfinished(root) || is_complete(&node_directory(root)));
+            is_done
+        };
+        for first in 0.. {
+            for second in 0.. {
+                let root = released();
+                let root = root.path();
+                let is_done = [first, second, usize::MAX].map(|steps| start(root, steps));
+                assert!(is_complete(&root.join("member/d-engine")) && etcd_marker::is_marked_as_nested(root));
+                assert!(root.join("audit.log").exists() && root.read_dir().unwrap().count() == 2);
+                match is_done {
+                    [true, ..] => return assert!(first > DATA.len()),
+                    [_, true, _] => break,
+                    _ => {}
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn data_that_is_in_use_or_on_another_disk_stays() {
+        let root = released();
+        let (root, log) = (root.path(), root.path().join(LOG_DIRECTORY));
+        let running = lock_directory(&log).unwrap();
+        assert!(matches!(nest(root), Err(StorageError::Locked { .. })));
+        drop(running);
+        fs::rename(&log, root.join("disk")).unwrap();
+        std::os::unix::fs::symlink("disk", &log).unwrap();
+        assert!(matches!(nest(root), Err(StorageError::Io { path, .. }) if path == log));
+        assert!(is_complete(root) && !has_node_data(&nested_in(root)));
+    }
+}
