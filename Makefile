@@ -121,7 +121,7 @@ arm64: setup-arm64 ## Runs the tests of server, client and clusters on ARM64, un
 upgrade: setup-test ## Upgrades three servers of the last release, or of RELEASED=f600031, to this one while clients work
 	@$(XTASK) upgrade $(RELEASED)
 
-etcd: setup-faults ## Runs etcd's own tests on d-engine; WHAT=common, e2e or robustness: only that suite
+etcd: setup-faults ## Runs etcd's own tests and recovery procedures on d-engine; WHAT=common, e2e, robustness or recovery: only that suite
 	@$(XTASK) etcd $(WHAT)
 
 kubernetes: setup-test setup-faults ## Runs Kubernetes' storage tests and a kube-apiserver on d-engine

@@ -1,4 +1,4 @@
-//! etcd's own tests, with d-engine in the place of etcd's binary.
+//! etcd's own tests, with d-engine in the place of etcd's binary, and the comparison of its recovery procedures.
 //!
 //! They use fixed ports, name other hosts, and leave servers behind when they fail. So each test gets its own process,
 //! network and process namespace, and several can run at once. ETCD_JOBS says how many.
@@ -14,14 +14,14 @@ use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum;
 use xshell::cmd;
 
-use super::{cached, go_jobs};
+use super::{cached, go_jobs, newest_etcd};
 use crate::checkout::Checkout;
 use crate::languages::rust;
 
 /// The tests mostly wait, but have deadlines of a few seconds.
 const JOBS_DEFAULT: usize = 3;
 
-#[derive(Clone, Copy, ValueEnum)]
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Suite {
     /// etcd's black-box tests of the API
     Common,
@@ -29,6 +29,8 @@ pub enum Suite {
     E2e,
     /// etcd's robustness checks, on three servers whose leaders are killed
     Robustness,
+    /// The guide's recovery procedures, on etcd and on d-engine
+    Recovery,
 }
 
 impl Suite {
@@ -37,6 +39,7 @@ impl Suite {
             Self::Common => ("common", "go.etcd.io/etcd/tests/v3/common"),
             Self::E2e => ("e2e", "go.etcd.io/etcd/tests/v3/e2e"),
             Self::Robustness => ("robustness", "."),
+            Self::Recovery => ("recovery", "./recovery"),
         }
     }
 }
@@ -55,6 +58,10 @@ pub fn run(x: &Checkout, suites: &[Suite]) -> Result<()> {
         None => rust::build_binaries(x, &["d-engine"]).map(|_| x.debug().join("d-engine"))?,
     };
     let (directory, jobs) = (x.create_dir(cached(x, "ETCD_TESTS", "etcd-tests"))?, go_jobs(x));
+    let suites = if suites.is_empty() { Suite::value_variants() } else { suites };
+    if suites.contains(&Suite::Recovery) {
+        x.link(newest_etcd(x)?, directory.join("real-etcd"))?;
+    }
     // With one member, and with three and TLS.
     let x = &x.at("tests/etcd").with("E2E_TEST_MINIMAL", "true");
     ensure!(has_namespaces(x), "etcd's tests need network and process namespaces");
@@ -63,7 +70,7 @@ pub fn run(x: &Checkout, suites: &[Suite]) -> Result<()> {
         cmd!(x, "go build -p {jobs} -o {directory}/{tool} go.etcd.io/etcd/{tool}/v3").run()?;
     }
     let mut surprises = Vec::new();
-    for suite in if suites.is_empty() { Suite::value_variants() } else { suites } {
+    for suite in suites {
         surprises.extend(run_suite(x, *suite, &directory)?);
     }
     ensure!(surprises.is_empty(), "the results differ from tests/etcd/failing:\n{}", surprises.join("\n"));
