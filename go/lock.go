@@ -39,7 +39,8 @@ type claim struct {
 	// Whether it does not wait for others: it fails, or has no handle, if somebody holds the lock.
 	now, atOnce bool
 	// Of a scheduled job.
-	overlap, takeover bool
+	overlap, takeover, manual bool
+	next, retention           uint64
 }
 
 func newClaim(name string, value []byte, options []ClaimOption) *claim {

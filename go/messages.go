@@ -50,13 +50,16 @@ func appendClaim[T1 text, T2 text, T3 text](b []byte, name T1, value T2, ttlMs u
 	return b
 }
 
-func appendClaimRun[T1 text, T2 text](b []byte, name T1, scheduledMs uint64, ttlMs uint64, label T2, overlap bool, takeover bool) []byte {
+func appendClaimRun[T1 text, T2 text](b []byte, name T1, scheduledMs uint64, ttlMs uint64, label T2, overlap bool, takeover bool, nextMs uint64, retentionMs uint64, manual bool) []byte {
 	b = appendBytes(b, 1, name)
 	b = appendNumber(b, 2, scheduledMs)
 	b = appendNumber(b, 3, ttlMs)
 	b = appendBytes(b, 4, label)
 	b = appendBool(b, 5, overlap)
 	b = appendBool(b, 6, takeover)
+	b = appendNumber(b, 7, nextMs)
+	b = appendNumber(b, 8, retentionMs)
+	b = appendBool(b, 9, manual)
 	return b
 }
 
@@ -360,6 +363,7 @@ type lastRunMessage struct {
 	status      []byte
 	error       []byte
 	skipReason  []byte
+	warning     []byte
 }
 
 func readLastRun(b []byte) (m lastRunMessage, err error) {
@@ -386,6 +390,8 @@ func readLastRun(b []byte) (m lastRunMessage, err error) {
 			m.error = part.bytes
 		case 10:
 			m.skipReason = part.bytes
+		case 11:
+			m.warning = part.bytes
 		}
 	}
 	return m, all.err

@@ -18,6 +18,24 @@ func WithTakeover() ClaimOption {
 	return func(c *claim) { c.takeover = true }
 }
 
+// WithManual marks a run that a user has started outside the schedule. It waits for its turn, also through outages,
+// instead of being skipped. It applies only to [Client.Once].
+func WithManual() ClaimOption {
+	return func(c *claim) { c.manual = true }
+}
+
+// WithNextTime announces the job's next scheduled time, which is recorded as missed if no caller claims it. It applies
+// only to [Client.Once].
+func WithNextTime(next time.Time) ClaimOption {
+	return func(c *claim) { c.next = uint64(max(next.UnixMilli(), 0)) }
+}
+
+// WithRetention sets a TTL for the keys of a job that does not recur. After that, its time can be won again. It applies
+// only to [Client.Once].
+func WithRetention(retention time.Duration) ClaimOption {
+	return func(c *claim) { c.retention = max(milliseconds(retention), 1) }
+}
+
 // RunStatus is the status of a run.
 type RunStatus string
 
@@ -45,6 +63,9 @@ type RunRecord struct {
 	Status         RunStatus
 	// Error says why the run failed, cut after 400 characters.
 	Error string
+	// Warning is what the caller of [Client.Once] should log, if anything: an earlier time was missed, or its own was
+	// skipped and has no success.
+	Warning string
 }
 
 // SkipReason says why a caller has not won a scheduled time.
@@ -81,7 +102,7 @@ type JobRun struct {
 
 // Once claims a job for the time for which it was scheduled. One caller wins that time, and no caller wins an earlier
 // one afterwards. The others get a [*Skipped] error. All replicas must pass the same time, to the millisecond: take it
-// from the schedule, not from the clock.
+// from the schedule, not from the clock. If the context has a deadline, the claim is retried during an outage.
 //
 // It fails with ErrFailedPrecondition if the time is more than a minute ahead of the cluster's clock. After an error with
 // an unknown outcome, the time may have been won, and that run is abandoned. [WithPermits] is rejected.
@@ -93,7 +114,8 @@ func (c *Client) Once(ctx context.Context, name string, scheduled time.Time, opt
 	request := appending(func(b []byte) []byte {
 		// The library rejects 0.
 		unixMs := uint64(max(scheduled.UnixMilli(), 0))
-		return appendClaimRun(b, name, unixMs, claim.ttl, claim.label, claim.overlap, claim.takeover)
+		return appendClaimRun(b, name, unixMs, claim.ttl, claim.label, claim.overlap, claim.takeover,
+			claim.next, claim.retention, claim.manual)
 	})
 	var opened opened
 	if err := c.wait(ctx, operationOnce, request, &opened); err != nil {
@@ -144,6 +166,7 @@ func (s *Skipped) read(b []byte) error {
 		Started:   time.UnixMilli(int64(m.startedMs)),
 		Status:    RunStatus(m.status),
 		Error:     string(m.error),
+		Warning:   string(m.warning),
 	}
 	if m.endedMs != 0 {
 		s.Record.Ended = time.UnixMilli(int64(m.endedMs))

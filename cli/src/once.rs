@@ -1,10 +1,11 @@
 //! `d-engine once` and `d-engine jobs`: run a command on one of the machines that start it, and list the last runs.
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
 use clap::{ArgGroup, Args};
-use d_engine_client::{ErrorKind, JobRun, OnceResult, RunRecord, SkipReason};
+use d_engine_client::{ErrorKind, JobRun, OnceResult, RunRecord};
 use d_engine_common::text::{parse_duration, visible};
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -19,6 +20,7 @@ const EXIT_CODES: &str = "\
 Exit codes:
   the exit code of COMMAND, or 128 + n if signal n terminated it or interrupted the wait
   0         also if the run was skipped
+  3         with --strict: the run was skipped, and its time is not running and has not succeeded
   7         the run's lease was lost; COMMAND was terminated
   126, 127  COMMAND could not be run, or was not found
 Other failures have the exit codes that `d-engine --help` lists.";
@@ -47,7 +49,17 @@ pub(crate) struct OnceArgs {
     /// TTL of the run's lease: the run is abandoned if the lease is not renewed for this long
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "10s")]
     ttl: Duration,
-    /// Print nothing if the run is skipped
+    /// Keep trying for this long while the cluster is unavailable; with --takeover, the default is the period of
+    /// --every, or unlimited
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    retry_for: Option<Duration>,
+    /// Delete the keys of a one-off job this long after its run; its time can then be won again
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with = "every")]
+    retention: Option<Duration>,
+    /// Fail if the run is skipped, unless this time is running or has succeeded elsewhere
+    #[arg(long)]
+    strict: bool,
+    /// Print nothing if this time is running or has succeeded elsewhere
     #[arg(long, short)]
     quiet: bool,
     #[command(flatten)]
@@ -61,6 +73,9 @@ pub(crate) struct JobsArgs {
     /// List the jobs of the clients that use this namespace
     #[arg(long, value_name = "PREFIX")]
     namespace: Option<String>,
+    /// Exit with 5 if a listed job has not succeeded within this time, and with 1 if no job is listed
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    succeeded_within: Option<Duration>,
 }
 
 pub(crate) async fn once(once: OnceArgs, args: &ClientArgs) -> Result<ExitCode, Failure> {
@@ -68,14 +83,32 @@ pub(crate) async fn once(once: OnceArgs, args: &ClientArgs) -> Result<ExitCode, 
     let scheduled = once.at.or_else(|| start_of_period(Timestamp::now(), once.every?));
     let scheduled = scheduled.ok_or_else(|| Failure::Usage("--every must be at least 1ms".to_owned()))?;
     let request = args.client()?.once(&once.name, scheduled.into()).overlap(once.overlap).takeover(once.takeover);
-    let request = request.ttl(once.ttl).label(once.label.as_deref().unwrap_or_default());
+    let mut request = request.ttl(once.ttl).label(once.label.as_deref().unwrap_or_default());
+    if let Some(duration) = once.retry_for.or(once.every.filter(|_| once.takeover)) {
+        request = request.retry_for(duration);
+    }
+    if let Some(retention) = once.retention {
+        request = request.retention(retention);
+    }
     let mut signals = EndSignals::listen()?;
-    match signals.unless_ended(request.claim()).await? {
+    let result = signals.unless_ended(request.claim()).await?;
+    let (name, warning) = (visible(&once.name), result.warning());
+    if let Some(warning) = &warning {
+        output::message(&format!("d-engine: warning: {name} at {scheduled}: {warning}"));
+    }
+    match result {
         OnceResult::Won(run) => return execute(&run, &once, &mut signals).await,
         OnceResult::Skipped { .. } if once.quiet => {}
-        OnceResult::Skipped { reason, record } => print_skipped(&once.name, reason, &record, args)?,
+        OnceResult::Skipped { reason, record } if args.output == OutputFormat::Json => {
+            output::json_line(&json!({ "skipped": reason.name(), "last_run": document(&once.name, &record) }))?;
+        }
+        OnceResult::Skipped { .. } if warning.is_some() => {}
+        OnceResult::Skipped { record, .. } => {
+            let last = format!("{}, {}, by {}", time(record.scheduled), record.status.name(), record.holder);
+            output::message(&format!("d-engine: skipped {name}: this time was already won. Last run: {last}"));
+        }
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(if once.strict && warning.is_some() { ExitCode::from(3) } else { ExitCode::SUCCESS })
 }
 
 fn start_of_period(now: Timestamp, period: Duration) -> Option<Timestamp> {
@@ -102,29 +135,33 @@ async fn execute(run: &JobRun, once: &OnceArgs, signals: &mut EndSignals) -> Res
     Ok(code.into())
 }
 
-fn print_skipped(name: &str, reason: SkipReason, last: &RunRecord, args: &ClientArgs) -> Result<(), Failure> {
-    if args.output == OutputFormat::Json {
-        return output::json_line(&json!({ "skipped": reason.name(), "last_run": document(name, last) }));
-    }
-    let why = match reason {
-        SkipReason::Taken => "this time was already won",
-        SkipReason::Superseded => "a later time was already won",
-        SkipReason::Running => "an earlier run is in progress",
-    };
-    let (name, scheduled, holder, status) = (visible(name), time(last.scheduled), &last.holder, last.status.name());
-    output::message(&format!("d-engine: skipped {name}: {why}. Last run: {scheduled}, {status}, by {holder}"));
-    Ok(())
-}
-
 pub(crate) async fn jobs(jobs: JobsArgs, args: &ClientArgs) -> Result<(), Failure> {
     let client = args.client()?.namespace(args.encoding.decode(jobs.namespace.as_deref().unwrap_or_default())?);
-    let jobs = client.jobs(jobs.prefix.as_deref().unwrap_or_default()).await?;
+    let prefix = jobs.prefix.as_deref().unwrap_or_default();
+    let found = client.jobs(prefix).await?;
+    print_jobs(&found, args)?;
+    let Some(limit) = jobs.succeeded_within else { return Ok(()) };
+    if found.is_empty() {
+        return Err(Failure::NotFound(format!("a job with the prefix \"{}\"", visible(prefix))));
+    }
+    let now = SystemTime::from(Timestamp::now());
+    let overdue = found.iter().filter_map(|(name, last)| match last.last_success {
+        Some(success) if now.duration_since(success).unwrap_or_default() <= limit => None,
+        Some(success) => Some(format!("job {} last succeeded at {}", visible(name), time(success))),
+        None => Some(format!("job {} has no recorded success", visible(name))),
+    });
+    let overdue: Vec<_> = overdue.collect();
+    if overdue.is_empty() { Ok(()) } else { Err(Failure::Unhealthy(overdue.join("; "))) }
+}
+
+fn print_jobs(jobs: &BTreeMap<String, RunRecord>, args: &ClientArgs) -> Result<(), Failure> {
     match args.output {
         OutputFormat::Json => output::json(&jobs.iter().map(|(name, last)| document(name, last)).collect::<Vec<_>>()),
         OutputFormat::Table => table::print(
-            ["JOB", "SCHEDULED", "RESULT", "ATTEMPT", "STARTED", "ENDED", "HOLDER"],
+            ["JOB", "SCHEDULED", "RESULT", "ATTEMPT", "STARTED", "ENDED", "HOLDER", "MISSED"],
             jobs.iter().map(|(name, last)| {
                 let separator = if last.error.is_empty() { "" } else { ": " };
+                let missed = last.missed.last_key_value();
                 [
                     name.clone(),
                     time(last.scheduled),
@@ -133,6 +170,7 @@ pub(crate) async fn jobs(jobs: JobsArgs, args: &ClientArgs) -> Result<(), Failur
                     time(last.started),
                     last.ended.map(time).unwrap_or_default(),
                     last.holder.clone(),
+                    missed.map(|(at, reason)| format!("{}: {}", time(*at), reason.name())).unwrap_or_default(),
                 ]
             }),
         ),
@@ -140,6 +178,7 @@ pub(crate) async fn jobs(jobs: JobsArgs, args: &ClientArgs) -> Result<(), Failur
 }
 
 fn document(name: &str, last: &RunRecord) -> Value {
+    let missed = last.missed.iter().map(|(at, reason)| json!({ "scheduled": time(*at), "reason": reason.name() }));
     json!({
         "name": name,
         "scheduled": time(last.scheduled),
@@ -150,6 +189,8 @@ fn document(name: &str, last: &RunRecord) -> Value {
         "ended": last.ended.map(time),
         "holder": last.holder,
         "token": last.token.to_string(),
+        "last_success": last.last_success.map(time),
+        "missed": missed.collect::<Vec<_>>(),
     })
 }
 

@@ -79,7 +79,7 @@ pub use observe::{Attempt, Call, End, Notice, Observer, Stats, TraceContext};
 pub use protocol::explain_no_grpc;
 pub use recipes::{
     Election, ElectionLeader, ElectionObserver, FencingToken, InvalidFencingToken, JobRun, Leadership, Lock,
-    LockClaimant, LockGuard, LockStatus, Once, OnceResult, RunRecord, RunStatus, SkipReason,
+    LockClaimant, LockGuard, LockStatus, MissReason, Once, OnceResult, RunRecord, RunStatus, SkipReason,
 };
 pub use requests::{
     ChangeMember, ChangeMemberResponse, CheckFinding, CheckResponse, Compact, CompactResponse, Compare, CompareAndSwap,

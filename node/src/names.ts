@@ -45,7 +45,10 @@ const RULES = {
   "a new lease": call({ known: ["id"], rejected: [LEASE] }),
   "a lock": call({ ...campaign, known: ["ttlMs", "permits", "label", "value"] }),
   "a campaign": call(campaign),
-  once: call({ known: ["ttlMs", "label", "overlap", "takeover"], rejected: [...campaign.rejected, RUN_POLICY] }),
+  once: call({
+    known: ["ttlMs", "label", "overlap", "takeover", "manual", "nextTime", "retentionMs"],
+    rejected: [...campaign.rejected, RUN_POLICY],
+  }),
   put: call(put),
   increment: call(increment),
   compareAndSwap: call({ ...put, known: ["lease"] }),

@@ -18,6 +18,12 @@ export interface OnceOptions extends CallOptions {
   readonly overlap?: boolean | undefined;
   /** Wait while the winner of this time is running, and take over if it ends without a result. */
   readonly takeover?: boolean | undefined;
+  /** A user has started this run outside the schedule, so it waits for its turn instead of being skipped. */
+  readonly manual?: boolean | undefined;
+  /** The job's next scheduled time, which is recorded as missed if no caller claims it. */
+  readonly nextTime?: Date | undefined;
+  /** The TTL of the keys of a job that does not recur. After that, its time can be won again. */
+  readonly retentionMs?: number | undefined;
 }
 
 /** The last run of a job. Its start and end are measured by the cluster's clock. */
@@ -38,6 +44,8 @@ export interface RunRecord {
   readonly status: "running" | "succeeded" | "failed" | "abandoned";
   /** Why it failed, cut after 400 characters. Empty unless it failed. */
   readonly error: string;
+  /** What the caller of `once` should log: an earlier time was missed, or its own was skipped and has no success. */
+  readonly warning?: string | undefined;
 }
 
 /** The result of `once` for a caller that must not run the job. */
@@ -97,11 +105,10 @@ export class JobRun extends Lock {
 
 /** See `Client.once`. */
 export async function once(scope: Scope, name: string, time: Date, options: OnceOptions): Promise<JobRun | Skipped> {
-  const { ttlMs, label = "", overlap, takeover } = checked(options, "once");
-  // `instanceof` would reject the dates of another realm, such as that of a test runner.
-  const scheduledMs = time?.getTime?.();
-  if (!(scheduledMs > 0)) throw invalid("scheduled", "a valid Date after the start of 1970", time);
-  const request = { name, scheduledMs, ttlMs: whole(ttlMs, "ttlMs"), label, overlap, takeover };
+  const { ttlMs, label = "", overlap, takeover, manual, nextTime, retentionMs } = checked(options, "once");
+  const times = { scheduledMs: unixMs(time, "scheduled"), nextMs: nextTime && unixMs(nextTime, "nextTime") };
+  const durations = { ttlMs: whole(ttlMs, "ttlMs"), retentionMs: whole(retentionMs, "retentionMs") };
+  const request = { name, ...times, ...durations, label, overlap, takeover, manual };
   const [resource, opened] = await scope.open(pb.requests.once, request, options);
   const last = opened.lastRun as pb.LastRun;
   const record: RunRecord = {
@@ -113,7 +120,15 @@ export async function once(scope: Scope, name: string, time: Date, options: Once
     ended: last.endedMs === 0 ? undefined : new Date(last.endedMs),
     status: last.status as RunRecord["status"],
     error: last.error,
+    warning: last.warning || undefined,
   };
   if (opened.handle === 0) return { won: false, reason: last.skipReason as Skipped["reason"], record };
   return new JobRun(resource, opened, record);
+}
+
+function unixMs(time: Date, name: string): number {
+  // `instanceof` would reject the dates of another realm, such as that of a test runner.
+  const ms = time?.getTime?.();
+  if (!(ms > 0)) throw invalid(name, "a valid Date after the start of 1970", time);
+  return ms;
 }

@@ -394,6 +394,8 @@ class RunRecord:
     """A run is abandoned if its winner died, lost its lease or released it without a result."""
     error: str
     """Why it failed, cut after 400 characters. Empty unless it failed."""
+    warning: str = ""
+    """What the caller of `once` should log: an earlier time was missed, or its own was skipped and has no success."""
 
 
 @answer

@@ -2,18 +2,24 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use d_engine_client::{Client, Once, RunRecord, SkipReason};
+use d_engine_client::{Client, Once, OnceResult};
 
 use crate::messages::{ClaimRun, LastRun};
 
 /// The claim that a message asks for; `None` if the name is not UTF-8.
 pub(crate) fn request(client: &Client, claim: &ClaimRun, timeout: Option<Duration>) -> Option<Once> {
     // The client rejects the epoch.
-    let scheduled = UNIX_EPOCH.checked_add(Duration::from_millis(claim.scheduled_ms)).unwrap_or(UNIX_EPOCH);
-    let once = client.once(str::from_utf8(&claim.name).ok()?, scheduled);
+    let time = |ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms)).unwrap_or(UNIX_EPOCH);
+    let once = client.once(str::from_utf8(&claim.name).ok()?, time(claim.scheduled_ms)).manual(claim.manual);
     let mut once = once.label(String::from_utf8_lossy(&claim.label)).overlap(claim.overlap).takeover(claim.takeover);
     if claim.ttl_ms != 0 {
         once = once.ttl(Duration::from_millis(claim.ttl_ms));
+    }
+    if claim.next_ms != 0 {
+        once = once.next_time(time(claim.next_ms));
+    }
+    if claim.retention_ms != 0 {
+        once = once.retention(Duration::from_millis(claim.retention_ms));
     }
     if let Some(timeout) = timeout {
         once = once.timeout(timeout);
@@ -21,18 +27,23 @@ pub(crate) fn request(client: &Client, claim: &ClaimRun, timeout: Option<Duratio
     Some(once)
 }
 
-pub(crate) fn last_run(record: RunRecord, skipped: Option<SkipReason>) -> Box<LastRun> {
+pub(crate) fn last_run(result: &OnceResult) -> Box<LastRun> {
+    let (record, skip_reason) = match result {
+        OnceResult::Won(run) => (run.record(), ""),
+        OnceResult::Skipped { reason, record } => (record, reason.name()),
+    };
     Box::new(LastRun {
         scheduled_ms: unix_ms(record.scheduled),
-        holder: record.holder,
+        holder: record.holder.clone(),
         epoch: record.token.epoch.get(),
         revision: record.token.revision.get(),
         attempt: record.attempt,
         started_ms: unix_ms(record.started),
         ended_ms: record.ended.map_or(0, unix_ms),
         status: record.status.name().to_owned(),
-        error: record.error,
-        skip_reason: skipped.map_or("", SkipReason::name).to_owned(),
+        error: record.error.clone(),
+        skip_reason: skip_reason.to_owned(),
+        warning: result.warning().unwrap_or_default(),
     })
 }
 

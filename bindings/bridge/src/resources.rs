@@ -456,14 +456,13 @@ impl Handles {
 
     async fn once(self: &Arc<Self>, request: Once, cancel: CancellationToken) -> Result<ClientReply, ResourceError> {
         let claimed = self.claim(cancel, async move {
-            Ok(match request.claim().await? {
+            let result = request.claim().await?;
+            let last_run = Some(once::last_run(&result));
+            Ok(match result {
                 OnceResult::Won(run) => {
-                    let last_run = Some(once::last_run(run.record().clone(), None));
                     (Opened { last_run, ..held(run.token(), run.lease(), run.key()) }, Some(Resource::Run(run.into())))
                 }
-                OnceResult::Skipped { reason, record } => {
-                    (Opened { last_run: Some(once::last_run(record, Some(reason))), ..Opened::default() }, None)
-                }
+                OnceResult::Skipped { .. } => (Opened { last_run, ..Opened::default() }, None),
             })
         });
         let was_closing = *self.closing.borrow();

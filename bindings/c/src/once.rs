@@ -75,7 +75,7 @@ pub unsafe extern "C" fn d_engine_once(
             let run = out_pointer(run)?;
             let d_engine_once_options { timeout_ms, ttl_ms, overlap, takeover, label, .. } = self::options(options)?;
             let (name, label) = (name.to_bytes()?, text(label).into());
-            let claim = ClaimRun { name, scheduled_ms, ttl_ms, label, overlap, takeover };
+            let claim = ClaimRun { name, scheduled_ms, ttl_ms, label, overlap, takeover, ..ClaimRun::default() };
             open(client, ClientRequest::Once(claim), timeout(timeout_ms), run, d_engine_lock)
         })
     }

@@ -351,6 +351,7 @@ fn run_record<'py>(py: Python<'py>, last: &LastRun) -> PyResult<Object<'py>> {
         (last.ended_ms != 0).then(|| time(last.ended_ms)).transpose()?,
         last.status.as_str(),
         last.error.as_str(),
+        last.warning.as_str(),
     ))
 }
 

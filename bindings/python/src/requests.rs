@@ -429,9 +429,19 @@ fn campaign(name: Data, value: Data, ttl: Option<Seconds>) -> Request {
 }
 
 #[pyfunction]
-fn once(name: Data, scheduled_ms: u64, ttl: Option<Seconds>, label: String, overlap: bool, takeover: bool) -> Request {
-    let ttl_ms = ttl.map_or(0, |ttl| ttl.as_millis());
-    ClientRequest::Once(ClaimRun { name: name.0, scheduled_ms, ttl_ms, label: label.into(), overlap, takeover }).into()
+fn once(
+    name: Data,
+    times: (u64, u64),
+    ttl: Option<Seconds>,
+    retention: Option<Seconds>,
+    label: String,
+    policy: (bool, bool, bool),
+) -> Request {
+    let ((scheduled_ms, next_ms), (overlap, takeover, manual)) = (times, policy);
+    let [ttl_ms, retention_ms] = [ttl, retention].map(|duration| duration.map_or(0, |duration| duration.as_millis()));
+    let (name, label) = (name.0, label.into());
+    let claim = ClaimRun { name, scheduled_ms, ttl_ms, label, overlap, takeover, next_ms, retention_ms, manual };
+    ClientRequest::Once(claim).into()
 }
 
 #[pyfunction]

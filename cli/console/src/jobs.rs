@@ -100,6 +100,9 @@ fn row(job: &str, last: &RunRecord) -> Markup {
                 (last.status.name())
                 @if last.attempt > 1 { " (attempt " (last.attempt) ")" }
                 @if !last.error.is_empty() { small { (last.error) } }
+                @if let Some((time, reason)) = last.missed.last_key_value() {
+                    small { "missed " (local(*time)) ": " (reason.name()) }
+                }
             }
             td data-name="Started" { (local(last.started)) }
             td data-name="Ended" { @if let Some(ended) = last.ended { (local(ended)) } }

@@ -34,3 +34,20 @@ fn a_terminated_run_is_taken_over_and_a_failed_one_is_not() {
     let last = &server.json(&["jobs"])[0];
     assert_eq!((&last["attempt"], &last["error"]), (&json!(2), &json!("exit code 9")));
 }
+
+#[test]
+fn a_failed_run_fails_its_strict_retry_and_the_check() {
+    let server = Server::start();
+    let once = |at, command| ["once", "backup", "--at", at, "--quiet", "--strict", "--", command];
+    let check = |limit| ["jobs", "backup", "--succeeded-within", limit];
+    assert_eq!(server.spawn(&check("1h")).code(), 1);
+    assert_eq!(server.spawn(&once(NOON, "false")).code(), 1);
+    let (code, message) = server.failure(&once(NOON, "true"));
+    assert!(code == 3 && message.contains("already failed (exit code 1)"), "{code}: {message}");
+    assert_eq!(server.spawn(&check("1h")).code(), 5);
+    for command in ["true", "false"] {
+        assert_eq!(server.text(&once("2020-01-02T12:00:00Z", command)), "");
+    }
+    assert_eq!(server.spawn(&once("2020-01-03T12:00:00Z", "false")).code(), 1);
+    assert_eq!(["1h", "1ms"].map(|limit| server.spawn(&check(limit)).code()), [0, 5]);
+}

@@ -31,6 +31,9 @@ const REVOCATIONS_MAX: usize = 64;
 /// How many claimants of one client join one queue at the same time. A crowd of tasks would otherwise join in another
 /// order than that of their leases, and each would have to read the keys of most of the others.
 const JOINING_MAX: usize = 16;
+/// How many scheduled times one client claims at the same time. With thousands of jobs that are due together, leases
+/// would otherwise expire behind the requests of the other claims.
+const JOB_CLAIMS_MAX: usize = 64;
 /// Names share this many entrances, so that nothing is kept for each name.
 const ENTRANCES: u8 = 64;
 /// A claim that is released this soon after it began is brief. No server is rolled back and issues its lease ID again in
@@ -45,6 +48,7 @@ pub(crate) struct Claims {
     /// Cancelled before the first lease is revoked. From then on, nothing counts as held.
     ended: CancellationToken,
     entrances: Vec<Arc<Semaphore>>,
+    pub(crate) job_entrance: Arc<Semaphore>,
     /// The names of the entries whose release has begun.
     releasing: Mutex<BTreeMap<ClaimId, Bytes>>,
     pub(crate) spare_leases: Mutex<SpareLeases>,
@@ -70,6 +74,7 @@ impl Claims {
             last_id: AtomicU64::new(0),
             ended: closed.child_token(),
             entrances,
+            job_entrance: Arc::new(Semaphore::new(JOB_CLAIMS_MAX)),
             releasing: Mutex::default(),
             spare_leases: Mutex::default(),
         }

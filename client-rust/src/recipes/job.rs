@@ -1,7 +1,8 @@
-//! What the store holds of a scheduled job: the record of its last run, and a key for each run in progress.
+//! What the store holds of a scheduled job: the record of its last run, its history, and a key for each run in progress.
 //!
 //! ```text
 //!   once/report@last                   scheduled_ms=1798761600000, holder=..., one field per line
+//!   once/report@past                   succeeded_ms=1798758000412, ...; see `job_history`
 //!   once/report@run/00000000000000b4   attached to lease b4; created together with the record
 //! ```
 //!
@@ -12,10 +13,11 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use d_engine_proto::{Epoch, Revision};
+use d_engine_proto::{Epoch, LeaseId, Revision};
 
 use super::claimant::shown;
 use super::fencing::FencingToken;
+use super::job_history::{History, MissReason};
 use super::queue::Queue;
 use crate::client::Client;
 use crate::requests::Range;
@@ -46,6 +48,12 @@ pub struct RunRecord {
     pub status: RunStatus,
     /// Why it failed, on one line and cut after 400 characters. Empty unless it failed.
     pub error: String,
+    /// When a run of the job last finished without an error, which may be this one.
+    pub last_success: Option<SystemTime>,
+    /// The job's latest ten scheduled times that have no result.
+    pub missed: BTreeMap<SystemTime, MissReason>,
+    /// The winner's lease, by which it recognizes a win whose response was lost. Clients up to 0.5.0 do not store it.
+    pub(super) lease: Option<LeaseId>,
 }
 
 /// The status of a run.
@@ -80,6 +88,9 @@ impl RunRecord {
         let (scheduled, started) = (unix_ms(self.scheduled), unix_ms(self.started));
         let mut text = format!("scheduled_ms={scheduled}\nholder={holder}\nattempt={attempt}\nstarted_ms={started}\n");
         text += &format!("epoch={}\n", token.epoch);
+        if let Some(lease) = self.lease {
+            text += &format!("lease={}\n", lease.get());
+        }
         // Until the run finishes, the revision of its token is the one that wrote the record.
         if let Some(ended) = self.ended {
             text += &format!("revision={}\nended_ms={}\n", token.revision, unix_ms(ended));
@@ -112,7 +123,17 @@ impl RunRecord {
                 _ => RunStatus::Abandoned,
             },
             error: shown(error.unwrap_or_default().as_bytes()),
+            last_success: None,
+            missed: BTreeMap::new(),
+            lease: number("lease").map(LeaseId),
         })
+    }
+
+    /// Adds the job's stored history to a decoded record, and returns the history as it is now.
+    pub(super) fn complete(&mut self, mut history: History, holders: &[&KeyValue]) -> History {
+        history.update(self, holders);
+        (self.last_success, self.missed) = (history.last_success, history.missed.clone());
+        history
     }
 }
 
@@ -120,18 +141,26 @@ impl RunRecord {
 #[derive(Clone, Debug)]
 pub(super) struct JobKeys {
     pub(super) record: Bytes,
+    pub(super) history: Bytes,
     pub(super) holders: Queue,
 }
 
 impl JobKeys {
     pub(super) fn of(name: &str) -> Self {
         let holders = Queue::of(&format!("{PREFIX}{name}@run").into());
-        Self { record: format!("{PREFIX}{name}{RECORD_SUFFIX}").into(), holders }
+        let history = format!("{PREFIX}{name}@past").into();
+        Self { record: format!("{PREFIX}{name}{RECORD_SUFFIX}").into(), history, holders }
     }
 
     /// A range that contains all of them.
     pub(super) fn range(&self) -> KeyRange {
         KeyRange::between(&self.record, self.holders.range().end())
+    }
+
+    /// The history and the revision that wrote it, out of keys in ascending order.
+    pub(super) fn history_in(&self, kvs: &[KeyValue]) -> (History, Revision) {
+        let found = kvs.binary_search_by(|kv| kv.key.cmp(&self.history)).map(|index| &kvs[index]);
+        found.map_or_else(|_| (History::default(), Revision(0)), |kv| (History::decode(&kv.value), kv.mod_revision))
     }
 
     /// The keys of the runs in progress, out of keys in ascending order.
@@ -164,15 +193,25 @@ pub(super) fn from_unix_ms(ms: u64) -> SystemTime {
 
 impl Client {
     /// Returns the last run of each [job](Self::once) whose name begins with `prefix`, by name. It reads with the
-    /// client's default consistency, and ignores keys that hold no record of a run.
+    /// client's default consistency, and ignores keys that hold no record of a run. A user who may read only
+    /// the job that is named `prefix` gets that job.
     ///
     /// # Errors
     /// The same as for [`Range::all`].
     pub async fn jobs(&self, prefix: &str) -> Result<BTreeMap<String, RunRecord>, Error> {
-        let kvs = self.range(KeyRange::prefix(format!("{PREFIX}{prefix}"))).all().await?;
+        let read = |end: &str| self.range(KeyRange::prefix(format!("{PREFIX}{prefix}{end}"))).all();
+        let kvs = match read("").await {
+            Err(denied) if denied.is_permission_denied() => {
+                read("@").await.map_err(|error| if error.is_permission_denied() { denied } else { error })?
+            }
+            kvs => kvs?,
+        };
         let jobs = kvs.iter().filter_map(|kv| {
             let name = str::from_utf8(&kv.key).ok()?.strip_prefix(PREFIX)?.strip_suffix(RECORD_SUFFIX)?;
-            let record = RunRecord::decode(kv, &JobKeys::of(name).holders_in(&kvs))?;
+            let keys = JobKeys::of(name);
+            let holders = keys.holders_in(&kvs);
+            let mut record = RunRecord::decode(kv, &holders)?;
+            record.complete(keys.history_in(&kvs).0, &holders);
             name.starts_with(prefix).then(|| (name.to_owned(), record))
         });
         Ok(jobs.collect())

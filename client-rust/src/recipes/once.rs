@@ -8,25 +8,30 @@
 //! rejected. Clocks decide nothing else: a wrong one can prevent a run, but never cause a second one.
 
 use std::ops::Deref;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use d_engine_common::clock::Moment;
-use d_engine_proto::{Epoch, Revision};
+use d_engine_proto::{Epoch, LeaseId, Revision};
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::claimant::{shown, this_process};
 use super::cluster_clock::ClusterClock;
 use super::fencing::FencingToken;
 use super::job::{JobKeys, RunRecord, RunStatus, UNIX_MS_MAX, from_unix_ms, read_all, unix_ms};
+use super::job_history::{History, MissReason};
 use super::lock::{CLAIM_TTL, LockGuard, check_label};
 use super::queue::{Claim, Wish, deletion, is_recoverable, is_zero, pause, with_outage, within};
 use crate::client::Client;
-use crate::requests::{Compare, Op, Relation, Txn};
-use crate::types::{Consistency, Error, ErrorKind, HoldState, LossReason, Outcome};
+use crate::requests::{Compare, GetResponse, Op, Relation, Txn, TxnResult};
+use crate::types::{Consistency, Error, ErrorKind, HoldState, KeyValue, LossReason, Outcome};
 
 const OPERATION: &str = "once";
 /// How often a claim may outlast its own lease before the caller gets an error.
 const EXPIRIES_MAX: u32 = 3;
+/// How long a claim that may wait queues behind the other claims of its client.
+const ENTRANCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A claim of one scheduled time of a job; see [`Client::once`].
 #[derive(Clone, Debug)]
@@ -41,6 +46,10 @@ pub struct Once {
     label: String,
     overlap: bool,
     takeover: bool,
+    manual: bool,
+    next_time: Option<SystemTime>,
+    retention: Option<Duration>,
+    retry_for: Option<Duration>,
 }
 
 /// The result of a claim.
@@ -56,6 +65,26 @@ pub enum OnceResult {
         /// The job's last run, which names the winner.
         record: RunRecord,
     },
+}
+
+impl OnceResult {
+    /// What the caller should log as a warning, after the name of the job and the scheduled time. A skip has no warning
+    /// only if its time is running or has succeeded elsewhere. A winner is warned of the missed times that it has found.
+    #[must_use]
+    pub fn warning(&self) -> Option<String> {
+        let (reason, RunRecord { status, holder, error, .. }) = match self {
+            Self::Won(run) => return run.warning.clone(),
+            Self::Skipped { reason, record } => (reason, record),
+        };
+        let why = match (reason, status) {
+            (SkipReason::Taken, RunStatus::Running | RunStatus::Succeeded) => return None,
+            (SkipReason::Taken, RunStatus::Failed) => format!("this time has already failed ({error})"),
+            (SkipReason::Taken, RunStatus::Abandoned) => "this time was won and then abandoned".to_owned(),
+            (SkipReason::Superseded, _) => "a later time was already won, so this one may not have run".to_owned(),
+            (SkipReason::Running, _) => "an earlier run is in progress".to_owned(),
+        };
+        Some(format!("skipped, because {why}. The last winner is {holder}"))
+    }
 }
 
 /// Why a caller has not won a scheduled time.
@@ -84,24 +113,30 @@ impl SkipReason {
 /// What a caller does after it has read the job's keys.
 enum Step {
     Skip(SkipReason, RunRecord),
-    /// Wait until this key of the winner is deleted.
+    /// Record with this transaction that an earlier run blocks the time, and skip it.
+    Blocked(Txn, RunRecord),
+    /// Wait until this key of a run is deleted.
     Wait(Bytes),
-    /// Replace the record, which was written at `replaces`.
-    Start {
-        replaces: Revision,
-        epoch: Epoch,
-        attempt: u32,
-    },
+    Start(Start),
+}
+
+/// A run that the caller tries to win.
+struct Start {
+    /// Has the conditions that the job's keys are unchanged, and writes the history.
+    txn: Txn,
+    epoch: Epoch,
+    scheduled: SystemTime,
+    attempt: u32,
+    history: History,
+    warning: Option<String>,
 }
 
 /// What a claim remembers from one read to the next.
 #[derive(Default)]
 struct Progress {
     seen: Revision,
-    /// The revisions of its own wins whose leases expired before the caller was told. Their work never started.
-    unused_wins: Vec<Revision>,
-    /// Whether a transaction may have won the time.
-    may_have_won: bool,
+    /// The leases of its own transactions that may have won, without the caller being told. Their work never started.
+    unused_leases: Vec<LeaseId>,
     /// The error that is being retried.
     outage: Option<Error>,
 }
@@ -119,9 +154,38 @@ impl Once {
 
     /// Timeout for the whole claim. Default: unlimited, but each request has its own. With zero (less than a
     /// millisecond), a [takeover](Self::takeover) does not wait for a winner that is running. With a longer timeout,
-    /// the claim is retried during an outage, unless it may already have won.
+    /// the claim is retried during an outage.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
+        self
+    }
+
+    /// Sets for how long the claim is retried during an outage. Default: without limit if the claim has a
+    /// [timeout](Self::timeout), is a [takeover](Self::takeover) or is [manual](Self::manual), and otherwise not at all.
+    /// It does not end a request, or a wait for another run.
+    pub fn retry_for(mut self, duration: Duration) -> Self {
+        self.retry_for = Some(duration);
+        self
+    }
+
+    /// Announces the job's next scheduled time. If no caller claims that time, the following winner records it as
+    /// [missed](RunRecord::missed).
+    pub fn next_time(mut self, time: SystemTime) -> Self {
+        self.next_time = Some(from_unix_ms(unix_ms(time)));
+        self
+    }
+
+    /// Lets the job's keys expire this long (100 ms to a year) after they are written, for a job that does not recur.
+    /// After that, its time can be won again. Default: the keys stay.
+    pub fn retention(mut self, retention: Duration) -> Self {
+        self.retention = Some(retention);
+        self
+    }
+
+    /// Sets whether a user has started this run outside the schedule. Default: false. Such a claim waits through outages
+    /// and for the runs that it may not overlap. If a later time was won, it claims the millisecond after that time.
+    pub fn manual(mut self, manual: bool) -> Self {
+        self.manual = manual;
         self
     }
 
@@ -172,30 +236,42 @@ impl Once {
             let late = late.with_message("timed out: the winner was still running, or the cluster did not respond");
             Err(with_outage(late, progress.outage.take()))
         });
-        result.map_err(|error| if progress.may_have_won { error.in_doubt() } else { error })
+        result.map_err(|error| if progress.unused_leases.is_empty() { error } else { error.in_doubt() })
     }
 
     /// Apart from errors, each further round follows a run that another caller has started or ended.
     async fn contend(&self, progress: &mut Progress) -> Result<OnceResult, Error> {
         let (mut has_waited, mut retries, mut expiries) = (false, 0, 0);
+        let may_wait = (self.timeout.is_some() || self.takeover || self.manual) && !is_zero(self.timeout);
+        let begun = Moment::now();
         loop {
+            let mut entry = self.enter(if may_wait { ENTRANCE_TIMEOUT } else { self.client.call_timeout() }).await;
             let step = self.next_step(progress).await;
             progress.outage = None;
             let round = match step {
                 Ok(Step::Skip(reason, record)) => return self.skip(reason, record).await,
+                Ok(Step::Blocked(txn, record)) => match self.client.txn(txn).await {
+                    Ok(response) if !response.succeeded => {
+                        progress.seen = response.header.revision;
+                        Ok(None)
+                    }
+                    // The skip and its warning stand even if they cannot be recorded.
+                    _ => return self.skip(SkipReason::Running, record).await,
+                },
                 Ok(Step::Wait(key)) => {
                     has_waited = true;
+                    drop(entry.take());
                     let deadline = self.client.deadline(Duration::MAX);
                     let deleted = Box::pin(deadline.wait(deletion(&self.client, &key, progress.seen)));
                     let waited = self.client.shared().network.tasks.with_runtime(deleted).await;
                     let late = || Error::deadline_exceeded(OPERATION);
                     waited.map_err(|ended| ended.error(OPERATION, late))?.map(|()| None)
                 }
-                Ok(Step::Start { replaces, epoch, attempt }) => self.start(replaces, epoch, attempt, progress).await,
+                Ok(Step::Start(start)) => self.start(start, progress).await,
                 Err(error) => Err(error),
             };
-            // A caller that may have won would find its own record, and skip the time without an error.
-            let has_time = self.timeout.is_some() && !is_zero(self.timeout) && !progress.may_have_won;
+            drop(entry);
+            let has_time = self.retry_for.map_or(may_wait, |limit| Moment::now().since(begun) < limit);
             match round {
                 Ok(Some(run)) => return Ok(OnceResult::Won(Box::new(run))),
                 Ok(None) => retries = 0,
@@ -207,6 +283,14 @@ impl Once {
                 Err(error) => return Err(error),
             }
         }
+    }
+
+    /// The entrance only prevents an overload, so a claim that has waited too long goes on without it. If the client was
+    /// closed or the wait cancelled, the next request fails for that reason.
+    async fn enter(&self, timeout: Duration) -> Option<OwnedSemaphorePermit> {
+        let (shared, deadline) = (self.client.shared(), self.client.deadline(timeout));
+        let entering = deadline.wait(Arc::clone(&shared.claims.job_entrance).acquire_owned());
+        shared.network.tasks.with_runtime(Box::pin(entering)).await.ok().and_then(Result::ok)
     }
 
     async fn next_step(&self, progress: &mut Progress) -> Result<Step, Error> {
@@ -223,39 +307,66 @@ impl Once {
             error.for_operation(OPERATION, &format!("could not read job \"{}\"", shown(self.name.as_bytes())))
         })?;
         progress.seen = revision;
-        let Some(stored) = kvs.first().filter(|kv| kv.key == self.keys.record) else {
-            return Ok(Step::Start { replaces: Revision(0), epoch, attempt: 1 });
+        self.decide(&kvs, epoch, &progress.unused_leases)
+    }
+
+    fn decide(&self, kvs: &[KeyValue], epoch: Epoch, unused_leases: &[LeaseId]) -> Result<Step, Error> {
+        let stored = kvs.first().filter(|kv| kv.key == self.keys.record);
+        let (known, history_revision) = self.keys.history_in(kvs);
+        let write = |history: &History| {
+            let record_revision = stored.map_or(Revision(0), |kv| kv.mod_revision);
+            Txn::new()
+                .when(Compare::mod_revision(&self.keys.record, Relation::Equal, record_revision))
+                .when(Compare::mod_revision(&self.keys.history, Relation::Equal, history_revision))
+                .then(store(&self.keys.history, history.encode(), self.retention))
         };
-        let mut holders = self.keys.holders_in(&kvs);
-        holders.retain(|holder| !progress.unused_wins.contains(&holder.create_revision));
-        let last = RunRecord::decode(stored, &holders).ok_or_else(|| self.bad_record("is not the record of a run"))?;
-        let winner = holders.iter().find(|holder| holder.create_revision == last.token.revision);
-        let attempt = match winner {
+        let start = |mut history: History, last: Option<&RunRecord>, scheduled, attempt| {
+            history.start(last, scheduled, self.next_time);
+            let warning = history.warning(&known, scheduled);
+            Step::Start(Start { txn: write(&history), epoch, scheduled, attempt, history, warning })
+        };
+        let Some(stored) = stored else { return Ok(start(History::default(), None, self.scheduled, 1)) };
+
+        let is_unused = |lease: Option<LeaseId>| lease.is_some_and(|lease| unused_leases.contains(&lease));
+        let mut holders = self.keys.holders_in(kvs);
+        holders.retain(|holder| !is_unused(holder.lease));
+        let mut last =
+            RunRecord::decode(stored, &holders).ok_or_else(|| self.bad_record("is not the record of a run"))?;
+        let history = last.complete(known.clone(), &holders);
+        let is_winner = |holder: &KeyValue| holder.create_revision == last.token.revision;
+        let (scheduled, attempt) = match holders.iter().find(|holder| is_winner(holder)) {
+            _ if is_unused(last.lease) => (last.scheduled, last.attempt),
+            _ if last.scheduled > self.scheduled && self.manual => (last.scheduled + Duration::from_millis(1), 1),
             _ if last.scheduled > self.scheduled => return Ok(Step::Skip(SkipReason::Superseded, last)),
-            _ if last.scheduled < self.scheduled => 1,
-            _ if progress.unused_wins.contains(&last.token.revision) => last.attempt,
-            None if self.takeover && last.status == RunStatus::Abandoned => last.attempt.saturating_add(1),
+            _ if last.scheduled < self.scheduled => (self.scheduled, 1),
+            None if self.takeover && last.status == RunStatus::Abandoned => {
+                (self.scheduled, last.attempt.saturating_add(1))
+            }
             Some(winner) if self.takeover && !is_zero(self.timeout) => return Ok(Step::Wait(winner.key.clone())),
             _ => return Ok(Step::Skip(SkipReason::Taken, last)),
         };
         // The key of a run outlasts its result, until its lease is revoked.
-        let finished = usize::from(winner.is_some() && last.ended.is_some());
-        Ok(if self.overlap || holders.len() == finished {
-            Step::Start { replaces: stored.mod_revision, epoch, attempt }
-        } else {
-            Step::Skip(SkipReason::Running, last)
+        let running = holders.iter().find(|holder| !(is_winner(holder) && last.ended.is_some()));
+        Ok(match running.filter(|_| !self.overlap) {
+            None => start(history, Some(&last), scheduled, attempt),
+            Some(run) if self.manual && !is_zero(self.timeout) => Step::Wait(run.key.clone()),
+            Some(_) => {
+                // Any other missed time is left for the next winner, which warns of it.
+                let mut history = known.clone();
+                history.miss(scheduled, MissReason::Blocked);
+                if history == known {
+                    Step::Skip(SkipReason::Running, last)
+                } else {
+                    Step::Blocked(write(&history), last)
+                }
+            }
         })
     }
 
-    /// Returns `None` if the record has changed.
-    async fn start(
-        &self,
-        replaces: Revision,
-        epoch: Epoch,
-        attempt: u32,
-        progress: &mut Progress,
-    ) -> Result<Option<JobRun>, Error> {
-        let (clock, ahead) = self.compare_with_clock(self.scheduled).await?;
+    /// Returns `None` if the job's keys have changed.
+    async fn start(&self, start: Start, progress: &mut Progress) -> Result<Option<JobRun>, Error> {
+        let Start { txn, epoch, scheduled, attempt, history, warning } = start;
+        let (clock, ahead) = self.compare_with_clock(scheduled).await?;
         if ahead > Self::AHEAD_MAX {
             return Err(rejected(format!(
                 "the scheduled time of job \"{}\" is {} seconds ahead of the cluster's clock, and the limit is {}: \
@@ -270,7 +381,7 @@ impl Once {
         let wish = Wish { operation: OPERATION, noun: "run", queue, permits: 1, value, ttl: self.ttl };
         let claim = Claim::begin(&self.client, &wish).await?;
         let mut record = RunRecord {
-            scheduled: self.scheduled,
+            scheduled,
             holder,
             token: FencingToken { epoch, revision: Revision(0) },
             attempt,
@@ -278,27 +389,27 @@ impl Once {
             ended: None,
             status: RunStatus::Running,
             error: String::new(),
+            last_success: history.last_success,
+            missed: history.missed,
+            lease: Some(claim.lease()),
         };
-        let txn = Txn::new()
-            .when(Compare::mod_revision(&self.keys.record, Relation::Equal, replaces))
-            .then(Op::put(claim.key(), &wish.value).lease(claim.lease()))
-            .then(Op::put(&self.keys.record, record.encode()));
-        let earlier = std::mem::replace(&mut progress.may_have_won, true);
+        let txn = txn.then(Op::put(claim.key(), &wish.value).lease(claim.lease()));
+        let txn = txn.then(store(&self.keys.record, record.encode(), self.retention));
+        progress.unused_leases.push(claim.lease());
         let response = self.client.txn(txn).await;
-        progress.may_have_won = earlier
-            || response.as_ref().map_or_else(|error| error.outcome() != Outcome::NotApplied, |txn| txn.succeeded);
+        if response.as_ref().map_or_else(|error| error.outcome() == Outcome::NotApplied, |txn| !txn.succeeded) {
+            progress.unused_leases.pop();
+        }
         let response = response?;
         progress.seen = response.header.revision;
         if !response.succeeded {
             return Ok(None);
         }
         record.token.revision = response.header.revision;
-        if let Err(lost) = claim.hold().state().check(OPERATION, "run") {
-            progress.unused_wins.push(record.token.revision);
-            return Err(lost);
-        }
+        claim.hold().state().check(OPERATION, "run")?;
         let (claim, token) = claim.won(&wish, record.token);
-        Ok(Some(JobRun { guard: LockGuard { claim, token }, key: self.keys.record.clone(), record, clock }))
+        let (keys, retention) = (self.keys.clone(), self.retention);
+        Ok(Some(JobRun { guard: LockGuard { claim, token }, keys, retention, record, clock, warning }))
     }
 
     async fn skip(&self, reason: SkipReason, record: RunRecord) -> Result<OnceResult, Error> {
@@ -333,8 +444,9 @@ impl Once {
 #[must_use = "dropping it abandons the run"]
 pub struct JobRun {
     guard: LockGuard,
-    /// The key of the record.
-    key: Bytes,
+    keys: JobKeys,
+    retention: Option<Duration>,
+    warning: Option<String>,
     record: RunRecord,
     clock: ClusterClock,
 }
@@ -388,12 +500,27 @@ impl JobRun {
             Err(error) => (RunStatus::Failed, shown(error.as_bytes())),
         };
         let record = RunRecord { ended: Some(self.clock.now()), status, error, ..self.record.clone() };
-        // An overlapping run may have replaced the record.
-        let is_last = Compare::mod_revision(&self.key, Relation::Equal, self.token().revision);
-        let write = Txn::new().when(is_last).then(Op::put(&self.key, record.encode()));
-        let txn = Txn::new().when(self.still_held()).then(Op::txn(write));
-        let response = self.guard.claim.client().txn(txn).timeout(timeout).await?;
-        if response.succeeded { Ok(()) } else { Err(LossReason::KeyDeleted.error("finish", "run")) }
+        let (keys, begun) = (&self.keys, Moment::now());
+        let (mut key, mut replaces, mut value) = (&keys.record, self.token().revision, record.encode());
+        // If an overlapping run has replaced the record, the result goes into the history. The timeout ends the loop.
+        loop {
+            let write = Txn::new()
+                .when(Compare::mod_revision(key, Relation::Equal, replaces))
+                .then(store(key, value, self.retention))
+                .otherwise(Op::get(&keys.history));
+            let txn = Txn::new().when(self.still_held()).then(Op::txn(write));
+            let left = timeout.saturating_sub(Moment::now().since(begun));
+            let response = self.guard.claim.client().txn(txn).timeout(left).await?;
+            let Some(TxnResult::Txn(write)) = response.results.first() else {
+                return Err(LossReason::KeyDeleted.error("finish", "run"));
+            };
+            let Some(TxnResult::Get(GetResponse { kv: Some(stored), .. })) = write.results.first() else {
+                return Ok(());
+            };
+            let mut history = History::decode(&stored.value);
+            history.finish(&record);
+            (key, replaces, value) = (&keys.history, stored.mod_revision, history.encode());
+        }
     }
 }
 
@@ -429,7 +556,20 @@ impl Client {
             label: String::new(),
             overlap: false,
             takeover: false,
+            manual: false,
+            next_time: None,
+            retention: None,
+            retry_for: None,
         }
+    }
+}
+
+/// Writes the record or the history of a job. An empty history needs no key.
+fn store(key: &Bytes, value: String, retention: Option<Duration>) -> Op {
+    match retention {
+        _ if value.is_empty() => Op::delete(key),
+        Some(retention) => Op::put(key, value).ttl(retention),
+        None => Op::put(key, value),
     }
 }
 

@@ -95,6 +95,9 @@ export interface ClaimRun {
   readonly label: Bytes;
   readonly overlap?: boolean | undefined;
   readonly takeover?: boolean | undefined;
+  readonly nextMs?: number | undefined;
+  readonly retentionMs?: number | undefined;
+  readonly manual?: boolean | undefined;
 }
 
 export function writeClaimRun(w: Writer, m: ClaimRun): void {
@@ -104,6 +107,9 @@ export function writeClaimRun(w: Writer, m: ClaimRun): void {
   w.bytes(4, m.label, "label");
   if (m.overlap !== undefined) w.flag(5, m.overlap, "overlap");
   if (m.takeover !== undefined) w.flag(6, m.takeover, "takeover");
+  if (m.nextMs !== undefined) w.number(7, m.nextMs, "nextMs");
+  if (m.retentionMs !== undefined) w.number(8, m.retentionMs, "retentionMs");
+  if (m.manual !== undefined) w.flag(9, m.manual, "manual");
 }
 
 export interface Compare {
@@ -504,6 +510,8 @@ export interface LastRun {
   error: string;
   /** Why the caller did not win: `taken`, `superseded` or `running`. Empty if this run is the caller's. */
   skipReason: string;
+  /** What the caller should log as a warning, if anything. */
+  warning: string;
 }
 
 export function readLastRun(r: Reader, end: number): LastRun {
@@ -518,6 +526,7 @@ export function readLastRun(r: Reader, end: number): LastRun {
     status: "",
     error: "",
     skipReason: "",
+    warning: "",
   };
   while (r.at < end) {
     switch (r.tag()) {
@@ -531,6 +540,7 @@ export function readLastRun(r: Reader, end: number): LastRun {
       case 66: m.status = r.text(); break;
       case 74: m.error = r.text(); break;
       case 82: m.skipReason = r.text(); break;
+      case 90: m.warning = r.text(); break;
       default: r.skip();
     }
   }

@@ -3,6 +3,7 @@
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import suppress
 from datetime import datetime
+from functools import partial
 from types import TracebackType
 from typing import Literal, ParamSpec, Self, cast
 
@@ -103,16 +104,28 @@ class Client:
         """
         more = (consistency, sessions, monotonic_reads, calls_in_flight_max, bytes_in_flight_max)
         timeouts, login = (call_timeout, connect_timeout), (user, password)
-        self._use(_native.Client(addresses(endpoints), only_endpoints, *timeouts, tls_options(tls), login, more))
+        options = (addresses(endpoints), only_endpoints, *timeouts, tls_options(tls), login, more)
+        self._use(_native.Client(*options), partial(_native.Client, *options))
 
-    def _use(self, native: _native.Client) -> None:
+    def _use(self, native: _native.Client, reopen: Callable[[], _native.Client]) -> None:
         self._native = native
+        self._reopen = reopen
         self._calls = async_calls_of(native)
+
+    def _for_this_process(self) -> "Client":
+        """Returns this client or, after a fork, a new one with the same options."""
+        with suppress(UsedAfterFork):
+            self._native.leader()
+            return self
+        client = Client.__new__(Client)
+        client._use(self._reopen(), self._reopen)
+        return client
 
     def namespace(self, prefix: Data) -> "Client":
         """Returns a client confined to the keys under this prefix, which it adds and strips automatically."""
         client = Client.__new__(Client)
-        client._use(self._native.namespace(prefix))
+        reopen = self._reopen
+        client._use(self._native.namespace(prefix), lambda: reopen().namespace(prefix))
         return client
 
     @property
@@ -482,6 +495,9 @@ class Client:
         label: str = "",
         overlap: bool = False,
         takeover: bool = False,
+        manual: bool = False,
+        next_time: datetime | float | None = None,
+        retention: Duration | None = None,
         timeout: Duration | None = None,
     ) -> JobRun | Skipped:
         """Claims a job for the time for which it was `scheduled`: a datetime with a time zone, or Unix time in seconds.
@@ -492,12 +508,16 @@ class Client:
         - `ttl`, `label`: as for `lock`.
         - `overlap`: start even while a run for an earlier time is in progress.
         - `takeover`: wait while the winner of this time is running, and take over if it ends without a result.
-        - `timeout`: the timeout of the whole claim. By default, only its requests have timeouts.
+        - `manual`: a user has started this run outside the schedule, so it waits for its turn instead of being skipped.
+        - `next_time`: the job's next scheduled time, which is recorded as missed if no caller claims it.
+        - `retention`: the TTL of the keys of a job that does not recur. After that, its time can be won again.
+        - `timeout`: for how long the claim may wait and retry. By default, only its requests have timeouts.
 
         It raises `FailedPrecondition` if the time is more than a minute ahead of the cluster's clock. After a
         cancellation or an unknown outcome, the time may have been won, and that run is abandoned.
         """
-        request = _native.once(name, unix_ms(scheduled), ttl, label, overlap, takeover)
+        times = (unix_ms(scheduled), 0 if next_time is None else unix_ms(next_time))
+        request = _native.once(name, times, ttl, retention, label, (overlap, takeover, manual))
         opened = await self._calls.call(request, timeout)
         if isinstance(opened, Skipped):
             return opened

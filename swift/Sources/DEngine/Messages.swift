@@ -49,13 +49,16 @@ extension Writer {
 }
 
 extension Writer {
-    mutating func claimRun(name: Data, scheduledMs: UInt64, ttlMs: UInt64, label: Data, overlap: Bool, takeover: Bool) {
+    mutating func claimRun(name: Data, scheduledMs: UInt64, ttlMs: UInt64, label: Data, overlap: Bool, takeover: Bool, nextMs: UInt64, retentionMs: UInt64, manual: Bool) {
         data(1, name)
         number(2, scheduledMs)
         number(3, ttlMs)
         data(4, label)
         flag(5, overlap)
         flag(6, takeover)
+        number(7, nextMs)
+        number(8, retentionMs)
+        flag(9, manual)
     }
 }
 
@@ -315,6 +318,7 @@ struct LastRunMessage {
     private(set) var status = ""
     private(set) var error = ""
     private(set) var skipReason = ""
+    private(set) var warning = ""
 
     init(_ bytes: UnsafeRawBufferPointer) throws(DEngineError) {
         var fields = Fields(bytes)
@@ -330,6 +334,7 @@ struct LastRunMessage {
             case 8: status = field.text
             case 9: error = field.text
             case 10: skipReason = field.text
+            case 11: warning = field.text
             default: break
             }
         }

@@ -28,7 +28,7 @@ extension Client {
         let opened = try await hold(.once, timeout: timeout) {
             $0.claimRun(
                 name: Data(name.utf8), scheduledMs: scheduledMs, ttlMs: ttl?.milliseconds ?? 0, label: Data(label.utf8),
-                overlap: overlap, takeover: takeover)
+                overlap: overlap, takeover: takeover, nextMs: 0, retentionMs: 0, manual: false)
         }
         guard let (record, reason) = opened.lastRun else {
             throw DEngineError(.internal, .unknown, "the library returned no record of the run")

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use d_engine_client::{ErrorKind, JobRun, KeyRange, Once, OnceResult, RunStatus, SkipReason};
+use d_engine_client::{ErrorKind, JobRun, KeyRange, MissReason, Once, OnceResult, RunStatus, SkipReason};
 use d_engine_tests::cluster::{Cluster, Shape};
 use d_engine_tests::wait::{self, PATIENCE};
 use tokio::task::JoinSet;
@@ -41,7 +41,7 @@ async fn racing_replicas_win_each_time_exactly_once_across_a_failover() {
         assert_eq!(told, vec![(SkipReason::Taken, runs[0].record().clone()); 3], "hour {number}");
         runs[0].finish(Ok(())).await.unwrap();
     }
-    assert_eq!(clients[0].range(KeyRange::all()).all().await.unwrap().len(), 1);
+    assert_eq!(clients[0].range(KeyRange::all()).all().await.unwrap().len(), 2);
     assert_eq!(clients[0].jobs("").await.unwrap()["job"].status, RunStatus::Succeeded);
 }
 
@@ -112,4 +112,63 @@ async fn a_recorded_result_counts_even_if_the_release_fails() {
     run.finish_within(Ok(()), Duration::from_secs(10)).await.unwrap();
     assert_eq!(client.range(KeyRange::key(run.key())).all().await.unwrap().len(), 1);
     drop(win(client.once("job", hour(2))).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_kind_of_missed_time_is_reported_and_listed() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(PATIENCE);
+    let once = |number| client.once("job", hour(number)).next_time(hour(number + 1)).ttl(PATIENCE);
+    let (slow, killed) = (win(once(1)).await, win(once(2).overlap(true)).await);
+    assert_eq!(once(2).claim().await.unwrap().warning(), None);
+    for number in [1, 3, 4] {
+        assert!(once(number).claim().await.unwrap().warning().is_some());
+    }
+    win(once(4).overlap(true)).await.finish(Err(String::new())).await.unwrap();
+    assert_eq!(client.jobs("").await.unwrap()["job"].last_success, None);
+    slow.finish(Ok(())).await.unwrap();
+    client.revoke_lease(killed.lease()).await.unwrap();
+
+    let hung = once(6).claim().await.unwrap();
+    let warning = hung.warning().unwrap();
+    assert!(warning.contains("14400 s earlier was abandoned") && warning.contains("3600 s earlier never"), "{warning}");
+    let job = &client.jobs("").await.unwrap()["job"];
+    let missed = [(hour(2), MissReason::Abandoned), (hour(3), MissReason::Blocked), (hour(5), MissReason::Unclaimed)];
+    assert_eq!(job.missed, missed.into());
+    assert!(job.last_success.is_some());
+
+    for number in 7..17 {
+        drop(once(number).claim().await.unwrap());
+    }
+    assert!(client.jobs("").await.unwrap()["job"].missed.keys().copied().eq((7..17).map(hour)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_manual_run_waits_for_its_turn() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(PATIENCE);
+    let (running, manual) = (win(client.once("job", hour(2))).await, client.once("job", hour(1)).manual(true));
+    let waiting = tokio::spawn(win(manual.clone()));
+    let error = manual.timeout(Duration::from_millis(300)).claim().await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::DeadlineExceeded);
+    running.finish(Ok(())).await.unwrap();
+    assert_eq!(waiting.await.unwrap().record().scheduled, hour(2) + Duration::from_millis(1));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_claim_that_retries_wins_although_its_requests_time_out() {
+    let mut cluster = Cluster::start_with(Shape { nodes: 1, faulty: true, ..Shape::default() }).await;
+    let client = cluster.client(Duration::from_secs(2));
+    cluster.node_mut(1).faults().arm("after-commit/Txn", 100_000, "refuse Unavailable Unknown").await;
+    let mut holders = cluster.client(PATIENCE).watch_range(KeyRange::prefix("once/")).deletes_only().await.unwrap();
+    let claims = [client.once("a", hour(1)).takeover(true), client.once("b", hour(1)).retry_for(PATIENCE)];
+    let claims: JoinSet<_> = claims.into_iter().map(win).collect();
+    // Each claim gives up the lease of a win that it did not learn of.
+    for _ in 0..2 {
+        holders.next().await.unwrap().unwrap();
+    }
+    cluster.node_mut(1).faults().disarm("after-commit/Txn").await;
+    for run in claims.join_all().await {
+        assert_eq!((run.record().attempt, run.record().missed.len()), (1, 0));
+    }
 }

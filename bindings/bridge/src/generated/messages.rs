@@ -198,6 +198,15 @@ pub struct ClaimRun {
     /// Wait for the winner of this time, and take over if it ends without a result.
     #[prost(bool, tag = "6")]
     pub takeover: bool,
+    /// The job's next scheduled time, as Unix time in milliseconds, or 0.
+    #[prost(uint64, tag = "7")]
+    pub next_ms: u64,
+    /// The TTL of the job's keys. With 0, they stay.
+    #[prost(uint64, tag = "8")]
+    pub retention_ms: u64,
+    /// A user has started the run outside the schedule, so it waits instead of being skipped.
+    #[prost(bool, tag = "9")]
+    pub manual: bool,
 }
 /// The result of a run.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -245,6 +254,9 @@ pub struct LastRun {
     /// Why the caller did not win: `taken`, `superseded` or `running`. Empty if this run is the caller's.
     #[prost(string, tag = "10")]
     pub skip_reason: ::prost::alloc::string::String,
+    /// What the caller should log as a warning, if anything.
+    #[prost(string, tag = "11")]
+    pub warning: ::prost::alloc::string::String,
 }
 /// A new value of a leader.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -138,7 +138,7 @@ internal fun claimingRun(
     // The library rejects a time of 0, and takes a TTL of 0 for the default.
     val scheduledMillis = runCatching { scheduled.toEpochMilli() }.getOrDefault(0).coerceAtLeast(0)
     val ttlMillis = ttl?.inWholeMilliseconds?.coerceAtLeast(1) ?: 0
-    claimRun(name.encodeToByteArray(), scheduledMillis, ttlMillis, label.encodeToByteArray(), overlap, takeover)
+    claimRun(name.encodeToByteArray(), scheduledMillis, ttlMillis, label.encodeToByteArray(), overlap, takeover, 0, 0, false)
 }
 
 internal fun Opened.onceResult(client: Client): OnceResult {

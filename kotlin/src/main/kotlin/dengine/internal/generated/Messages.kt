@@ -65,6 +65,9 @@ internal fun Writer.claimRun(
     label: ByteArray,
     overlap: Boolean,
     takeover: Boolean,
+    nextMs: Long,
+    retentionMs: Long,
+    manual: Boolean,
 ) {
     bytes(1, name)
     number(2, scheduledMs)
@@ -72,6 +75,9 @@ internal fun Writer.claimRun(
     bytes(4, label)
     flag(5, overlap)
     flag(6, takeover)
+    number(7, nextMs)
+    number(8, retentionMs)
+    flag(9, manual)
 }
 
 /** The fields of `Compare`. */
@@ -363,6 +369,8 @@ internal class LastRunMessage(reader: Reader) {
         private set
     var skipReason = ""
         private set
+    var warning = ""
+        private set
 
     init {
         while (reader.next()) {
@@ -377,6 +385,7 @@ internal class LastRunMessage(reader: Reader) {
                 8 -> status = reader.text()
                 9 -> error = reader.text()
                 10 -> skipReason = reader.text()
+                11 -> warning = reader.text()
             }
         }
     }
