@@ -1,6 +1,7 @@
 /** A store for rate-limiter-flexible, which the application has to install. */
 
 import { type IRateLimiterStoreOptions, RateLimiterRes, type RateLimiterStoreAbstract } from "rate-limiter-flexible";
+import { unlessDown } from "./circuit-breaker.js";
 import { Client } from "./client.js";
 import { DEngineError, invalid } from "./error.js";
 import type { KeyValue } from "./generated/messages.js";
@@ -11,6 +12,8 @@ const Store: typeof RateLimiterStoreAbstract = require("rate-limiter-flexible/li
 
 /** The library's `msBeforeNext` of a key that does not expire. */
 const NEVER = -1;
+const TTL_MS_MIN = 100;
+const TTL_MS_MAX = 365 * 86_400_000;
 
 interface Counter {
   readonly points: number;
@@ -20,8 +23,9 @@ interface Counter {
 /**
  * A rate limiter whose counters are the keys `keyPrefix:KEY` of `storeClient`. Each change is applied exactly once.
  *
- * Points must be integers, and durations from 0.1 seconds to a year, or 0 for no expiry. Otherwise, and in an outage,
- * the methods reject with a `DEngineError`, or use the `insuranceLimiter`.
+ * Points must be integers, and durations at least 0.1 seconds, or 0 for no expiry. Otherwise, and in an outage, the
+ * methods reject with a `DEngineError`, or use the `insuranceLimiter`. After a timeout, they do so at once until the
+ * cluster responds again. A duration of more than a year counts as a year.
  */
 export class RateLimiterDEngine extends Store {
   readonly #client: Client;
@@ -30,29 +34,38 @@ export class RateLimiterDEngine extends Store {
     super(options);
     if (!(options.storeClient instanceof Client)) throw invalid("storeClient", "a Client", options.storeClient);
     this.#client = options.storeClient;
+    for (const name of ["duration", "blockDuration"] as const) {
+      const seconds = options[name] ?? 0;
+      if (seconds > 0 && seconds * 1000 < TTL_MS_MIN) throw invalid(name, "0 or at least 0.1 seconds", seconds);
+    }
+  }
+
+  /** @internal */
+  _getStoredMsDuration(durationMs: number): number {
+    return Math.min(Math.round(durationMs), TTL_MS_MAX);
   }
 
   /** @internal */
   async _upsert(key: string, points: number | string, durationMs: number, replace = false): Promise<Counter> {
-    const ttlMs = durationMs > 0 ? Math.round(durationMs) : undefined;
+    const ttlMs = durationMs > 0 ? this._getStoredMsDuration(durationMs) : undefined;
     const delta = Number(points);
     if (!Number.isSafeInteger(delta)) throw invalid("points", "an integer", points);
     const write = replace ? Operation.put(key, String(delta), { ttlMs }) : Operation.increment(key, delta, { ttlMs });
-    const { results } = await this.#client.txn({ then: [write, Operation.get(key)] });
+    const { results } = await this.#send(key, (client) => client.txn({ then: [write, Operation.get(key)] }));
     const kv = results[1]?.get?.kv as KeyValue;
     // The request that starts a window knows when it ends.
-    return replace || kv.version === 1n ? { points: delta, remainingMs: ttlMs ?? NEVER } : await this.#counter(kv);
+    return replace || kv.version === 1n ? { points: delta, remainingMs: ttlMs ?? NEVER } : await this.#counter(key, kv);
   }
 
   /** @internal */
   async _get(key: string): Promise<Counter | null> {
-    const { kv } = await this.#client.get(key);
-    return kv === undefined ? null : await this.#counter(kv);
+    const { kv } = await this.#send(key, (client) => client.get(key));
+    return kv === undefined ? null : await this.#counter(key, kv);
   }
 
   /** @internal */
   async _delete(key: string): Promise<boolean> {
-    return (await this.#client.delete(key)).deleted;
+    return (await this.#send(key, (client) => client.delete(key))).deleted;
   }
 
   /** @internal */
@@ -60,10 +73,15 @@ export class RateLimiterDEngine extends Store {
     return new RateLimiterRes(Math.max(this.points - points, 0), remainingMs, points, points === changedPoints);
   }
 
-  async #counter({ value, lease }: KeyValue): Promise<Counter> {
+  #send<T>(key: string, request: (client: Client) => Promise<T>): Promise<T> {
+    return unlessDown(this.#client, key, () => request(this.#client));
+  }
+
+  async #counter(key: string, { value, lease }: KeyValue): Promise<Counter> {
     const points = Number(value.toString());
+    if (lease === 0n) return { points, remainingMs: NEVER };
     try {
-      return { points, remainingMs: lease === 0n ? NEVER : (await this.#client.leaseTimeToLive(lease)).remainingMs };
+      return { points, remainingMs: (await this.#send(key, (client) => client.leaseTimeToLive(lease))).remainingMs };
     } catch (error) {
       // The window has ended since the counter was read.
       if (error instanceof DEngineError && error.code === "LeaseNotFound") return { points, remainingMs: 0 };

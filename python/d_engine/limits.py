@@ -8,8 +8,11 @@
 """
 
 import os
+import threading
 import time
-from contextlib import suppress
+import weakref
+from collections.abc import Generator
+from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from typing import Any
 from urllib.parse import unquote, urlsplit
@@ -17,16 +20,57 @@ from urllib.parse import unquote, urlsplit
 from limits.errors import ConfigurationError
 from limits.storage.base import SlidingWindowCounterSupport, Storage, TimestampedSlidingWindow
 
-from d_engine import Client, Error, LeaseNotFound, OutOfBounds, op
+from d_engine import Client, Error, LeaseNotFound, OutOfBounds, Unavailable, op
+from d_engine._outages import OUTAGE
 
 __all__ = ["DEngineStorage"]
+
+_TTL_SECONDS_MAX = 365 * 86400
+_PROBE_PAUSE_SECONDS = 0.1
+
+
+class _CircuitBreaker:
+    """After a request has timed out, fails the others at once until a probe in the background gets a response."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._open = threading.Lock()
+        self._cause = ""
+
+    @contextmanager
+    def client(self) -> Generator[Client]:
+        if self._open.locked():
+            raise Unavailable(f"the cluster has not responded since this error: {self._cause}", outcome="not applied")
+        try:
+            yield self._client
+        except OUTAGE as error:
+            self._cause = str(error)
+            if self._open.acquire(blocking=False):
+                arguments = (self._client, self._open, weakref.ref(self))
+                try:
+                    threading.Thread(target=_probe, args=arguments, name="d-engine-probe", daemon=True).start()
+                except RuntimeError:
+                    self._open.release()
+            raise
+
+
+def _probe(client: Client, is_open: threading.Lock, breaker: weakref.ref[_CircuitBreaker]) -> None:
+    # Any other error is a response too.
+    with suppress(Exception):
+        while breaker() is not None:
+            with suppress(*OUTAGE):
+                client.get("health", consistency="linearizable")
+                break
+            time.sleep(_PROBE_PAUSE_SECONDS)
+    is_open.release()
 
 
 class DEngineStorage(Storage, SlidingWindowCounterSupport, TimestampedSlidingWindow):
     """Keeps the counters of the strategies "fixed-window" and "sliding-window-counter" in a cluster.
 
-    "moving-window" raises `NotImplementedError` when the limiter is created. A window may last up to a year, and a
-    sliding window half a year. A failed request raises a `d_engine.Error`, or `StorageError` with `wrap_exceptions`.
+    "moving-window" raises `NotImplementedError` when the limiter is created. A counter lasts at most a year.
+    A failed request raises a `d_engine.Error`, or `StorageError` with `wrap_exceptions`. After a timeout, requests fail
+    at once until the cluster responds again.
     """
 
     STORAGE_SCHEME: list[str] | None = ["d-engine"]  # noqa: RUF012 - The base class declares no class variable.
@@ -54,15 +98,14 @@ class DEngineStorage(Storage, SlidingWindowCounterSupport, TimestampedSlidingWin
         self._open()
 
     def _open(self) -> None:
-        self._opened = self._connect().namespace(self._key_prefix)
+        self._breaker = _CircuitBreaker(self._connect().namespace(self._key_prefix))
         self._process = os.getpid()
 
-    @property
-    def _client(self) -> Client:
+    def _client(self) -> AbstractContextManager[Client]:
         # Servers such as gunicorn may fork after the application has created its limiter.
         if self._process != os.getpid():
             self._open()
-        return self._opened
+        return self._breaker.client()
 
     @property
     def base_exceptions(self) -> type[Exception]:
@@ -71,35 +114,41 @@ class DEngineStorage(Storage, SlidingWindowCounterSupport, TimestampedSlidingWin
 
     def incr(self, key: str, expiry: int, amount: int = 1) -> int:
         """Adds to a counter exactly once, and returns the new value. A new counter expires after `expiry` seconds."""
-        return self._client.increment(key, amount, ttl=expiry).value
+        with self._client() as client:
+            return client.increment(key, amount, ttl=min(expiry, _TTL_SECONDS_MAX)).value
 
     def get(self, key: str) -> int:
         """Returns the value of a counter, or 0 if it does not exist."""
-        return int(self._client.get(key).value or 0)
+        with self._client() as client:
+            return int(client.get(key).value or 0)
 
     def get_expiry(self, key: str) -> float:
         """Returns the Unix time at which a counter expires, or the current time if it does not exist."""
-        counter = self._client.get(key).kv
+        with self._client() as client:
+            counter = client.get(key).kv
         if counter is not None and counter.lease is not None:
-            with suppress(LeaseNotFound):
-                return self._client.lease_time_to_live(counter.lease).remaining + time.time()
+            with suppress(LeaseNotFound), self._client() as client:
+                return client.lease_time_to_live(counter.lease).remaining + time.time()
         return time.time()
 
     def check(self) -> bool:
         """Returns whether the cluster has a quorum and lets this client read the counters."""
         try:
-            self._client.get("health", consistency="linearizable")
+            with self._client() as client:
+                client.get("health", consistency="linearizable")
         except Error:
             return False
         return True
 
     def reset(self) -> int:
         """Deletes all counters, and returns their number."""
-        return self._client.delete_range(prefix="").deleted
+        with self._client() as client:
+            return client.delete_range(prefix="").deleted
 
     def clear(self, key: str) -> None:
         """Deletes a counter."""
-        self._client.delete(key)
+        with self._client() as client:
+            client.delete(key)
 
     def acquire_sliding_window_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
         """Counts `amount` hits if they fit beside the weighted hits of the previous window."""
@@ -107,7 +156,8 @@ class DEngineStorage(Storage, SlidingWindowCounterSupport, TimestampedSlidingWin
         previous, current = self.sliding_window_keys(key, expiry, now)
         weighted = int(self.get(previous) * (expiry - now % expiry) / expiry)
         try:
-            self._client.increment(current, amount, max=limit - weighted, ttl=2 * expiry)
+            with self._client() as client:
+                client.increment(current, amount, max=limit - weighted, ttl=min(2 * expiry, _TTL_SECONDS_MAX))
         except OutOfBounds:
             return False
         return True
@@ -115,10 +165,12 @@ class DEngineStorage(Storage, SlidingWindowCounterSupport, TimestampedSlidingWin
     def get_sliding_window(self, key: str, expiry: int) -> tuple[int, float, int, float]:
         """Returns the hits of the previous window and for how many seconds they count, then those of the current."""
         now = time.time()
-        previous, current = self._client.get_many(self.sliding_window_keys(key, expiry, now)).values
+        with self._client() as client:
+            previous, current = client.get_many(self.sliding_window_keys(key, expiry, now)).values
         left = expiry - now % expiry
         return int(previous or 0), left if previous else 0, int(current or 0), left + expiry
 
     def clear_sliding_window(self, key: str, expiry: int) -> None:
         """Deletes the counters of both windows."""
-        self._client.txn(then=[op.delete(window) for window in self.sliding_window_keys(key, expiry, time.time())])
+        with self._client() as client:
+            client.txn(then=[op.delete(window) for window in self.sliding_window_keys(key, expiry, time.time())])

@@ -66,6 +66,22 @@ def test_outage_is_reported(storage: DEngineStorage) -> None:
         down.incr("key", 1)
 
 
+def test_requests_fail_at_once_until_the_cluster_is_back() -> None:
+    with Server() as server:
+        storage = DEngineStorage(f"d-engine://{server.endpoints[0]}", call_timeout=0.5)
+        server.kill(0)
+        assert not storage.check()
+        with pytest.raises(d_engine.Unavailable, match="has not responded since"):
+            storage.incr("key", 1)
+        server.restart(0)
+        wait_until(storage.check)
+
+
+def test_window_of_years_limits(storage: DEngineStorage) -> None:
+    for strategy in (strategies.FixedWindowRateLimiter, strategies.SlidingWindowCounterRateLimiter):
+        assert [strategy(storage).hit(parse("1 per 20 years")) for _ in range(2)] == [True, False]
+
+
 def test_storage_works_after_a_fork(prefix: str) -> None:
     program = f"""
 import os, d_engine.limits
