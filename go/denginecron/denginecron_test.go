@@ -1,6 +1,7 @@
 package denginecron_test
 
 import (
+	"context"
 	"errors"
 	"testing"
 	"time"
@@ -47,16 +48,19 @@ func TestLateReplicaSkipsTheFailedRun(t *testing.T) {
 		"cron":     gocron.CronJob("0 12 * * *", false),
 		"daily":    gocron.DailyJob(1, gocron.NewAtTimes(gocron.NewAtTime(12, 0, 0))),
 		"duration": gocron.DurationJob(time.Hour),
-		"one time": gocron.OneTimeJob(gocron.OneTimeJobStartDateTime(noon)),
+		"one time": gocron.OneTimeJob(gocron.OneTimeJobStartDateTime(noon.Add(time.Microsecond))),
 	} {
 		client := client.Namespace(name)
-		if err := fire(t, client, schedule, time.Hour); err != errRan {
+		if err := fire(t, client, schedule, 2*time.Minute); err != errRan {
 			t.Fatalf("%s: %v", name, err)
 		}
 		var skipped *dengine.Skipped
-		err := fire(t, client, schedule, 90*time.Minute, gocron.WithSingletonMode(gocron.LimitModeReschedule))
+		err := fire(t, client, schedule, 30*time.Minute, gocron.WithSingletonMode(gocron.LimitModeReschedule))
 		if !errors.As(err, &skipped) || !skipped.Record.Scheduled.Equal(noon) || skipped.Record.Error != errRan.Error() {
 			t.Fatalf("%s: %#v", name, err)
+		}
+		if expires := must(client.Get(t.Context(), "once/job@last")).KV.Lease != 0; expires != (name == "one time") {
+			t.Errorf("%s: the record expires: %v", name, expires)
 		}
 	}
 }
@@ -64,13 +68,56 @@ func TestLateReplicaSkipsTheFailedRun(t *testing.T) {
 func TestRunsWithoutASharedTimeAreRejected(t *testing.T) {
 	client := denginetest.Start(t).Client(t)
 	for _, schedule := range []gocron.JobDefinition{
-		gocron.CronJob("0 12 * * *", false),
 		gocron.CronJob("@every 1h", false),
 		gocron.DurationRandomJob(time.Minute, time.Hour),
 	} {
 		err := fire(t, client, schedule, 0, gocron.WithStartAt(gocron.WithStartImmediately()))
 		if !errors.Is(err, denginecron.ErrNoSharedTime) {
 			t.Errorf("%v: %v", schedule, err)
+		}
+	}
+}
+
+func TestEveryManualRunStarts(t *testing.T) {
+	client := denginetest.Start(t).Client(t)
+	for _, schedule := range []gocron.JobDefinition{gocron.DurationJob(time.Hour), gocron.CronJob("0 3 * * *", false)} {
+		locker := &denginecron.Locker{Client: client, Clock: clockwork.NewFakeClockAt(noon.Add(time.Minute))}
+		scheduler, ran := must(locker.NewScheduler()), make(chan bool)
+		task := gocron.NewTask(func() { ran <- locker.Run("job") != nil })
+		must(0, scheduler.RemoveJob(must(scheduler.NewJob(schedule, task, gocron.WithName("job"))).ID()))
+		job := must(scheduler.NewJob(schedule, task, gocron.WithName("job")))
+		scheduler.Start()
+		for _, job := range append(scheduler.Jobs(), job) {
+			// It has a short timeout.
+			for job.RunNow() != nil {
+			}
+		}
+		if first, second := <-ran, <-ran; !first || !second {
+			t.Error("a manual run has no token")
+		}
+		must(0, scheduler.Shutdown())
+	}
+}
+
+func TestRunsOverlapExceptInSingletonMode(t *testing.T) {
+	client := denginetest.Start(t).Client(t)
+	elsewhere := must(client.Once(t.Context(), "singleton", noon.Add(-time.Hour), dengine.WithHolderTTL(time.Hour)))
+	defer elsewhere.Release(t.Context())
+	clock := clockwork.NewFakeClockAt(noon.Add(time.Minute))
+	scheduler := must((&denginecron.Locker{Client: client, Clock: clock, Overlap: true}).NewScheduler())
+	defer scheduler.Shutdown()
+	results := map[string]chan error{"plain": make(chan error, 2), "singleton": make(chan error, 2)}
+	listener := gocron.WithEventListeners(gocron.AfterLockError(func(_ uuid.UUID, name string, err error) { results[name] <- err }))
+	for name, mode := range map[string]gocron.JobOption{"plain": listener, "singleton": gocron.WithSingletonMode(gocron.LimitModeWait)} {
+		task := gocron.NewTask(func(ctx context.Context) { results[name] <- errRan; <-ctx.Done() })
+		must(scheduler.NewJob(gocron.DurationJob(time.Hour), task, gocron.WithName(name), listener, mode))
+	}
+	scheduler.Start()
+	for range 2 {
+		must(0, clock.BlockUntilContext(t.Context(), 2))
+		clock.Advance(time.Hour)
+		if plain, singleton := <-results["plain"], <-results["singleton"]; plain != errRan || !errors.As(singleton, new(*dengine.Skipped)) {
+			t.Fatal(plain, singleton)
 		}
 	}
 }

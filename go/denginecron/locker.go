@@ -9,6 +9,8 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
+	"time"
 
 	dengine "d-engine.example/d-engine.git/go"
 	"github.com/go-co-op/gocron/v2"
@@ -19,6 +21,15 @@ import (
 // ErrRunning means that the previous run of the job has not ended in this process.
 var ErrRunning = errors.New("denginecron: the previous run has not ended")
 
+const (
+	// A claim is never cut short within this time, in which it outlasts a failover.
+	failover = 5 * time.Second
+	// How long the claim of a job's last time is retried.
+	retryMax = 24 * time.Hour
+	// How long the keys of a one-time job stay.
+	retention = 7 * retryMax
+)
+
 // Locker is a [gocron.Locker] that runs each scheduled time of a job on only one replica, at most once. Every replica
 // must give the job the same name and schedule. A duration job runs once in each interval since 1970.
 //
@@ -26,14 +37,20 @@ var ErrRunning = errors.New("denginecron: the previous run has not ended")
 type Locker struct {
 	// Client is required.
 	Client *dengine.Client
-	// Options are passed to [dengine.Client.Once]. Runs of a job never overlap within one process.
+	// Options are passed to [dengine.Client.Once].
 	Options []dengine.ClaimOption
 	// Clock takes the place of [gocron.WithClock]. Default: the system's clock.
 	Clock clockwork.Clock
+	// Overlap lets a run start while earlier ones are in progress, as gocron does without a locker, unless the job is in
+	// singleton mode. Without it, runs of a job never overlap within one process.
+	Overlap bool
 
-	scheduler gocron.Scheduler
-	// The *dengine.JobRun of each job that this process runs, or nil while it claims one.
-	runs sync.Map
+	scheduler *scheduler
+	mutex     sync.Mutex
+	// The runs that this process claims or holds, by job, oldest first.
+	locks map[string][]*lock
+	// The errors of the runs that gocron is about to unlock, by job.
+	failures map[string][]error
 }
 
 // NewScheduler creates the one scheduler of this locker.
@@ -49,76 +66,173 @@ func (l *Locker) NewScheduler(options ...gocron.SchedulerOption) (gocron.Schedul
 	}
 	listener := gocron.WithGlobalJobOptions(gocron.WithEventListeners(gocron.AfterJobRunsWithError(l.RecordFailure)))
 	own := []gocron.SchedulerOption{gocron.WithDistributedLocker(l), gocron.WithClock(l.Clock), listener}
-	var err error
-	l.scheduler, err = gocron.NewScheduler(slices.Concat(own, options)...)
-	return l.scheduler, err
-}
-
-// Lock claims the time for which the job is due. A replica that loses gets a [*dengine.Skipped] or [ErrRunning]. Other
-// errors, such as [ErrNoSharedTime] and those of an outage, are also logged with [slog], because gocron drops them.
-func (l *Locker) Lock(ctx context.Context, name string) (gocron.Lock, error) {
-	if _, isRunning := l.runs.LoadOrStore(name, nil); isRunning {
-		return nil, ErrRunning
-	}
-	run, err := l.claim(ctx, name)
+	inner, err := gocron.NewScheduler(slices.Concat(own, options)...)
 	if err != nil {
-		l.runs.Delete(name)
-		if !errors.As(err, new(*dengine.Skipped)) && ctx.Err() == nil {
-			slog.Error("d-engine skips a run", "job", name, "error", err)
-		}
 		return nil, err
 	}
-	l.runs.Store(name, run)
-	return lock{l, name}, nil
+	l.locks, l.failures = map[string][]*lock{}, map[string][]error{}
+	l.scheduler = &scheduler{Scheduler: inner, byName: map[string][]*job{}}
+	return l.scheduler, nil
 }
 
-func (l *Locker) claim(ctx context.Context, name string) (*dengine.JobRun, error) {
+// Lock claims the time for which the job is due, and retries in an outage until the next time is due. After RunNow, it
+// waits for its turn. A replica that loses gets a [*dengine.Skipped] or [ErrRunning]. gocron drops errors, so they are
+// logged with [slog], unless the time is running or has succeeded elsewhere.
+func (l *Locker) Lock(ctx context.Context, name string) (gocron.Lock, error) {
+	held, err := l.acquire(ctx, name)
+	if err != nil && !errors.As(err, new(*dengine.Skipped)) {
+		level := slog.LevelError
+		if errors.Is(err, ErrRunning) || ctx.Err() != nil {
+			level = slog.LevelWarn
+		}
+		slog.Log(ctx, level, "d-engine skips a run", "job", name, "error", err)
+	}
+	return held, err
+}
+
+func (l *Locker) acquire(ctx context.Context, name string) (gocron.Lock, error) {
 	if l.scheduler == nil {
 		return nil, fmt.Errorf("%w: create the scheduler with Locker.NewScheduler", ErrNoSharedTime)
 	}
-	jobs := slices.DeleteFunc(l.scheduler.Jobs(), func(job gocron.Job) bool { return job.Name() != name })
-	if len(jobs) != 1 {
-		return nil, fmt.Errorf("%w: %d jobs are named %q; use gocron.WithName", ErrNoSharedTime, len(jobs), name)
-	}
-	scheduled, err := sharedTime(jobs[0], l.Clock.Now())
+	job, err := l.scheduler.find(name)
 	if err != nil {
 		return nil, err
 	}
-	return l.Client.Once(ctx, name, scheduled, l.Options...)
-}
-
-// Run returns the run of a job, with its fencing token and scheduled time, or nil if this process is not running it.
-func (l *Locker) Run(name string) *dengine.JobRun {
-	value, _ := l.runs.Load(name)
-	run, _ := value.(*dengine.JobRun)
-	return run
-}
-
-// RecordFailure ends the run of a job as failed. It is a listener for [gocron.AfterJobRunsWithError].
-func (l *Locker) RecordFailure(_ uuid.UUID, name string, failure error) {
-	_ = l.finish(context.Background(), name, failure)
-}
-
-func (l *Locker) finish(ctx context.Context, name string, failure error) error {
-	run := l.Run(name)
-	if run == nil {
-		return nil
-	}
-	// Unlock must not record a success after a failure that could not be recorded.
-	l.runs.Store(name, nil)
-	err := run.Finish(ctx, failure)
+	turn, err := job.turn(l.Clock.Now())
 	if err != nil {
-		slog.Error("d-engine cannot record the end of a run", "job", name, "error", err)
+		return nil, err
 	}
-	return err
+	held := &lock{locker: l, name: name, left: make(chan struct{})}
+	options := []dengine.ClaimOption{dengine.WithNextTime(turn.next)}
+	if _, ok := job.Schedule().(gocron.OneTimeJobSchedule); ok && turn.next.IsZero() {
+		options = append(options, dengine.WithRetention(retention))
+	}
+	earlier := held.enter()
+	if l.Overlap && !job.isSingleton {
+		earlier, options = nil, append(options, dengine.WithOverlap())
+	}
+	for _, other := range earlier {
+		if turn.isManual {
+			select {
+			case <-other.left:
+				continue
+			case <-ctx.Done():
+			}
+		}
+		held.leave()
+		return nil, ErrRunning
+	}
+	run, err := l.claim(ctx, name, turn, append(options, l.Options...))
+	if err != nil {
+		held.leave()
+		return nil, err
+	}
+	held.run.Store(run)
+	return held, nil
+}
+
+func (l *Locker) claim(job context.Context, name string, turn turn, options []dengine.ClaimOption) (*dengine.JobRun, error) {
+	// A shutdown that cancelled a claim in flight could abandon the time for all replicas.
+	ctx, cancel := context.WithCancel(context.WithoutCancel(job))
+	defer cancel()
+	defer context.AfterFunc(job, func() { time.AfterFunc(failover, cancel) })()
+	// gocron sets the timer for the next time only after the claim has ended.
+	timeout := turn.left - time.Second/2
+	if turn.next.IsZero() {
+		timeout = retryMax
+	}
+	if timeout > failover {
+		var stop context.CancelFunc
+		ctx, stop = context.WithTimeout(ctx, timeout)
+		defer stop()
+	}
+	if turn.isManual {
+		options = append(options, dengine.WithManual())
+	}
+	var skipped *dengine.Skipped
+	run, err := l.Client.Once(ctx, name, turn.scheduled, options...)
+	if turn.isManual && errors.As(err, &skipped) {
+		// Another run has the same millisecond. An earlier time is moved behind that run.
+		run, err = l.Client.Once(ctx, name, turn.scheduled.Add(-time.Millisecond), options...)
+	}
+	warning := ""
+	if err == nil {
+		warning = run.Record.Warning
+	} else if errors.As(err, &skipped) {
+		warning = skipped.Record.Warning
+	}
+	if warning != "" {
+		slog.Warn("d-engine: "+warning, "job", name, "scheduled", turn.scheduled)
+	}
+	return run, err
+}
+
+// Run returns the run of a job, with its fencing token and scheduled time, or nil if this process is not running it. Of
+// overlapping runs it returns the latest, so call it when the job starts.
+func (l *Locker) Run(name string) *dengine.JobRun {
+	l.mutex.Lock()
+	defer l.mutex.Unlock()
+	for _, held := range slices.Backward(l.locks[name]) {
+		if run := held.run.Load(); run != nil {
+			return run
+		}
+	}
+	return nil
+}
+
+// RecordFailure marks the run of a job that ends next as failed. It is a listener for [gocron.AfterJobRunsWithError].
+func (l *Locker) RecordFailure(_ uuid.UUID, name string, failure error) {
+	l.mutex.Lock()
+	defer l.mutex.Unlock()
+	if len(l.failures[name]) < len(l.locks[name]) {
+		l.failures[name] = append(l.failures[name], failure)
+	}
 }
 
 type lock struct {
 	locker *Locker
 	name   string
+	// Nil during the claim.
+	run  atomic.Pointer[dengine.JobRun]
+	left chan struct{}
 }
 
-func (l lock) Unlock(ctx context.Context) error {
-	defer l.locker.runs.Delete(l.name)
-	return l.locker.finish(ctx, l.name, nil)
+// enter lists the lock, and returns the job's earlier ones.
+func (l *lock) enter() []*lock {
+	l.locker.mutex.Lock()
+	defer l.locker.mutex.Unlock()
+	earlier := l.locker.locks[l.name]
+	l.locker.locks[l.name] = append(earlier, l)
+	return slices.Clone(earlier)
+}
+
+func (l *lock) leave() {
+	l.locker.mutex.Lock()
+	defer l.locker.mutex.Unlock()
+	locks := l.locker.locks
+	locks[l.name] = slices.DeleteFunc(locks[l.name], func(other *lock) bool { return other == l })
+	if len(locks[l.name]) == 0 {
+		delete(locks, l.name)
+		delete(l.locker.failures, l.name)
+	}
+	close(l.left)
+}
+
+func (l *lock) Unlock(ctx context.Context) error {
+	run := l.run.Swap(nil)
+	if run == nil {
+		return nil
+	}
+	defer l.leave()
+	var failure error
+	l.locker.mutex.Lock()
+	if failures := l.locker.failures[l.name]; len(failures) > 0 {
+		failure, l.locker.failures[l.name] = failures[0], failures[1:]
+	}
+	l.locker.mutex.Unlock()
+	err := run.Finish(ctx, failure)
+	if err != nil {
+		slog.Error("d-engine cannot record the end of a run", "job", l.name, "error", err)
+	}
+	return err
 }

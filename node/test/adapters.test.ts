@@ -2,14 +2,18 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { setTimeout as pause } from "node:timers/promises";
 import { OnceCoordinator } from "d-engine/node-cron";
 import { RateLimiterDEngine } from "d-engine/rate-limiter-flexible";
+import { TestCluster } from "d-engine/testing";
 import { schedule, type TaskContext } from "node-cron";
 import { RateLimiterMemory, RateLimiterRes } from "rate-limiter-flexible";
 import { inTime, sharedCluster } from "./support.js";
 
 const cluster = sharedCluster();
 const DAY = 86_400;
+const quiet = (): void => {};
+const logger = { info: quiet, warn: quiet, error: quiet, debug: quiet };
 
 test("the rate limiter decides as the library's own does", async () => {
   const steps: ((limiter: RateLimiterMemory | RateLimiterDEngine) => Promise<unknown>)[] = [
@@ -52,17 +56,64 @@ test("the rate limiter rejects what a counter cannot hold", async () => {
   await assert.rejects(limiter.consume("a", 1, { customDuration: 0.01 }), { code: "InvalidArgument" });
 });
 
+test("a block of twenty years lasts a year", async () => {
+  const options = { storeClient: cluster.client(), points: 0, duration: DAY };
+  const limiter = new RateLimiterDEngine({ ...options, blockDuration: 20 * 365 * DAY });
+  await assert.rejects(limiter.consume("a"), { msBeforeNext: 365 * DAY * 1000 });
+  assert.throws(() => new RateLimiterDEngine({ ...options, blockDuration: 0.01 }), { code: "InvalidArgument" });
+});
+
+test("the rate limiter fails at once until the cluster is back", { timeout: 120_000 }, async (t) => {
+  const own = await TestCluster.start();
+  t.after(() => own.close());
+  const limiter = new RateLimiterDEngine({ storeClient: own.client({ callTimeoutMs: 500 }), points: 9, duration: 1 });
+  await own.kill(0);
+  await assert.rejects(limiter.consume("a"));
+  await assert.rejects(limiter.consume("a"), /has not responded since/);
+  own.restart(0);
+  while (await limiter.get("a").catch(() => true)) await pause(10);
+});
+
+// node-cron reports the first signal, and ignores the second.
+for (const signal of ["SIGKILL", "SIGTERM"]) {
+  test(`${signal} to a background task of node-cron ends its run`, async (t) => {
+    process.env.TASK_SIGNAL = signal;
+    const client = cluster.client();
+    const warning = new Promise<string>((warn) => {
+      const runCoordinator = new OnceCoordinator(client, { overlap: true, logger: { warn } });
+      const options = { name: "job", distributed: true, noOverlap: true, startTimeout: 60_000, runCoordinator, logger };
+      const task = schedule("* * * * * *", `${__dirname}/background-task.js`, options);
+      // node-cron would send the command to the dead process.
+      t.after(() => Object.assign(task, { forkProcess: undefined }).destroy());
+    });
+    await inTime("a warning", warning);
+    assert.ok((await client.once("job", new Date(1), { manual: true, timeoutMs: 60_000 })).won);
+  });
+}
+
+test("a task of node-cron overlaps, or is skipped with a warning", async () => {
+  for (const noOverlap of [false, true]) {
+    const client = cluster.client();
+    await client.once("long", new Date(1), { ttlMs: 600_000 });
+    const warnings: string[] = [];
+    const runCoordinator = new OnceCoordinator(client, {
+      overlap: true,
+      logger: { warn: (text) => warnings.push(text) },
+    });
+    const task = schedule("0 0 29 2 *", quiet, { name: "long", distributed: true, noOverlap, runCoordinator });
+    const won = await runCoordinator.shouldRun("long:2020-01-01T00:00:00.000Z", 600_000).finally(() => task.destroy());
+    assert.deepEqual([won, warnings.length], noOverlap ? [false, 1] : [true, 0]);
+  }
+});
+
 test("a task of node-cron sees its run, and its failure is recorded", async () => {
   const client = cluster.client();
   const runCoordinator = new OnceCoordinator(client);
-  const quiet = (): void => {};
-  const logger = { info: quiet, warn: quiet, error: quiet, debug: quiet };
   const fail = (context: TaskContext): never => {
     throw new Error(`attempt ${runCoordinator.runOf(context)?.record.attempt}`);
   };
   const options = { name: "a:b", distributed: true, noOverlap: true, maxExecutions: 1, runCoordinator, logger };
   const task = schedule("* * * * * *", fail, { ...options, timezone: "Asia/Kolkata" });
-  task.on("execution:failed", runCoordinator.recordFailure);
   const { date } = await inTime("a run", new Promise<TaskContext>((resolve) => task.on("execution:failed", resolve)));
   // A takeover waits for the end of the run.
   const { record } = await client.once("a:b", date, { takeover: true });

@@ -4,18 +4,32 @@ import { createInterface } from "node:readline";
 import { Client } from "d-engine";
 import { OnceCoordinator } from "d-engine/node-cron";
 import { RateLimiterDEngine } from "d-engine/rate-limiter-flexible";
-import { schedule, setRunCoordinator, type TaskContext } from "node-cron";
+import { schedule, setRunCoordinator } from "node-cron";
 
-const client = new Client({ callTimeoutMs: 60_000 });
 const lines = createInterface(process.stdin)[Symbol.asyncIterator]();
 
-async function job({ date }: TaskContext): Promise<void> {
-  console.log(`run ${date.getTime() / 1000}`);
+async function cron(distributed: boolean): Promise<void> {
+  setRunCoordinator(new OnceCoordinator(new Client()));
+  const period = Number(process.env.JOB_PERIOD);
+  const timing = { distributedLease: period * 333, missedExecutionTolerance: period * 500 };
+  console.log("loaded");
   await lines.next();
+  for (let job = 0; job < 6; job++) {
+    const work = async (): Promise<void> => {
+      console.log(`run ${job} ${Date.now() / 1000}`);
+      if (job === 0) await lines.next();
+    };
+    schedule(`*/${period} * * * * *`, work, { name: `node-cron/${job}`, distributed, ...timing });
+  }
+  console.log(`ready ${Date.now() / 1000}`);
 }
 
 async function limit(): Promise<void> {
-  const limiter = new RateLimiterDEngine({ storeClient: client, points: 275, duration: 3600 });
+  const limiter = new RateLimiterDEngine({
+    storeClient: new Client({ callTimeoutMs: 60_000 }),
+    points: 275,
+    duration: 3600,
+  });
   for await (const _ of lines) {
     const results = await Promise.allSettled(Array.from({ length: 50 }, () => limiter.consume("alice")));
     const rejections = results.flatMap((result) => (result.status === "rejected" ? [result.reason] : []));
@@ -23,11 +37,4 @@ async function limit(): Promise<void> {
   }
 }
 
-if (process.argv[2] === "cron") {
-  setRunCoordinator(new OnceCoordinator(client));
-  const options = { name: "node-cron", distributed: true, distributedLease: 4000, missedExecutionTolerance: 5000 };
-  schedule("*/10 * * * * *", job, options);
-  console.log(`ready ${Date.now() / 1000}`);
-} else {
-  void limit();
-}
+void (process.argv[2] === "cron" ? cron(process.argv[3] !== "stock") : limit());

@@ -3,54 +3,55 @@
 Every replica keeps its own job store, and adds the job with the same `id` and trigger. An interval job runs once in
 each interval since 1970, whenever the replicas started. Runs overlap only if `max_instances` is greater than 1.
 
-A job does not run, and causes `EVENT_JOB_ERROR`, if the cluster is unavailable or if replicas could not agree on it: it
-has no `id`, has jitter, or has a trigger other than cron, interval, date and combinations of cron and date.
+In an outage, a claim is retried until the job's `misfire_grace_time` ends or its next time is due. The job then causes
+`EVENT_JOB_ERROR`. So does a job on which replicas could not agree: it has no `id`, has jitter, or has a trigger other
+than cron, interval, date and combinations of cron and date.
 """
 
 # APScheduler has no type annotations.
 # pyright: basic
 
 import asyncio
-import logging
-import re
 from collections.abc import Iterator
 from concurrent.futures import Future
-from contextlib import contextmanager
-from contextvars import ContextVar
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar, copy_context
 from datetime import UTC, datetime
 from functools import partial
+from time import monotonic
 from typing import Any
 
-from apscheduler.events import EVENT_JOB_ADDED, EVENT_JOB_ERROR, EVENT_JOB_MISSED, JobEvent, JobExecutionEvent
+from apscheduler.events import EVENT_JOB_ERROR, EVENT_JOB_MISSED, JobEvent, JobExecutionEvent
 from apscheduler.executors.asyncio import AsyncIOExecutor
 from apscheduler.executors.base import BaseExecutor, run_coroutine_job, run_job
 from apscheduler.executors.pool import ThreadPoolExecutor
 from apscheduler.job import Job
-from apscheduler.triggers.combining import BaseCombiningTrigger
-from apscheduler.triggers.cron import CronTrigger
-from apscheduler.triggers.date import DateTrigger
-from apscheduler.triggers.interval import IntervalTrigger
 from apscheduler.util import iscoroutinefunction_partial
 
-from d_engine import Client, Duration, Error, JobRun, aio
+from d_engine import Client, Duration, Error, JobRun, Skipped, aio
+from d_engine._outages import OUTAGE, claim_timeout
+from d_engine._timetable import Due, Timetable, check, logger
 
 __all__ = ["AsyncOnceExecutor", "OnceExecutor", "current_run"]
 
 current_run: ContextVar[JobRun | aio.JobRun] = ContextVar("current_run")
 """Inside a job, `current_run.get()` is its run, with the fencing token and the scheduled time."""
 
-_logger = logging.getLogger(__name__)
+_CLAIM_SECONDS_MAX = 15
+"""How long a thread claims before it checks for a shutdown."""
+
+_EXCUSED_SECONDS_MAX = 60
+"""How far the claims of other jobs may delay a job beyond its `misfire_grace_time`."""
 
 
 class _Executor(BaseExecutor):
-    def start(self, scheduler: Any, alias: str) -> None:
-        # The scheduler logs a listener's error, which would otherwise show only when the job is first due.
-        def check(event: JobEvent) -> None:
-            if (job := scheduler.get_job(event.job_id, event.jobstore)) and job.executor == alias:
-                _check(job)
+    _client: Any
 
+    def start(self, scheduler: Any, alias: str) -> None:
         super().start(scheduler, alias)
-        scheduler.add_listener(check, EVENT_JOB_ADDED)
+        # With `gunicorn --preload`, the executor is created before the fork.
+        self._client = self._client._for_this_process()
+        self._timetable = Timetable(scheduler, alias)
 
     def _report(self, job: Job, done: Future[list[JobEvent]] | asyncio.Future[list[JobEvent]]) -> None:
         try:
@@ -66,24 +67,70 @@ class OnceExecutor(_Executor, ThreadPoolExecutor):
 
     def __init__(self, client: Client, max_workers: int = 10, *, ttl: Duration | None = None) -> None:
         super().__init__(max_workers)
-        self._once = partial(client.once, ttl=ttl)
+        self._client, self._ttl = client, ttl
+        # The seconds that all threads have waited for the cluster. Without them, a queued job would have been on time.
+        self._waited = 0.0
+        self._is_outage = False
 
     def _do_submit_job(self, job: Job, run_times: list[datetime]) -> None:
-        self._pool.submit(self._run, job, run_times).add_done_callback(partial(self._report, job))
+        dues = [self._timetable.due(job, time) for time in run_times]
+        self._pool.submit(self._run, job, dues, self._waited).add_done_callback(partial(self._report, job))
 
-    def _run(self, job: Job, run_times: list[datetime]) -> list[JobEvent]:
+    def _run(self, job: Job, dues: list[Due], waited: float) -> list[JobEvent]:
         events: list[Any] = []
-        for time in _not_missed(job, run_times, events):
-            with _reporting_errors(job, time, events):
+        for due in dues:
+            excused = min(self._waited - waited, _EXCUSED_SECONDS_MAX)
+            # In an outage, a queue of expired claims would keep their jobs from firing again.
+            if _is_late(job, due, excused) or (excused and self._is_outage and due.seconds_left() <= 0):
+                events.append(_missed(job, due))
+                continue
+            with _reporting_errors(job, due, events):
+                check(job)
                 if iscoroutinefunction_partial(job.func):
                     raise ValueError(f"the job {job.name!r} is a coroutine function: use AsyncOnceExecutor")
-                if run := self._once(job.id, _shared_time(job, time), overlap=job.max_instances > 1):
+                with self._waiting():
+                    run = self._claim(due)
+                _warn(job, due, run.record.warning)
+                if run:
                     with run:
                         current_run.set(run)
-                        events += run_job(_WonJob(job), job._jobstore_alias, [time], self._logger.name)
-                        if error := events[-1].exception:
-                            run.finish(error)
+                        events += run_job(_WonJob(job), job._jobstore_alias, [due.time], self._logger.name)
+                        with self._waiting():
+                            run.finish(events[-1].exception)
         return events
+
+    def _claim(self, due: Due) -> JobRun | Skipped:
+        client: Client = self._client
+        timeout = claim_timeout(min(due.seconds_left(), _CLAIM_SECONDS_MAX))
+        while True:
+            try:
+                run = client.once(**due.claim, ttl=self._ttl, timeout=timeout)
+            except OUTAGE:
+                # A manual run also times out while it waits for its turn.
+                self._is_outage |= "manual" not in due.claim
+                timeout = min(due.seconds_left(), _CLAIM_SECONDS_MAX)
+                if timeout <= 0 or self._is_shut_down():
+                    raise
+            else:
+                self._is_outage = False
+                return run
+
+    def _is_shut_down(self) -> bool:
+        # The pool rejects work after its shutdown, and once the interpreter waits for its threads to exit.
+        with suppress(RuntimeError):
+            self._pool.submit(int)
+            return False
+        return True
+
+    @contextmanager
+    def _waiting(self) -> Iterator[None]:
+        begun = monotonic()
+        try:
+            yield
+        finally:
+            lock: Any = self._lock
+            with lock:
+                self._waited += monotonic() - begun
 
 
 class AsyncOnceExecutor(_Executor, AsyncIOExecutor):
@@ -91,27 +138,42 @@ class AsyncOnceExecutor(_Executor, AsyncIOExecutor):
 
     def __init__(self, client: aio.Client, *, ttl: Duration | None = None) -> None:
         super().__init__()
-        self._once = partial(client.once, ttl=ttl)
+        self._client, self._ttl = client, ttl
 
     def _do_submit_job(self, job: Job, run_times: list[datetime]) -> None:
-        task = self._eventloop.create_task(self._run(job, run_times))
+        task = self._eventloop.create_task(self._run(job, [self._timetable.due(job, time) for time in run_times]))
         self._pending_futures.add(task)
         task.add_done_callback(self._pending_futures.discard)
         task.add_done_callback(partial(self._report, job))
 
-    async def _run(self, job: Job, run_times: list[datetime]) -> list[JobEvent]:
+    async def _run(self, job: Job, dues: list[Due]) -> list[JobEvent]:
         events: list[Any] = []
-        in_thread: Any = partial(asyncio.to_thread, run_job)
-        execute = run_coroutine_job if iscoroutinefunction_partial(job.func) else in_thread
-        for time in _not_missed(job, run_times, events):
-            with _reporting_errors(job, time, events):
-                if run := await self._once(job.id, _shared_time(job, time), overlap=job.max_instances > 1):
+        execute = run_coroutine_job if iscoroutinefunction_partial(job.func) else _run_in_thread
+        for due in dues:
+            if _is_late(job, due, 0):
+                events.append(_missed(job, due))
+                continue
+            with _reporting_errors(job, due, events):
+                check(job)
+                run = await self._client.once(**due.claim, ttl=self._ttl, timeout=claim_timeout(due.seconds_left()))
+                _warn(job, due, run.record.warning)
+                if run:
                     async with run:
                         current_run.set(run)
-                        events += await execute(_WonJob(job), job._jobstore_alias, [time], self._logger.name)
-                        if error := events[-1].exception:
-                            await run.finish(error)
+                        events += await execute(_WonJob(job), job._jobstore_alias, [due.time], self._logger.name)
+                        await run.finish(events[-1].exception)
+            if (task := asyncio.current_task()) and task.cancelling():
+                break
         return events
+
+
+async def _run_in_thread(*arguments: Any) -> Any:
+    """Ignores the cancellation by a shutdown: the thread cannot be stopped, so its run must stay held."""
+    done = asyncio.get_running_loop().run_in_executor(None, copy_context().run, partial(run_job, *arguments))
+    while not done.done():
+        with suppress(asyncio.CancelledError):
+            await asyncio.shield(done)
+    return done.result()
 
 
 class _WonJob:
@@ -129,44 +191,25 @@ class _WonJob:
         return str(self._job)
 
 
-def _not_missed(job: Job, run_times: list[datetime], events: list[JobEvent]) -> Iterator[datetime]:
-    for time in run_times:
-        if job.misfire_grace_time is None or (datetime.now(UTC) - time).total_seconds() <= job.misfire_grace_time:
-            yield time
-        else:
-            _logger.warning("this replica missed the run of the job %r at %s", job.id, time)
-            events.append(JobExecutionEvent(EVENT_JOB_MISSED, job.id, job._jobstore_alias, time))
+def _is_late(job: Job, due: Due, excused: float) -> bool:
+    grace = None if "manual" in due.claim else job.misfire_grace_time
+    return grace is not None and (datetime.now(UTC) - due.time).total_seconds() > grace + excused
+
+
+def _missed(job: Job, due: Due) -> JobEvent:
+    logger.warning("this replica missed the run of the job %r at %s", job.id, due.time)
+    return JobExecutionEvent(EVENT_JOB_MISSED, job.id, job._jobstore_alias, due.time)
+
+
+def _warn(job: Job, due: Due, warning: str) -> None:
+    if warning:
+        logger.warning("the job %r at %s: %s", job.id, due.time, warning)
 
 
 @contextmanager
-def _reporting_errors(job: Job, time: datetime, events: list[JobEvent]) -> Iterator[None]:
+def _reporting_errors(job: Job, due: Due, events: list[JobEvent]) -> Iterator[None]:
     try:
         yield
     except (Error, ValueError) as error:
-        _logger.error("cannot coordinate the run of the job %r at %s: %s", job.id, time, error)
-        events.append(JobExecutionEvent(EVENT_JOB_ERROR, job.id, job._jobstore_alias, time, exception=error))
-
-
-def _shared_time(job: Job, time: datetime) -> datetime:
-    """The time by which all replicas know this run."""
-    _check(job)
-    time = time.astimezone(UTC)
-    if isinstance(job.trigger, IntervalTrigger):
-        time -= (time - datetime.fromtimestamp(0, UTC)) % job.trigger.interval
-    return time
-
-
-def _check(job: Job) -> None:
-    # The default ID is a random UUID.
-    if re.fullmatch("[0-9a-f]{12}4[0-9a-f]{3}[89ab][0-9a-f]{15}", job.id):
-        raise ValueError(f"the job {job.name!r} has a random ID: pass the same id= on every replica")
-    if not _has_fixed_times(job.trigger, IntervalTrigger):
-        raise ValueError(f"replicas may disagree on the times of the job {job.id!r}: use a cron trigger without jitter")
-
-
-def _has_fixed_times(trigger: Any, *also: type) -> bool:
-    if getattr(trigger, "jitter", None):
-        return False
-    if isinstance(trigger, BaseCombiningTrigger):
-        return all(map(_has_fixed_times, trigger.triggers))
-    return isinstance(trigger, (CronTrigger, DateTrigger, *also))
+        logger.error("cannot coordinate the run of the job %r at %s: %s", job.id, due.time, error)
+        events.append(JobExecutionEvent(EVENT_JOB_ERROR, job.id, job._jobstore_alias, due.time, exception=error))

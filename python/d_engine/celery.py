@@ -5,12 +5,14 @@
 
 from datetime import UTC, datetime, timedelta
 from functools import cached_property
+from time import monotonic
 from typing import Any
 
 from celery import beat, schedules
 from celery.exceptions import ImproperlyConfigured
 
 from d_engine import Client
+from d_engine._outages import claim_deadline, claim_timeout
 
 __all__ = ["OnceScheduler"]
 
@@ -45,13 +47,18 @@ class _Entry(beat.ScheduleEntry):
         if not isinstance(self.schedule, schedules.crontab):
             interval: timedelta = self.schedule.run_every
             return now - (now - datetime.fromtimestamp(0, UTC)) % interval
-        due = self._after(self.last_run_at)
-        while due < (following := self._after(due)) <= now:
+        due = self.after(self.last_run_at)
+        while due < (following := self.after(due)) <= now:
             due = following
         return due
 
-    def _after(self, time: datetime) -> datetime:
-        start, delta, _ = self.schedule.remaining_delta(time.astimezone(self.schedule.tz))
+    def after(self, time: datetime) -> datetime:
+        """The scheduled time that follows `time`."""
+        if not isinstance(self.schedule, schedules.crontab):
+            return self.last_due(time + self.schedule.run_every)
+        # Up to 5.6, Celery reads a crontab in the time zone of its `nowfun`. Later versions convert the time.
+        zone = self.schedule.maybe_make_aware(self.default_now()).tzinfo
+        start, delta, _ = self.schedule.remaining_delta(time.astimezone(zone))
         return self._utc(start + delta)
 
     def _utc(self, time: datetime) -> datetime:
@@ -64,7 +71,7 @@ class OnceScheduler(beat.Scheduler):
 
     The job is named `APP/ENTRY`, and its run covers the sending of the message, not the task. The message's header
     `scheduled` has the scheduled time in ISO 8601. Intervals count from 1970. Schedules other than crontabs and
-    intervals raise `ImproperlyConfigured`. If the cluster is unavailable, the error is logged and nothing is sent.
+    intervals raise `ImproperlyConfigured`. In an outage, an entry is retried until its next time is due.
     """
 
     Entry: Any = _Entry
@@ -76,10 +83,17 @@ class OnceScheduler(beat.Scheduler):
 
     def apply_entry(self, entry: Any, producer: Any = None) -> None:
         """Sends a due task, unless another replica has won its time."""
+        begun = monotonic()
         try:
-            scheduled = entry.last_due(entry.default_now())
+            name, now = f"{self.app.main or 'celery'}/{entry.name}", entry._utc(entry.default_now())
+            scheduled = entry.last_due(now)
+            following = entry.after(scheduled)
+            timeout = claim_timeout((claim_deadline(scheduled, following) - now).total_seconds())
             # A replica that died while it was sending must not hold up the next time.
-            if run := self.client.once(f"{self.app.main or 'celery'}/{entry.name}", scheduled, overlap=True):
+            run = self.client.once(name, scheduled, overlap=True, next_time=following, timeout=timeout)
+            if run.record.warning:
+                self.logger.warning("Scheduler: Task %s at %s: %s", entry.name, scheduled, run.record.warning)
+            if run:
                 with run:
                     self.logger.info("Scheduler: Sending due task %s (%s)", entry.name, entry.task)
                     headers = (entry.options.get("headers") or {}) | {"scheduled": scheduled.isoformat()}
@@ -87,6 +101,9 @@ class OnceScheduler(beat.Scheduler):
                     self.apply_async(message, producer=producer, advance=False)
         except Exception:
             self.logger.exception("Scheduler: The due task %s (%s) may not have been sent", entry.name, entry.task)
+        # Celery would delay the entry's next time by as long as this took. Without a heap, it asks the entries again.
+        if monotonic() - begun > 1:
+            self._heap = None
 
     def close(self) -> None:
         """Closes the scheduler and its client."""

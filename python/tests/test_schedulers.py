@@ -1,21 +1,28 @@
 """The adapters for APScheduler and Celery beat. tests/adapters has them in several processes, with faults."""
 
-from collections.abc import Callable
+import asyncio
+import subprocess
+import sys
+import threading
+from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
+from queue import SimpleQueue
 from typing import Any
 from unittest import mock
 
 import pytest
 from apscheduler.events import EVENT_JOB_ERROR, EVENT_JOB_EXECUTED, EVENT_JOB_MISSED
+from apscheduler.schedulers.asyncio import AsyncIOScheduler
 from apscheduler.schedulers.background import BackgroundScheduler
 from apscheduler.triggers.combining import OrTrigger
 from apscheduler.triggers.interval import IntervalTrigger
 from celery import Celery
 from celery.exceptions import ImproperlyConfigured
 from celery.schedules import crontab, schedule
+from patience import PATIENCE, wait_until
 
 import d_engine
-from d_engine.apscheduler import OnceExecutor
+from d_engine.apscheduler import AsyncOnceExecutor, OnceExecutor
 from d_engine.celery import OnceScheduler
 
 NOON = datetime(2020, 1, 1, 12, tzinfo=UTC)
@@ -36,7 +43,92 @@ def fire(client: d_engine.Client, time: datetime, function: Callable[[], object]
 
 def test_interval_job_runs_once_in_each_interval(client: d_engine.Client) -> None:
     times = [NOON + timedelta(minutes=minutes) for minutes in (5, 50, 65)]
-    assert [len(fire(client, time, trigger="interval", hours=1)) for time in times] == [1, 0, 1]
+    assert [len(fire(client, time, trigger="interval", hours=1, start_date=time)) for time in times] == [1, 0, 1]
+
+
+@pytest.fixture
+def scheduler(client: d_engine.Client) -> Iterator[Any]:
+    scheduler = BackgroundScheduler(executors={"default": OnceExecutor(client, 1, ttl=3600)}, timezone=UTC)
+    yield scheduler
+    scheduler.shutdown()
+
+
+def test_interval_counts_from_1970_unless_its_start_was_chosen(scheduler: Any) -> None:
+    before = scheduler.add_job(int, "interval", days=1000, id="before")
+    scheduler.start()
+    after = scheduler.add_job(int, "interval", days=1000, id="after")
+    resumed = scheduler.add_job(int, "interval", days=1000, id="resumed").pause().resume()
+    assert {job.next_run_time.timestamp() % (1000 * 86400) for job in (before, after, resumed)} == {0}
+    assert scheduler.add_job(int, "interval", days=1, start_date=NOON, id="chosen").next_run_time.hour == 12
+
+
+def test_manual_run_is_not_dropped_and_keeps_the_schedule(scheduler: Any, client: d_engine.Client) -> None:
+    ran = threading.Event()
+    scheduler.start()
+    job = scheduler.add_job(ran.set, "interval", days=1000, id="job")
+    planned, elsewhere = job.next_run_time, client.once("job", datetime.now(UTC) + timedelta(seconds=30), ttl=3600)
+    assert elsewhere
+    with elsewhere:
+        job.modify(next_run_time=datetime.now(UTC).replace(microsecond=1))
+        wait_until(lambda: job.next_run_time == planned)
+        assert not ran.is_set()
+    assert ran.wait(PATIENCE)
+
+
+def test_slow_claim_makes_no_job_misfire(scheduler: Any, client: d_engine.Client) -> None:
+    events: SimpleQueue[Any] = SimpleQueue()
+    now, once, submitted = [NOON], client.once, threading.Event()
+
+    def slow_once(**claim: Any) -> object:
+        submitted.wait(PATIENCE)
+        now[0] += timedelta(seconds=3)
+        return once(**claim)
+
+    scheduler.add_listener(events.put, EVENT_JOB_ERROR | EVENT_JOB_EXECUTED | EVENT_JOB_MISSED)
+    scheduler.start(paused=True)
+    clocks: Any = {"datetime": mock.Mock(now=lambda _: now[0]), "monotonic": lambda: now[0].timestamp()}
+    with mock.patch.multiple("d_engine.apscheduler", **clocks), mock.patch.object(client, "once", slow_once):
+        for name in "ab":
+            scheduler._lookup_executor("default").submit_job(scheduler.add_job(int, "cron", id=name), [NOON])
+        submitted.set()
+        assert [events.get(timeout=PATIENCE).code for _ in "ab"] == [EVENT_JOB_EXECUTED] * 2
+
+
+def test_key_of_a_one_off_job_expires(client: d_engine.Client) -> None:
+    fire(client, datetime.now(UTC), trigger="date", misfire_grace_time=3600)
+    assert [kv.lease is not None for kv in client.range(prefix="once/")] == [True]
+
+
+def test_thread_keeps_its_run_after_an_async_shutdown(prefix: str) -> None:
+    started, done = threading.Event(), threading.Event()
+
+    async def main() -> None:
+        own = d_engine.aio.Client(call_timeout=PATIENCE).namespace(prefix)
+        scheduler = AsyncIOScheduler(executors={"default": AsyncOnceExecutor(own, ttl=3600)})
+        options: Any = {"run_date": NOON, "id": "job", "misfire_grace_time": None}
+        scheduler.add_job(lambda: (started.set(), done.wait(PATIENCE)), "date", **options)
+        scheduler.start()
+        assert await asyncio.to_thread(started.wait, PATIENCE)
+        scheduler.shutdown()
+        await own.put("shut", "down")
+        done.set()
+        assert (await own.once("job", NOON, takeover=True)).record.status == "succeeded"
+
+    asyncio.run(main())
+
+
+def test_scheduler_works_after_a_fork(client: d_engine.Client, prefix: str) -> None:
+    program = f"""
+import os, d_engine, d_engine.apscheduler
+from apscheduler.schedulers.blocking import BlockingScheduler
+client = d_engine.Client(call_timeout={PATIENCE}).namespace({prefix!r})
+scheduler = BlockingScheduler(executors=dict(default=d_engine.apscheduler.OnceExecutor(client)))
+scheduler.add_job(int, id="job", misfire_grace_time=None)
+scheduler.add_listener(lambda _: os._exit(0), {EVENT_JOB_ERROR | EVENT_JOB_EXECUTED})
+os.wait() if os.fork() else scheduler.start()
+"""
+    subprocess.run([sys.executable, "-c", program], timeout=PATIENCE, check=True)
+    assert client.get("once/job@last")
 
 
 def test_failure_of_a_job_is_recorded(client: d_engine.Client) -> None:
@@ -48,12 +140,6 @@ def test_failure_of_a_job_is_recorded(client: d_engine.Client) -> None:
 def test_misfire_leaves_the_time_to_other_replicas(client: d_engine.Client) -> None:
     assert [event.code for event in fire(client, NOON, misfire_grace_time=1)] == [EVENT_JOB_MISSED]
     assert [event.code for event in fire(client, NOON)] == [EVENT_JOB_EXECUTED]
-
-
-def test_slow_claim_is_no_misfire(client: d_engine.Client) -> None:
-    # Only the check before the claim sees the old time.
-    with mock.patch("d_engine.apscheduler.datetime", now=lambda _: NOON):
-        assert [event.code for event in fire(client, NOON, misfire_grace_time=1)] == [EVENT_JOB_EXECUTED]
 
 
 @pytest.mark.parametrize("job", [{"id": None}, {"jitter": 5}, {"trigger": OrTrigger([IntervalTrigger(hours=1)])}])

@@ -1,10 +1,13 @@
 """Starts the applications of the tests, which talk in lines on standard input and output."""
 
 import os
+import signal
 import subprocess
 import sys
+import tempfile
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 from typing import Self
@@ -42,6 +45,20 @@ def kill_leader(cluster: Server) -> None:
         cluster.kill(client.leader.id - 1)
 
 
+@contextmanager
+def paused(cluster: Server) -> Iterator[None]:
+    """Pauses all members, which recover faster from that than from a restart."""
+    shells = [str(shell.pid) for shell in cluster._processes if shell]
+    members = subprocess.check_output(["pgrep", "--parent", ",".join(shells)]).split()
+    try:
+        for member in members:
+            os.kill(int(member), signal.SIGSTOP)
+        yield
+    finally:
+        for member in members:
+            os.kill(int(member), signal.SIGCONT)
+
+
 @cache
 def _libfaketime() -> str:
     # The command `faketime` fails if a killed process with the same ID has left its shared memory behind.
@@ -62,7 +79,9 @@ class Process:
             environment |= {"FAKETIME_DONT_FAKE_MONOTONIC": "1", "FAKETIME_FORCE_MONOTONIC_FIX": "0"}
         self._is_skewed = skew != 0
         self.lines: list[str] = []
-        self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment)
+        self._log = tempfile.TemporaryFile()  # noqa: SIM115 - `__exit__` closes it.
+        pipe = subprocess.PIPE
+        self._process = subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=self._log, env=environment)
         self._reader = threading.Thread(target=self._read, args=[on_line])
         self._reader.start()
 
@@ -82,6 +101,10 @@ class Process:
         assert self.printed(start), f"{self._process.args!r} has exited after {self.lines}"
         return self.printed(start)[0]
 
+    def log(self) -> str:
+        """The start of its standard error."""
+        return os.pread(self._log.fileno(), 1 << 20, 0).decode(errors="replace")
+
     def proceed(self) -> None:
         """Sends an empty line."""
         assert self._process.stdin is not None
@@ -95,9 +118,10 @@ class Process:
         return self
 
     def __exit__(self, *_: object) -> None:
-        with self._process:
+        with self._process, self._log:
             self.kill()
             self._reader.join()
+            sys.stderr.write(self.log())
             if self._is_skewed:
                 for name in ("faketime_shm", "sem.faketime_sem"):
                     Path(f"/dev/shm/{name}_{self._process.pid}").unlink(missing_ok=True)

@@ -5,29 +5,29 @@ import sys
 import time
 
 from apscheduler.schedulers.asyncio import AsyncIOScheduler
-from apscheduler.schedulers.blocking import BlockingScheduler
+from apscheduler.schedulers.background import BackgroundScheduler
+from work import IS_STOCK, JOBS, PERIOD, say, work
 
 import d_engine
-from d_engine import aio
-from d_engine.apscheduler import AsyncOnceExecutor, OnceExecutor, current_run
+from d_engine.apscheduler import AsyncOnceExecutor, OnceExecutor
 
 
-def job() -> None:
-    print("run", current_run.get().record.scheduled.timestamp())
-    input()
-
-
-async def with_asyncio() -> None:
-    scheduler = AsyncIOScheduler(executors={"default": AsyncOnceExecutor(aio.Client(call_timeout=60), ttl=4)})
-    scheduler.add_job(asyncio.to_thread, "interval", [job], seconds=10, id="asyncio", misfire_grace_time=None)
+async def main(kind: str) -> None:
+    if kind == "asyncio":
+        scheduler, trigger = AsyncIOScheduler(), {"trigger": "interval", "seconds": PERIOD}
+        executor = AsyncOnceExecutor(d_engine.aio.Client(), ttl=PERIOD / 3)
+    else:
+        scheduler, trigger = BackgroundScheduler(), {"trigger": "cron", "second": f"*/{PERIOD}"}
+        executor = OnceExecutor(d_engine.Client(), max_workers=2, ttl=PERIOD / 3)
+    if not IS_STOCK:
+        scheduler.add_executor(executor)
+    for job in JOBS:
+        scheduler.add_job(work, args=[job], id=f"{kind}/{job}", misfire_grace_time=3600, **trigger)
     scheduler.start()
+    say(f"ready {time.time()}")
     await asyncio.Event().wait()
 
 
-print("ready", time.time())
-if sys.argv[1] == "asyncio":
-    asyncio.run(with_asyncio())
-else:
-    scheduler = BlockingScheduler(executors={"default": OnceExecutor(d_engine.Client(call_timeout=60), ttl=4)})
-    scheduler.add_job(job, "cron", second="*/10", id="threads", misfire_grace_time=None)
-    scheduler.start()
+say("loaded")
+input()
+asyncio.run(main(sys.argv[1]))

@@ -2,20 +2,18 @@
 
 import threading
 import time
-from datetime import datetime
 
 from celery import Celery, signals
-
-
-def published(headers: dict[str, str], **_: object) -> None:
-    print("run", datetime.fromisoformat(headers["scheduled"]).timestamp())
-    input()
-
+from work import IS_STOCK, JOBS, PERIOD, say, work
 
 # Under libfaketime 0.9.10, `time.sleep` fails with EINVAL.
 time.sleep = threading.Event().wait
-signals.after_task_publish.connect(published)
-signals.beat_init.connect(lambda **_: print("ready", time.time()), weak=False)
+signals.after_task_publish.connect(lambda sender, **_: work(int(sender)), weak=False)
+signals.beat_init.connect(lambda **_: say(f"ready {time.time()}"), weak=False)
 app = Celery("celery", broker="memory://")
-app.conf.update(beat_schedule={"report": {"task": "report", "schedule": 10}}, worker_redirect_stdouts=False)
-app.start(["--quiet", "beat", "--scheduler", "d_engine.celery:OnceScheduler"])
+entries = {str(job): {"task": str(job), "schedule": PERIOD} for job in JOBS}
+app.conf.update(beat_schedule=entries, worker_redirect_stdouts=False)
+beat = app.Beat(scheduler="celery.beat:Scheduler" if IS_STOCK else "d_engine.celery:OnceScheduler", quiet=True)
+say("loaded")
+input()
+beat.run()

@@ -28,7 +28,7 @@ func must[T any](value T, err error) T {
 }
 
 func main() {
-	kind, client := os.Args[1], must(dengine.New(dengine.Config{CallTimeout: time.Minute}))
+	kind, client := os.Args[1], must(dengine.New(dengine.Config{}))
 	skew, _ := time.ParseDuration(os.Getenv("FAKETIME") + "s")
 	clock := skewedClock{clockwork.NewRealClock(), skew}
 	var scheduler gocron.Scheduler
@@ -37,17 +37,27 @@ func main() {
 		scheduler = must(gocron.NewScheduler(gocron.WithDistributedElector(elector)))
 		must(scheduler.NewJob(gocron.DurationJob(100*time.Millisecond), gocron.NewTask(func() { fmt.Println("leads") })))
 	} else {
-		options := []dengine.ClaimOption{dengine.WithHolderTTL(4 * time.Second)}
+		period := must(time.ParseDuration(os.Getenv("JOB_PERIOD") + "s"))
+		options := []dengine.ClaimOption{dengine.WithHolderTTL(period / 3)}
 		locker := &denginecron.Locker{Client: client, Options: options, Clock: clock}
-		schedule := gocron.CronJob("*/10 * * * * *", true)
+		schedule := gocron.CronJob(fmt.Sprintf("*/%v * * * * *", period.Seconds()), true)
 		if kind == "duration" {
-			schedule = gocron.DurationJob(10 * time.Second)
+			schedule = gocron.DurationJob(period)
 		}
 		scheduler = must(locker.NewScheduler())
-		must(scheduler.NewJob(schedule, gocron.NewTask(func() {
-			fmt.Println("run", locker.Run(kind).Record.Scheduled.Unix())
-			must(fmt.Scanln())
-		}), gocron.WithName(kind)))
+		if os.Args[len(os.Args)-1] == "stock" {
+			scheduler = must(gocron.NewScheduler())
+		}
+		fmt.Println("loaded")
+		must(fmt.Scanln())
+		for job := range 6 {
+			must(scheduler.NewJob(schedule, gocron.NewTask(func() {
+				fmt.Println("run", job, float64(clock.Now().UnixMilli())/1000)
+				if job == 0 {
+					must(fmt.Scanln())
+				}
+			}), gocron.WithName(fmt.Sprint(kind, "/", job))))
+		}
 	}
 	scheduler.Start()
 	fmt.Println("ready", clock.Now().Unix())

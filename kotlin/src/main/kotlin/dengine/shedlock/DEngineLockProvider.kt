@@ -1,8 +1,13 @@
 package dengine.shedlock
 
 import dengine.Condition
+import dengine.DEngineException
+import dengine.ErrorKind
+import dengine.GetResponse
 import dengine.Operation
+import dengine.Outcome
 import dengine.TxnResponse
+import dengine.internal.defaultLogger
 import dengine.javaapi.DEngineClient
 import dengine.javaapi.PutOptions
 import dengine.javaapi.Txn
@@ -19,37 +24,73 @@ import java.util.UUID
 
 /**
  * ShedLock's lock provider. The application has to depend on `shedlock-core`. A failed request throws a
- * [dengine.DEngineException], and ShedLock then does not run the task.
+ * [DEngineException], and ShedLock then does not run the task.
  *
- * ShedLock passes no scheduled time, and allows locking again right after an unlock, so this cannot use `once`. It has two keys:
+ * ShedLock passes no scheduled time, and allows locking again right after an unlock, so this cannot use `once`. Its keys are:
  *
  * - `shedlock/NAME@holder` expires after `lockAtMostFor` (100 ms to a year), which the cluster measures.
  * - `shedlock/NAME@until` has the end of `lockAtLeastFor` by the winner's clock, and each replica compares it with its own
  *   clock. All replicas read about the same time when a cron trigger fires, so even one that is a minute late loses.
+ * - `shedlock/NAME@started` is deleted by the unlock. If the next winner finds it, that replica logs a warning.
  */
 public class DEngineLockProvider(client: DEngineClient) : ExtensibleLockProvider {
     private val client: DEngineClient = client.namespace("shedlock/")
 
-    /** Acquires a lock without waiting. The result is empty if the lock is held, or if its `lockAtLeastFor` has not passed. */
+    /**
+     * Acquires a lock without waiting for its holder. The result is empty if the lock is held, or if its `lockAtLeastFor` has not
+     * passed. In an outage, it retries until `lockAtLeastFor` ends.
+     */
     override fun lock(lockConfiguration: LockConfiguration): Optional<SimpleLock> =
         Claim(lockConfiguration, "${Utils.getHostname()} ${UUID.randomUUID()}").acquire()
 
     private inner class Claim(private val config: LockConfiguration, private val holder: String) : AbstractSimpleLock(config) {
         private val holderKey: String = "${config.name}@holder"
         private val untilKey: String = "${config.name}@until"
+        private val startedKey: String = "${config.name}@started"
 
-        fun acquire(): Optional<SimpleLock> {
-            val isTooEarly = Condition.value(untilKey) greaterThan sortable(ClockProvider.now()).encodeToByteArray()
-            val take = Operation.txn(listOf(Condition.missing(holderKey)), writes())
-            val response = client.txn(Txn.builder().`when`(isTooEarly).otherwise(take).build())
-            return Optional.ofNullable(takeIf { !response.succeeded && (response.results.single() as TxnResponse).succeeded })
+        fun acquire(): Optional<SimpleLock> = Optional.ofNullable(takeIf { contend() })
+
+        /** Every attempt compares the time at which the trigger fired, so a late one cannot repeat another replica's run. */
+        private fun contend(): Boolean {
+            val firedAt = ClockProvider.now()
+            val isTooEarly = Condition.value(untilKey) greaterThan sortable(firedAt).encodeToByteArray()
+            val start = listOf(Operation.get(startedKey), Operation.put(startedKey, "$firedAt on ${Utils.getHostname()}"))
+            val take = Operation.txn(listOf(Condition.missing(holderKey)), start + writes())
+            val isOwn = Condition.value(holderKey) equalTo holder
+            val attempt = Txn.builder().`when`(isOwn).otherwise(Operation.txn(listOf(isTooEarly), listOf(), listOf(take))).build()
+            var mayHaveWon: DEngineException? = null
+            while (true) {
+                try {
+                    val response = client.txn(attempt)
+                    if (response.succeeded) return true
+                    val early = response.results.single() as TxnResponse
+                    return !early.succeeded && (early.results.single() as TxnResponse).also(::warn).succeeded
+                } catch (failed: DEngineException) {
+                    if (failed.outcome != Outcome.NOT_APPLIED) mayHaveWon = failed
+                    val hasTime = ClockProvider.now() < config.lockAtLeastUntil && !Thread.currentThread().isInterrupted
+                    if (failed.kind !in OUTAGE || !hasTime) throw mayHaveWon ?: failed
+                }
+            }
+        }
+
+        private fun warn(taken: TxnResponse) {
+            val unfinished = (taken.results.firstOrNull() as? GetResponse)?.value
+            val warning = when {
+                unfinished != null -> "the run of $unfinished was abandoned, or has outlasted lockAtMostFor"
+
+                // Without lockAtLeastFor, the holder may be running this very time.
+                !taken.succeeded && config.lockAtLeastFor > Duration.ZERO -> "skipped, because an earlier run is in progress"
+
+                else -> return
+            }
+            defaultLogger.log(System.Logger.Level.WARNING, "d-engine: ${config.name}: $warning")
         }
 
         override fun doUnlock() {
             // A task that ends with its thread interrupted must still release the lock.
             val wasInterrupted = Thread.interrupted()
             try {
-                ifHeld(listOf(Operation.delete(holderKey)))
+                ifHeld(listOf(Operation.delete(holderKey), Operation.delete(startedKey)))
             } finally {
                 if (wasInterrupted) Thread.currentThread().interrupt()
             }
@@ -71,6 +112,10 @@ public class DEngineLockProvider(client: DEngineClient) : ExtensibleLockProvider
         )
     }
 }
+
+/** The errors of a request that was retried until its timeout. */
+private val OUTAGE: Set<ErrorKind> =
+    setOf(ErrorKind.UNAVAILABLE, ErrorKind.DEADLINE_EXCEEDED, ErrorKind.NOT_LEADER, ErrorKind.LEADERSHIP_LOST)
 
 /** The shortest TTL that the cluster accepts. */
 private val TTL_MIN: Duration = Duration.ofMillis(100)

@@ -6,6 +6,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import dengine.javaapi.DEngineClient;
 import dengine.testing.DEngineExtension;
 import java.time.Duration;
+import java.util.logging.Logger;
 import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
 import net.javacrumbs.shedlock.test.support.AbstractExtensibleLockProviderIntegrationTest;
 import org.junit.jupiter.api.BeforeEach;
@@ -17,6 +18,13 @@ import org.junit.jupiter.api.extension.ExtendWith;
 @ExtendWith(DEngineExtension.class)
 @Timeout(240)
 class LockProviderIT extends AbstractExtensibleLockProviderIntegrationTest {
+    private static final Logger LOGGER = Logger.getLogger("dengine");
+
+    static {
+        // The suite's fuzz tests cause thousands of skips.
+        LOGGER.setFilter(entry -> !entry.getMessage().contains("skipped"));
+    }
+
     private DEngineClient client;
 
     @BeforeEach

@@ -2,41 +2,44 @@ package dengine.shedlock;
 
 import dengine.javaapi.DEngineClient;
 import java.io.IOException;
+import java.io.UncheckedIOException;
 import java.time.Duration;
 import java.time.Instant;
-import net.javacrumbs.shedlock.core.LockProvider;
-import net.javacrumbs.shedlock.spring.annotation.EnableSchedulerLock;
-import net.javacrumbs.shedlock.spring.annotation.SchedulerLock;
-import org.springframework.context.annotation.AnnotationConfigApplicationContext;
-import org.springframework.context.annotation.Bean;
-import org.springframework.scheduling.annotation.EnableScheduling;
-import org.springframework.scheduling.annotation.Scheduled;
+import net.javacrumbs.shedlock.core.DefaultLockingTaskExecutor;
+import net.javacrumbs.shedlock.core.LockConfiguration;
+import org.springframework.scheduling.concurrent.ThreadPoolTaskScheduler;
+import org.springframework.scheduling.support.CronTrigger;
 
-/** A replica of a Spring application with ShedLock, for tests/adapters. */
-@EnableScheduling
-@EnableSchedulerLock(defaultLockAtMostFor = "4s", defaultLockAtLeastFor = "4s")
+/** A replica of Spring's scheduler with ShedLock, for tests/adapters. */
 public class Replica {
-    private static volatile long firedAt;
+    private static final int JOBS = 6;
+    private static final int PERIOD = Integer.parseInt(System.getenv("JOB_PERIOD"));
+    private static final Duration LOCKED = Duration.ofSeconds(PERIOD * 3 / 4);
 
-    @Bean
-    static LockProvider lockProvider() {
-        var provider = new DEngineLockProvider(DEngineClient.create().withTimeout(Duration.ofMinutes(1)));
-        return configuration -> {
-            // A trigger can fire a moment early.
-            firedAt = Instant.now().plusMillis(100).getEpochSecond();
-            return provider.lock(configuration);
-        };
+    private static void work(int job) {
+        System.out.println("run " + job + " " + System.currentTimeMillis() / 1000.0);
+        try {
+            if (job == 0) System.in.read();
+        } catch (IOException failed) {
+            throw new UncheckedIOException(failed);
+        }
     }
 
-    @Scheduled(cron = "*/10 * * * * *")
-    @SchedulerLock(name = "report")
-    public void report() throws IOException {
-        System.out.println("run " + firedAt / 10 * 10);
+    public static void main(String[] arguments) throws IOException {
+        var provider = new DEngineLockProvider(DEngineClient.create());
+        var executor = new DefaultLockingTaskExecutor(provider);
+        var scheduler = new ThreadPoolTaskScheduler();
+        scheduler.setPoolSize(JOBS);
+        scheduler.initialize();
+        System.out.println("loaded");
         System.in.read();
-    }
-
-    public static void main(String[] arguments) {
-        new AnnotationConfigApplicationContext(Replica.class);
+        for (int number = 0; number < JOBS; number++) {
+            int job = number;
+            Runnable stock = () -> work(job);
+            Runnable locked =
+                () -> executor.executeWithLock(stock, new LockConfiguration(Instant.now(), "job-" + job, LOCKED, LOCKED));
+            scheduler.schedule(arguments.length > 0 ? stock : locked, new CronTrigger("*/" + PERIOD + " * * * * *"));
+        }
         System.out.println("ready " + Instant.now().getEpochSecond());
     }
 }
