@@ -118,8 +118,9 @@ arm64: setup-arm64 ## Runs the tests of server, client and clusters on ARM64, un
 	@$(XTASK) arm64 nextest run $(addprefix --package d-engine-,server client cli tests) --lib \
 		$(addprefix --test ,client commands calls cluster embedded faults) $(ARGS)
 
-upgrade: setup-test ## Upgrades three servers of the last release, or of RELEASED=f600031, to this one while clients work
+upgrade: setup-test ## Upgrades a cluster of the last release, and runs that release's tests; RELEASED=f600031 only upgrades from that one
 	@$(XTASK) upgrade $(RELEASED)
+	@$(if $(RELEASED),,$(XTASK) setup go node python && $(XTASK) released-tests)
 
 etcd: setup-faults ## Runs etcd's own tests and recovery procedures on d-engine; WHAT=common, e2e, robustness or recovery: only that suite
 	@$(XTASK) etcd $(WHAT)

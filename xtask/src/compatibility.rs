@@ -4,6 +4,7 @@
 //! directory. GO_JOBS limits the number of compilers.
 
 pub mod etcd;
+pub mod released_tests;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -72,19 +73,26 @@ pub fn kubernetes_binaries(x: &Checkout) -> Result<PathBuf> {
     Ok(directory)
 }
 
+/// Writes the files of the release in a commit into a directory.
+fn extract(x: &Checkout, commit: &str, directory: &Path) -> Result<()> {
+    let archive = directory.join("source.tar");
+    cmd!(x, "git archive --output {archive} {commit}")
+        .run()
+        .context("the release must be in this clone's history: run `git fetch --unshallow`")?;
+    cmd!(x, "tar --extract --file {archive} --directory {directory}").run()?;
+    Ok(x.remove_path(archive)?)
+}
+
 /// Upgrades a cluster from the release in a commit, which is built once.
 pub fn upgrade(x: &Checkout, commit: &str) -> Result<()> {
     let released = cached(x, "RELEASED_D_ENGINE", &format!("released/{commit}/d-engine"));
     if !released.exists() {
         let work = tempfile::tempdir()?;
         let source = work.path();
-        cmd!(x, "git archive --output {source}/source.tar {commit}")
-            .run()
-            .context("the release must be in this clone's history: run `git fetch --unshallow`")?;
+        extract(x, commit, source)?;
         // The release needs the version of RocksDB that this checkout has. It is built in its own directory, because
         // cargo would otherwise read the configuration of this checkout.
         let x = cargo::prepare(x, Rocksdb::Prebuilt)?.at(source).with_target(&source.join("target"));
-        cmd!(x, "tar --extract --file source.tar").run()?;
         // The test gives the servers little work, except for hashing passwords.
         let profile = ["opt-level=0", "codegen-units=16", "package.bcrypt.opt-level=3", "package.blowfish.opt-level=3"];
         let profile = profile.map(|setting| format!("--config=profile.release.{setting}"));

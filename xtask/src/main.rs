@@ -121,6 +121,11 @@ enum Task {
         #[arg(default_value = compatibility::LAST_RELEASE)]
         commit: String,
     },
+    /// Runs the last release's own tests against today's CLI and clients
+    ReleasedTests {
+        /// By default, all of them
+        suites: Vec<compatibility::released_tests::Suite>,
+    },
     /// Runs the given fuzz targets, or all of them
     Fuzz {
         /// How long each target runs
@@ -217,6 +222,7 @@ fn run(x: &Checkout, task: Task) -> Result<()> {
         Task::Programs { languages } => languages.into_iter().try_for_each(|language| language.check_program(x)),
         Task::Targets { targets } => rust::check_targets(x, &targets),
         Task::Upgrade { commit } => compatibility::upgrade(x, &commit),
+        Task::ReleasedTests { suites } => compatibility::released_tests::run(x, &suites),
         Task::Fuzz { seconds, targets } => fuzz::run(x, seconds, &targets),
         Task::Etcd { suites } => compatibility::etcd::run(x, &suites),
         Task::Kubernetes => compatibility::kubernetes(x),

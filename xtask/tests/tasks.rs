@@ -243,7 +243,7 @@ fn long_stages_run_by_their_inputs_and_the_remaining_time_and_the_report_names_t
     for stage in ["uniffi", "upgrade", "etcd", "guard", "fuzz"] {
         assert!(late.contains(&format!("{stage}: not run: it does not fit")), "{late}");
     }
-    assert!(late.contains(", 7 left out"), "{late}");
+    assert!(late.contains(", 8 left out"), "{late}");
     let tight = after(52, "5");
     assert!(tight.contains("\nfuzz  ") && tight.contains("guard: not run: it does not fit"), "{tight}");
     fs::remove_dir_all(machine.at("cache/passed")).unwrap();

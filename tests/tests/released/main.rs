@@ -5,6 +5,7 @@
 //! released, built, in a network of its own:
 //! `D_ENGINE_RECORD=<commit> unshare --net --uts sh -c 'hostname recorder; scripts/cargo test --offline --workspace --test released record -- --ignored'`
 //! Then the lists of the other languages: `D_ENGINE_RECORD=<commit> scripts/test go_client c_client python kotlin swift`
+//! Then set `LAST_RELEASE` in `xtask/src/compatibility.rs`, and delete the `corrected` lines of `exceptions.txt`.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a failed step ends the test")]
 
 mod api;

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Subcommand;
-use xshell::cmd;
+use xshell::{Cmd, cmd};
 
 use super::{LICENCE_FILES, Language, with_server};
 use crate::checkout::{Checkout, code_blocks, same_content};
@@ -18,7 +18,7 @@ const SOURCES: [&str; 4] =
 
 /// The compiled tests, with a copy of the package of their own. `npm install CHECKOUT/node` builds into `node/`, and
 /// must not replace the files of a running test.
-const TESTED: &str = "node/target";
+pub const TESTED: &str = "node/target";
 
 #[derive(Subcommand)]
 pub enum Task {
@@ -114,10 +114,16 @@ pub fn lint(x: &Checkout) -> Result<()> {
 
 /// Compiles the package with the addon of the stage `build`, the tests, the example and the programs of the guide.
 pub fn prepare_tests(x: &Checkout) -> Result<()> {
+    prepare_tests_in(x, &x.root)
+}
+
+/// Does the same with this checkout's package, and the tests, the example and the guide of another source tree.
+pub fn prepare_tests_in(x: &Checkout, tree: &Path) -> Result<()> {
+    let x = &x.at(tree);
     let (tested, addon) = (x.path(TESTED), addon(x)?);
     x.remove_path(&tested)?;
     x.install(x.debug().join(addon.built), tested.join(addon.installed), 0o755)?;
-    x.install_into(&["node/package.json"], &tested)?;
+    x.install_into(&[x.root.join("node/package.json")], &tested)?;
     tool(x, "tsc", &["--outDir", &tested.join("dist").to_string_lossy()])?;
     // Inside the package, they can import it by its name. The directory stays: another test may be listing the tree.
     let shown = x.create_dir("node/test/shown")?;
@@ -126,15 +132,19 @@ pub fn prepare_tests(x: &Checkout) -> Result<()> {
     for (index, program) in code_blocks(&x.read_file("docs/guides/node.md")?, "ts").iter().enumerate() {
         x.write_file(shown.join(format!("guide-{}.mts", index + 1)), program)?;
     }
-    tool(x, "tsc", &["--project", "test"])
+    tool(x, "tsc", &["--project", &x.path("node/test").to_string_lossy()])
 }
 
 fn run_tests(x: &Checkout) -> Result<()> {
-    let x = x.at(TESTED);
+    Ok(test_command(&x.at(TESTED), &[])?.run()?)
+}
+
+/// The command that runs the compiled tests in the shell's directory.
+pub fn test_command<'a>(x: &'a Checkout, options: &[&str]) -> Result<Cmd<'a>> {
     // One file at a time, because other stages share the machine. The timeout only ends a test that hangs.
     let node =
         cmd!(x, "timeout --foreground --kill-after=10 900 node --test --test-concurrency=1 --test-reporter=spec");
-    Ok(node.args(x.glob(x.current_dir(), "*.test.js")?).run()?)
+    Ok(node.args(options).args(x.glob(x.current_dir(), "*.test.js")?))
 }
 
 /// The stage `node`.

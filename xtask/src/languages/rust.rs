@@ -44,6 +44,9 @@ const NEED_MORE: &str = "package(d-engine-tests) & (
 /// The tests of the stage `rustdoc`. They need cargo's lock on the build directory, and the whole machine.
 const RUSTDOC: &str = "package(d-engine-tests) & test(/^(api|doc_examples)::/)";
 
+/// Where nextest writes its JUnit report, whatever the build directory is.
+pub const NEXTEST_REPORT: &str = "target/nextest/default/junit.xml";
+
 /// The stage `build`: everything that the other stages of `make test-all` run or link.
 pub fn build(x: &Checkout) -> Result<()> {
     let x = cargo::prepare(x, Rocksdb::Prebuilt)?;
@@ -110,13 +113,12 @@ fn nextest(x: &Checkout, targets: impl IntoIterator<Item: AsRef<OsStr>>, filter:
     let x = cargo::prepare(x, Rocksdb::Prebuilt)?;
     // Most of the time, a test waits for a timeout or for another process.
     let threads = (process::cores() * if suite::is_ci(&x) { 4 } else { 6 }).to_string();
-    let report = "target/nextest/default/junit.xml";
-    x.remove_path(report)?;
+    x.remove_path(NEXTEST_REPORT)?;
     let result = cmd!(x, "cargo nextest run {targets...} --test-threads {threads} --filterset {filter}").run();
-    if let Ok(xml) = x.read_binary_file(report) {
+    if let Ok(xml) = x.read_binary_file(NEXTEST_REPORT) {
         match junit::describe(&String::from_utf8_lossy(&xml)) {
             Ok(description) => println!("{description}"),
-            Err(error) => println!("{report}: not checked for skipped tests: {error}"),
+            Err(error) => println!("{NEXTEST_REPORT}: not checked for skipped tests: {error}"),
         }
     }
     Ok(result?)

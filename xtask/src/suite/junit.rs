@@ -7,9 +7,7 @@ use roxmltree::{Document, Node};
 
 /// Describes a run: the slowest tests, what passing tests could not check, and one line for each failed test.
 pub fn describe(xml: &str) -> Result<String> {
-    // Tests may print characters that XML does not allow.
-    let xml =
-        xml.replace(|c| matches!(c, '\0'..='\x08' | '\x0b' | '\x0c' | '\x0e'..='\x1f' | '\u{fffe}' | '\u{ffff}'), "");
+    let xml = without_invalid_characters(xml);
     let document = Document::parse(&xml)?;
     let mut tests: Vec<Node> = document.descendants().filter(|node| node.has_tag_name("testcase")).collect();
     let name = |test: Node| ["classname", "name"].map(|key| test.attribute(key).unwrap_or_default()).join(" ");
@@ -23,6 +21,11 @@ pub fn describe(xml: &str) -> Result<String> {
     lines.extend(notices.into_iter().map(str::to_owned));
     lines.extend(tests.iter().filter_map(|test| Some(format!("FAILED {}: {}", name(*test), failure(*test)?))));
     Ok(lines.join("\n"))
+}
+
+/// Tests may print characters that XML does not allow.
+pub fn without_invalid_characters(xml: &str) -> String {
+    xml.replace(|c| matches!(c, '\0'..='\x08' | '\x0b' | '\x0c' | '\x0e'..='\x1f' | '\u{fffe}' | '\u{ffff}'), "")
 }
 
 /// Why a test failed, in one line: its panic, or else how its process ended.

@@ -67,6 +67,7 @@ const COMMON: &[&str] = &[".cargo", "Cargo.lock", "Cargo.toml", "common", "proto
 const SERVER: &[&str] = &["server", "cli", "client-rust", "src"];
 const HARNESS: &[&str] = &["tests/Cargo.toml", "tests/src", "tests/support"];
 const CLIENT: &[&str] = &["client-rust", "bindings"];
+const RELEASED_TESTS: &[&str] = &["bindings", "go", "node", "python", "tests/released"];
 const SWIFT: &[&str] = &["Package.swift", "*swift*", "tests/conformance", "docs/guides/clients.md"];
 
 /// The stages, in the order in which they start. Only two clients are tested at a time, because each compiler uses the
@@ -102,6 +103,7 @@ pub const STAGES: &[Stage] = &[
     rotating("uniffi", 3, &[COMMON, &["bindings/uniffi", "kotlin/src", "swift"]], kotlin::check_generated),
     rotating("targets", 8, &[COMMON, CLIENT, SERVER, &["lead"]], |x| rust::check_targets(x, &[])),
     rotating("swift", 6, &[COMMON, CLIENT, SWIFT], swift::test),
+    rotating("released_tests", 6, &[COMMON, SERVER, HARNESS, RELEASED_TESTS], released_tests),
     rotating("upgrade", 11, &[COMMON, SERVER, HARNESS, &["tests/released", "tests/tests/released"]], upgrade),
     rotating("etcd", 15, &[COMMON, SERVER, &["tests/etcd"]], etcd),
     rotating("guard", 18, &[COMMON, SERVER, HARNESS, &["bench"]], |x| rust::guard(x, &[])),
@@ -120,12 +122,21 @@ const fn rotating(
 }
 
 fn upgrade(x: &Checkout) -> Result<()> {
+    if lacks_release(x, "upgrade") { Ok(()) } else { compatibility::upgrade(x, compatibility::LAST_RELEASE) }
+}
+
+fn released_tests(x: &Checkout) -> Result<()> {
+    if lacks_release(x, "released_tests") { Ok(()) } else { compatibility::released_tests::run(x, &[]) }
+}
+
+/// Whether to leave out a stage that needs the last release from git. If so, it prints the reason.
+fn lacks_release(x: &Checkout, stage: &str) -> bool {
     let release = compatibility::LAST_RELEASE;
-    if x.setting(BY_NAME).is_none() && !cmd!(x, "git cat-file -e {release}").succeeds() {
-        println!("upgrade: not run: the history of this checkout lacks the release {release}");
-        return Ok(());
+    let is_missing = x.setting(BY_NAME).is_none() && !cmd!(x, "git cat-file -e {release}").succeeds();
+    if is_missing {
+        println!("{stage}: not run: the history of this checkout lacks the release {release}");
     }
-    compatibility::upgrade(x, release)
+    is_missing
 }
 
 fn etcd(x: &Checkout) -> Result<()> {
