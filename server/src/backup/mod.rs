@@ -1,7 +1,7 @@
 //! Backups: the state of a store in one file, and the new cluster that is made of it when the old one is lost.
 //!
 //! `save` writes an *archive*: a copy of the state machine's directory as of one log entry, with checksums.
-//! [`restore`] turns it into the data directory of ONE fresh node, which is a cluster of its own: it has a new cluster
+//! `restore` turns it into the data directory of ONE fresh node, which is a cluster of its own: it has a new cluster
 //! id, a later restore epoch, itself as the only voter, and a log that is empty after the restored entry. [`recover`]
 //! does the same with the data directory of a survivor. Other nodes join the new cluster as they join any.
 //!

@@ -43,6 +43,7 @@ pub enum Persistence {
 impl PersistenceConfig {
     /// The durability of an acknowledged write, and when the log is synced.
     #[must_use]
+    #[doc(hidden)]
     pub fn promise(&self) -> Persistence {
         match (self.strategy, self.flush_policy) {
             (PersistenceStrategy::DiskFirst, _) => Persistence::DiskFirst,
@@ -59,6 +60,7 @@ impl PersistenceConfig {
 impl RaftConfig {
     /// Raft's timeouts: the configured ones, and the others derived from the lease.
     #[must_use]
+    #[doc(hidden)]
     pub fn timings(&self) -> Timings {
         let lease = self.read_consistency.lease_duration;
         let election_min = self.election.timeout_min.unwrap_or(lease);

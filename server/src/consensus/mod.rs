@@ -55,24 +55,36 @@ mod tests;
 mod types;
 
 pub(crate) use crate::feature_level::FeatureLevel;
+#[doc(hidden)]
+pub use election::Stamp;
 pub(crate) use election::publish_new;
-pub use election::{LeaderInfo, Role, Stamp, TransferError};
+pub use election::{LeaderInfo, Role, TransferError};
 pub(crate) use election::{RESTORED_POSITION, term_of_restore};
-pub use failure::{MembershipRefused, Poison, StartError};
+#[doc(hidden)]
+pub use failure::Poison;
+pub use failure::{MembershipRefused, StartError};
 pub(crate) use handle::Unsupported;
 pub use handle::{Consensus, RaftProgress};
-pub use log::{SnapshotError, SnapshotPolicy};
+pub use log::SnapshotError;
+#[doc(hidden)]
+pub use log::SnapshotPolicy;
 pub use membership::{ChangeError, MemberChange};
+#[doc(hidden)]
 pub use offline::{Beginning, ReplayError, begin_alone, replay};
 pub(crate) use offline::{begin_cluster, replay_onto_snapshot};
+#[doc(hidden)]
 pub use peer_service::Server as PeerServer;
 pub(crate) use peers::{AddressBook, Inquiry};
+#[doc(hidden)]
 pub use peers::{ForwardError, StateHash};
+#[doc(hidden)]
 pub use requests::{Answer, ForwardHandler, Gathering, ProposeError, ReadIndexError, Ticket};
 pub(crate) use requests::{EntryNeeds, Flow, Load, Proposed};
 pub(crate) use roles::{ReportedMember, ReportedMembers};
 pub(crate) use snapshots::{newest_sound, was_restored};
+#[doc(hidden)]
 pub use start::ConsensusConfig;
 pub use types::{Member, Membership};
 
+#[doc(hidden)]
 pub use crate::config::consensus::{Persistence, Timings};

@@ -26,6 +26,7 @@ const DEFER_AFTER_BYTES: usize = 16 << 20;
 /// both `PLAN_ANSWER_BYTES_MAX` and `PLAN_KEYS_MAX`.
 const PLAN_PAST_BYTES_MAX: usize = 64 << 20;
 
+#[doc(hidden)]
 impl Engine {
     /// Makes sure that the store has a revision. If it has none yet, an empty plan uses up the first one, unless the
     /// caller may not send even that: its request will be denied, and must change nothing.

@@ -42,6 +42,7 @@ pub(crate) use admin::check::refuse_if_marked;
 pub use admin::status::VERSION;
 pub(crate) use auth::caller::Caller;
 pub(crate) use auth::jwt::Issuer;
+#[doc(hidden)]
 pub use custom::CustomEngine;
 pub use error::EngineError;
 pub(crate) use lease::denials::KeepAliveDenials;
@@ -184,6 +185,7 @@ struct Inner {
 impl Engine {
     /// Connects a consensus node with its state machine. Must be called within a tokio runtime.
     #[must_use]
+    #[doc(hidden)]
     pub fn new(consensus: Consensus, kv: Arc<KvStateMachine>, config: EngineConfig, metrics: Arc<Metrics>) -> Self {
         let tuning = Tuning { request_bytes_max: crate::limits::REQUEST_BYTES_MAX, ..Tuning::default() };
         Self::tuned(consensus, kv, config, tuning, metrics)
@@ -314,6 +316,7 @@ impl Engine {
 
     /// The watches of this node, unless they are switched off.
     #[must_use]
+    #[doc(hidden)]
     pub fn watches(&self) -> Option<&Hub> {
         self.inner.watches.as_ref()
     }

@@ -27,6 +27,7 @@ mod rocksdb_records;
 mod segment_engine;
 pub(crate) mod space;
 pub mod suite;
+#[doc(hidden)]
 pub mod versions;
 
 use std::path::PathBuf;
@@ -35,10 +36,13 @@ use bytes::Bytes;
 use d_engine_common::text;
 use d_engine_proto::{LogIndex, NodeId, Term};
 
+#[doc(hidden)]
 pub use directory::disk_bytes;
 pub(crate) use directory::{DirectoryLock, DiskSpace, create_durably, disk_space, io_error, lock_directory};
 pub(crate) use file_access::FileAccess;
+#[doc(hidden)]
 pub use layout::{allow_new_cluster, has_log, has_member_data};
+#[doc(hidden)]
 pub use log_engine::read_log_state;
 pub use memory::MemoryStorageEngine;
 pub use rocksdb_engine::RocksDBStorageEngine;

@@ -146,6 +146,7 @@ impl Engine {
 
     /// The values for a scrape of the metrics.
     #[must_use]
+    #[doc(hidden)]
     pub fn figures(&self) -> Figures {
         if let Some(etcd) = self.inner.metrics.etcd() {
             etcd.refresh(self.inner.consensus.role() == Role::Learner, self.inner.kv.changed_keys());

@@ -22,6 +22,7 @@ const METHOD: &str = "Watch/Watch";
 /// Pause between two checks of what is applied.
 const CHECK_PAUSE: Duration = Duration::from_secs(1);
 
+#[doc(hidden)]
 impl Engine {
     /// Watches keys. Served by any member, as far as it has applied the log.
     ///

@@ -47,6 +47,7 @@ fn is_renewal(call: &Call) -> bool {
     matches!(call, Call::Renewals(_) | Call::HolderRenewals(_))
 }
 
+#[doc(hidden)]
 impl Engine {
     /// Serves the calls that other members forward to this node. Must be called once.
     pub(in crate::engine) fn serve_forwarded(&self) {

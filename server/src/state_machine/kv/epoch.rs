@@ -54,6 +54,7 @@ impl KvStateMachine {
     ///
     /// # Errors
     /// When the disk refuses.
+    #[doc(hidden)]
     pub fn begin_epoch(&self, position: LogPosition, membership: Bytes) -> Result<StoreState, StorageError> {
         self.begin_epoch_at(Duration::ZERO, position, membership)
     }

@@ -98,11 +98,15 @@ impl KvStateMachine {
     /// Opens the directory, creating it if it does not exist, and loads the store into memory.
     ///
     /// # Errors
-    /// As [`VersionStore::open`]; [`StorageError::Corrupt`] when what is stored contradicts itself.
+    /// [`StorageError::Foreign`], [`StorageError::NewerFormat`], [`StorageError::OlderFormat`],
+    /// [`StorageError::Corrupt`], [`StorageError::Locked`] or [`StorageError::Io`].
     pub fn open(path: &Path) -> Result<Self, StorageError> {
         Self::load(VersionStore::open_newest(path)?)
     }
+}
 
+#[doc(hidden)]
+impl KvStateMachine {
     /// Loads the store from an open history.
     ///
     /// # Errors

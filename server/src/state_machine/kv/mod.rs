@@ -44,19 +44,30 @@ pub use access::{AccessError, Denied};
 pub(crate) use budget::{answered, fitting, key_only, key_value};
 pub(crate) use cost::revoked_lease;
 pub(crate) use epoch::epoch_of_bump;
+#[doc(hidden)]
 pub use epoch::{REVISION_GAP, revision_at};
-pub use error::{KeyText, KvError, ReadError};
+#[doc(hidden)]
+pub use error::ReadError;
+pub use error::{KeyText, KvError};
+#[doc(hidden)]
 pub use etcd_range::names_one_key;
+#[doc(hidden)]
 pub use hash::STATE_HASH_KIND;
 pub(crate) use importer::Importer;
 pub(crate) use interval::Interval;
 pub(crate) use key_access::{AccessesKeys, KeyAccess, Keys, any_access, keys_of_command};
+#[doc(hidden)]
 pub use leases::LeaseView;
 pub(crate) use level::level_of;
+pub use machine::KvStateMachine;
+#[doc(hidden)]
+pub use machine::ReadPoint;
 pub(crate) use machine::VERSIONS;
-pub use machine::{KvStateMachine, ReadPoint};
 pub(crate) use page::Page;
+#[doc(hidden)]
 pub use past::{PastRevision, PastStore};
 pub(crate) use picker::{Picked, Room};
+#[doc(hidden)]
 pub use rules::*;
+#[doc(hidden)]
 pub use store::Store;
