@@ -138,6 +138,18 @@
               <executable>${project.basedir}/build</executable>
             </configuration>
           </execution>
+          <!-- ModiTect leaves a jar that only its owner can read. -->
+          <execution>
+            <id>readable</id>
+            <phase>verify</phase>
+            <goals>
+              <goal>exec</goal>
+            </goals>
+            <configuration>
+              <executable>chmod</executable>
+              <commandlineArgs>+r "${project.build.directory}/${project.build.finalName}.jar"</commandlineArgs>
+            </configuration>
+          </execution>
         </executions>
       </plugin>
       <plugin>
@@ -188,7 +200,7 @@
           </execution>
         </executions>
       </plugin>
-      <!-- Only for `mvn dokka:dokka`, which builds the API reference. -->
+      <!-- Builds the API reference on request: `dokka:dokka` as HTML, and `dokka:javadocJar` as the documentation jar. -->
       <plugin>
         <groupId>org.jetbrains.dokka</groupId>
         <artifactId>dokka-maven-plugin</artifactId>
@@ -235,6 +247,45 @@
         <groupId>org.apache.maven.plugins</groupId>
         <artifactId>maven-jar-plugin</artifactId>
         <version>3.4.2</version>
+        <configuration>
+          <!-- Otherwise, the jar of an earlier build would keep its module descriptor. -->
+          <forceCreation>true</forceCreation>
+        </configuration>
+      </plugin>
+      <!-- Adds the module descriptor to the finished jar, so that the compilers and the tests keep using the class path. -->
+      <plugin>
+        <groupId>org.moditect</groupId>
+        <artifactId>moditect-maven-plugin</artifactId>
+        <version>1.3.0.Final</version>
+        <executions>
+          <execution>
+            <phase>package</phase>
+            <goals>
+              <goal>add-module-info</goal>
+            </goals>
+            <configuration>
+              <overwriteExistingFiles>true</overwriteExistingFiles>
+              <module>
+                <moduleInfoFile>src/main/module/module-info.java</moduleInfoFile>
+              </module>
+            </configuration>
+          </execution>
+        </executions>
+      </plugin>
+      <plugin>
+        <groupId>org.apache.maven.plugins</groupId>
+        <artifactId>maven-source-plugin</artifactId>
+        <version>3.3.1</version>
+        <configuration>
+          <excludeResources>true</excludeResources>
+        </configuration>
+        <executions>
+          <execution>
+            <goals>
+              <goal>jar-no-fork</goal>
+            </goals>
+          </execution>
+        </executions>
       </plugin>
       <plugin>
         <groupId>org.apache.maven.plugins</groupId>
@@ -259,6 +310,7 @@
       </properties>
       <build>
         <directory>${project.basedir}/target/stage</directory>
+        <finalName>d-engine</finalName>
       </build>
     </profile>
   </profiles>

@@ -111,7 +111,19 @@ pub fn check_generated(x: &Checkout) -> Result<()> {
 pub fn test(x: &Checkout) -> Result<()> {
     let x = &super::for_tests(x);
     maven_for_tests(x, &["package"])?;
-    Language::Kotlin.check_program(x)
+    Language::Kotlin.check_program(x)?;
+    check_module(x)
+}
+
+/// Runs the Java program with the jar on the module path, where only its descriptor makes Java load Kotlin's libraries.
+fn check_module(x: &Checkout) -> Result<()> {
+    let mut modules = vec![x.path(TESTED).join("d-engine.jar")];
+    for library in ["jna", "kotlin-stdlib", "kotlinx-coroutines"] {
+        modules.extend(x.glob(TESTED, &format!("dependency/{library}-*.jar"))?);
+    }
+    let (modules, program) = (env::join_paths(modules)?, x.path(TESTED).join("Greeting.java"));
+    super::write_program(x, "java", &program)?;
+    with_server(x, |x| cmd!(x, "java {QUICK_JVM...} -p {modules} --add-modules d.engine {program}").prints("hello"))
 }
 
 pub fn run_program(x: &Checkout) -> Result<()> {
@@ -160,7 +172,7 @@ pub fn release(x: &Checkout, release: &Release) -> Result<()> {
         build(&x.with("TARGET", target))?;
     }
     let repository = format!("-Dmaven.repo.local={}/maven", work.display());
-    maven(x, &["install", "-DskipTests", &repository])?;
+    maven(x, &["install", "dokka:javadocJar", "-DskipTests", &repository])?;
     cmd!(x, "cp -r examples/worker-kotlin examples/settings-java {work}").run()?;
     let run = |example: &str, option: &str, begin: &str, end: &str| {
         with_server(&x.at(work.join(example)), |x| {
@@ -190,7 +202,8 @@ pub fn release(x: &Checkout, release: &Release) -> Result<()> {
     let (jar, x) = (x.path(format!("kotlin/target/d-engine-{version}.jar")), x.at(work));
     cmd!(x, "jar --extract --file {jar} META-INF/LICENSES-linked").run()?;
     super::check_licences(&x, &work.join("META-INF/LICENSES-linked"))?;
-    x.install_into(&[&jar], packages)?;
+    let [sources, javadoc] = ["sources", "javadoc"].map(|it| format!("d-engine-{version}-{it}.jar"));
+    x.install_into(&[&jar, &jar.with_file_name(sources), &jar.with_file_name(javadoc)], packages)?;
 
     let server = package_server(&x, release)?;
     x.write_file("Packaged.java", START_CLUSTER)?;
