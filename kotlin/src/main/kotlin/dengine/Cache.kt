@@ -41,8 +41,12 @@ public class Cache internal constructor(private val resource: Resource) : AutoCl
     /** The error that has ended the cache. It is `null` during an outage, and if the cache or its client was closed. */
     public val error: DEngineException? get() = copy.read(Keys.key(ByteArray(1))).failure
 
-    /** The current keys, and a watch of the cache's later changes, which fails once the cache has ended. */
-    internal suspend fun watch(): SnapshotWatch {
+    /**
+     * Returns the current keys, and a watch of the cache's later changes with the previous values. It sends no request. Unlike
+     * [Client.watch], it continues after a compaction, with the difference. Changes of a key are merged if the reader falls far
+     * behind. Once the cache has ended, the watch fails with the [error], or with [ErrorKind.CLOSED].
+     */
+    public suspend fun watch(): SnapshotWatch {
         error?.let { throw it }
         return resource.client.open(WATCH_CACHE, null, { handle(resource.handle) }) { changes, opened ->
             SnapshotWatch(opened.revision, opened.kvs, Watch(changes, opened.revision))
@@ -70,7 +74,7 @@ public enum class CacheState {
 
     /**
      * The cache has stopped updating: it or its client was closed, or an error ended it, and reads throw that error. After the
-     * cluster was restored from a backup, a new client is needed.
+     * cluster was restored from a backup, a new client is needed, unless it has [ClientOptions.followRestore].
      */
     ENDED,
 }

@@ -21,6 +21,7 @@ import dengine.internal.generated.OperationField.MEMBERS
 import dengine.internal.generated.OperationField.ONCE
 import dengine.internal.generated.OperationField.PUT
 import dengine.internal.generated.OperationField.RANGE
+import dengine.internal.generated.OperationField.REGISTER
 import dengine.internal.generated.OperationField.STATUS
 import dengine.internal.generated.OperationField.TXN
 import dengine.internal.generated.OperationField.WATCH
@@ -34,9 +35,9 @@ import dengine.internal.generated.leaseRenewRequest
 import dengine.internal.generated.leaseRevokeRequest
 import dengine.internal.generated.leaseTimeToLiveRequest
 import dengine.internal.generated.openWatch
-import dengine.internal.logNotices
+import dengine.internal.generated.register
 import dengine.internal.nativeVersion
-import kotlinx.coroutines.Dispatchers
+import dengine.internal.ownDispatcher
 import kotlinx.coroutines.async
 import kotlinx.coroutines.coroutineScope
 import kotlinx.coroutines.flow.Flow
@@ -71,7 +72,7 @@ import kotlin.time.Duration.Companion.seconds
 public class Client private constructor(internal val queue: Queue, private val namespace: ByteArray) : AutoCloseable {
     /** Creates a client without waiting for a connection; the first request waits. */
     public constructor(options: ClientOptions) : this(Queue(options), ByteArray(0)) {
-        options.logger?.let(queue::logNotices)
+        if (options.logger != null) queue.startLogging()
     }
 
     /** Creates a client for the nodes at [endpoints] (`host:port`). Default: the nodes in `D_ENGINE_ENDPOINTS`. */
@@ -327,6 +328,24 @@ public class Client private constructor(internal val queue: Queue, private val n
     public suspend fun cache(keys: Keys, timeout: Duration? = null): Cache =
         open(CACHE, timeout, keys::write) { resource, _ -> Cache(resource) }
 
+    /**
+     * Keeps [key] present until the registration or the client is closed. If this process dies, the key is deleted after [ttl]
+     * (default: 10 seconds). An existing key is taken over without a deletion.
+     *
+     * It returns once the key is written, and waits through an outage, at most for [timeout] if that is set. It fails at once
+     * without the permission to read and write the key. After an error or a cancellation, nothing stays registered.
+     */
+    public suspend fun register(key: String, value: String, ttl: Duration? = null, timeout: Duration? = null): Registration =
+        register(key.encodeToByteArray(), value.encodeToByteArray(), ttl, timeout)
+
+    /** Like the other overload, with arbitrary bytes. */
+    public suspend fun register(
+        key: ByteArray,
+        value: ByteArray,
+        ttl: Duration? = null,
+        timeout: Duration? = null,
+    ): Registration = open(REGISTER, timeout, { register(key, value, ttl.asTtlMillis) }) { resource, _ -> Registration(resource) }
+
     /** Grants a lease that expires after [ttl] (100 ms to one year) unless it is renewed. By default it gets a new [id]. */
     public suspend fun grantLease(ttl: Duration, id: Long = 0, timeout: Duration? = null): Lease =
         ask(LEASE_GRANT, timeout, leaseRequest(ttl, id), Reader::lease)
@@ -503,16 +522,21 @@ public class Client private constructor(internal val queue: Queue, private val n
     /**
      * Closes the client at once. Requests in flight fail and report their outcome; later requests fail, too. Locks and leaderships
      * are released, which may take five seconds, and are lost with [LossReason.CLIENT_CLOSED]. If a write was interrupted, they
-     * expire after their TTL instead. A kept lease is lost, too, but its keys stay until its TTL has passed.
+     * expire after their TTL instead. A kept lease is lost, too, but its keys stay until its TTL has passed. Registered
+     * keys are deleted.
+     *
+     * It does not wait for the blocks of [withLock] and [Election.lead]. Cancel and join them first, or a successor may start
+     * while they still run.
      */
     override fun close() {
         queue.library.close(Duration.ZERO)
         Held.forget(queue)
+        Registration.forget(queue)
     }
 
     /** Closes the client, but lets requests in flight finish for up to [timeout]. Returns true if none was interrupted. */
     public suspend fun shutdown(timeout: Duration = 5.seconds): Boolean = coroutineScope {
-        val closing = async(Dispatchers.IO) { queue.library.close(timeout) }
+        val closing = async(ownDispatcher()) { queue.library.close(timeout) }
         try {
             closing.await()
         } finally {

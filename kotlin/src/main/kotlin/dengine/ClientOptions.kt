@@ -50,13 +50,23 @@ public class ClientOptions {
     /** Whether reads are monotonic: they never return older state than the client has already seen, whichever node responds. */
     public var monotonicReads: Boolean = false
 
+    /**
+     * Whether the client moves to its cluster after that was restored from a backup. Registrations, caches and election observers
+     * then continue, and new requests work. Requests in progress and watches fail with [ErrorKind.WRONG_CLUSTER], and locks and
+     * kept leases are lost.
+     */
+    public var followRestore: Boolean = false
+
     /** The maximum number of requests in flight. Further requests wait. Default: 65536. */
     public var callsInFlightMax: Int = 0
 
     /** The maximum total size of the requests in flight, in bytes. Further requests wait. Default: 64 MiB. */
     public var bytesInFlightMax: Int = 0
 
-    /** Logs new leaders, watches that resumed at another node, and lost leases. */
+    /**
+     * Logs new leaders, watches that resumed at another node, lost leases, and registrations that failed or were superseded. By
+     * default, only those registrations are logged, to the logger named `dengine`.
+     */
     public var logger: System.Logger? = null
 
     /** Sets [callTimeout], for Java. */

@@ -2,15 +2,11 @@ package dengine
 
 import dengine.internal.defaultLogger
 import dengine.internal.ownDispatcher
-import kotlinx.coroutines.CancellationException
 import kotlinx.coroutines.CoroutineScope
-import kotlinx.coroutines.Job
 import kotlinx.coroutines.future.future
-import kotlinx.coroutines.runBlocking
 import java.time.Duration
 import java.util.concurrent.CompletableFuture
 import java.util.concurrent.atomic.AtomicBoolean
-import java.util.concurrent.atomic.AtomicReference
 import kotlin.time.toKotlinDuration
 import kotlin.time.Duration as KotlinDuration
 
@@ -272,16 +268,10 @@ public class BlockingHold<out H : Held> internal constructor(
     /**
      * Releases the resource, and returns once other clients can acquire it. If no node can be reached, it expires after its TTL.
      * Fails with [ErrorKind.LEASE_NOT_FOUND] if it was lost before, so that another client may have held it. Closing it again
-     * does nothing.
+     * does nothing. An interrupt does not affect it.
      */
     override fun close() {
-        if (isClosed.getAndSet(true)) return
-        try {
-            wait { held.giveUpAfterWork() }
-        } finally {
-            // A loss also outranks an interrupt, which is how applications stop the work after a loss.
-            held.failWorkIfLost()
-        }
+        if (!isClosed.getAndSet(true)) waitUninterruptibly { held.giveUpAfterWork() }
     }
 }
 
@@ -292,42 +282,5 @@ internal fun Client.pagesBlocking(first: RangeRequest, timeout: KotlinDuration?)
         val page = wait { range(request, timeout) }
         yieldAll(page.kvs)
         request = request.after(page) ?: break
-    }
-}
-
-/**
- * Runs [work] on this thread until it has ended. An interrupt cancels the work, but the work still begins, and this
- * still waits for its end: a lock must be released, and an update kept for the next reader. `runBlocking` before
- * version 1.10.2 does neither.
- */
-internal fun <T> wait(work: suspend () -> T): T {
-    val interruptedBefore = Thread.interrupted()
-    val begun = AtomicReference<Job>()
-    val ended = AtomicReference<CancellationException>()
-    return try {
-        runBlocking {
-            if (interruptedBefore) Thread.currentThread().interrupt()
-            begun.set(coroutineContext[Job])
-            try {
-                work()
-            } catch (cancelled: CancellationException) {
-                ended.set(cancelled)
-                throw cancelled
-            }
-        }
-    } catch (interrupted: InterruptedException) {
-        val job = begun.get()
-        if (job == null) {
-            // The interrupt came after the check for one, and before the work.
-            Thread.currentThread().interrupt()
-            return wait(work)
-        }
-        // Another interrupt ends this wait, and has no other effect.
-        runCatching { runBlocking { job.join() } }
-        Thread.currentThread().interrupt()
-        val outcome = ended.get()?.outcome ?: Outcome.UNKNOWN
-        throw DEngineException(ErrorKind.CANCELLED, outcome, "the thread was interrupted").apply { initCause(interrupted) }
-    } catch (cancelled: CancellationException) {
-        throw cancelled.cause as? DEngineException ?: cancelled
     }
 }

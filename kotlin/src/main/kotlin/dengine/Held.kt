@@ -146,7 +146,7 @@ public enum class LossReason {
     /** Its client was closed. */
     CLIENT_CLOSED,
 
-    /** The cluster was restored from a backup. A new client is needed. */
+    /** The cluster was restored from a backup. Without [ClientOptions.followRestore], a new client is needed. */
     CLUSTER_RESTORED,
 }
 

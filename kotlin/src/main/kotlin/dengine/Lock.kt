@@ -169,10 +169,11 @@ internal fun claiming(
     permits: Int = 1,
     label: String = "",
 ): Request = {
-    // 0 would be the default.
-    val ttlMillis = ttl?.inWholeMilliseconds?.coerceAtLeast(1) ?: 0
-    claim(name, value, ttlMillis, atOnce, now, permits.coerceAtLeast(0).toLong(), label.encodeToByteArray())
+    claim(name, value, ttl.asTtlMillis, atOnce, now, permits.coerceAtLeast(0).toLong(), label.encodeToByteArray())
 }
+
+/** The TTL for the library, where 0 is the default. */
+internal val Duration?.asTtlMillis: Long get() = this?.inWholeMilliseconds?.coerceAtLeast(1) ?: 0
 
 private fun Reader.leader(): ElectionLeader? =
     LeaderMessage(this).run { if (present) ElectionLeader(value, FencingToken(epoch, revision)) else null }

@@ -126,11 +126,7 @@ class JavaTest {
     void anInterruptedThreadGivesItsLockBack(DEngineBlocking client) {
         var held = client.lock("java/given-up");
         Thread.currentThread().interrupt();
-        try {
-            held.close();
-        } catch (DEngineException interrupted) {
-            // Unless the answer was there first.
-        }
+        held.close();
         assertTrue(Thread.interrupted());
         client.within(Duration.ofMinutes(1)).lock("java/given-up").close();
     }

@@ -70,7 +70,7 @@ class EndsTest {
     @Test
     fun `work begins at whatever moment its thread is interrupted`() {
         val begun = AtomicInteger()
-        val waiting = thread { repeat(10_000) { runCatching { wait { begun.incrementAndGet() } } } }
+        val waiting = thread { repeat(10_000) { wait { begun.incrementAndGet() } } }
         while (waiting.isAlive) {
             waiting.interrupt()
             LockSupport.parkNanos(1)

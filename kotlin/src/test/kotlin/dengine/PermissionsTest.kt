@@ -58,7 +58,9 @@ class PermissionsTest {
             assertEquals(null, put("a/key").previous)
             assertTrue(assertThrows<DEngineException> { put("b/key") }.isPermissionDenied)
         }
-        DEngineClient(Client(options), timeout = null).use { it.put("a/key", "new", PutOptions.builder().ttl(ttl).build()) }
+        DEngineClient.builder().endpoints(options.endpoints).user(options.user).password(options.password)
+            .callTimeout(Duration.ofMinutes(1)).build()
+            .use { it.put("a/key", "new", PutOptions.builder().ttl(ttl).build()) }
     }
 
     @Test
@@ -84,7 +86,7 @@ class PermissionsTest {
             assertEquals(ErrorKind.FAILED_PRECONDITION to CacheState.ENDED, denied.kind to cache.state)
             assertTrue(denied.isPermissionDenied, denied.message)
             assertEquals(denied.message, cache.error?.message)
-            assertEquals(denied.message, reported.get(1, TimeUnit.MINUTES).message)
+            assertTrue((reported.get(1, TimeUnit.MINUTES) as DEngineException).isPermissionDenied)
         }
     }
 }

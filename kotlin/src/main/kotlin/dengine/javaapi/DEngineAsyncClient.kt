@@ -27,7 +27,7 @@ import kotlin.time.toKotlinDuration
  * The methods of a [DEngineClient] with futures, from [DEngineClient.async]. A request occupies no thread while it waits.
  *
  * A future fails with a [DEngineException]. It completes on a pool of at least 64 daemon threads, so give stages that block for
- * long an executor of their own.
+ * long, or that wait for another future, an executor of their own. The blocking methods do not depend on that pool.
  *
  * `cancel` and `orTimeout` on the returned future cancel the request, and close a lock or other resource that arrives too late.
  * They do not say whether a write was applied, whereas [DEngineClient.withTimeout] does. Cancelling a dependent stage, or a
@@ -156,6 +156,23 @@ public class DEngineAsyncClient internal constructor(private val client: Client,
     /** See [DEngineClient.cache]. */
     public fun cache(keys: Keys): CompletableFuture<LocalCache> =
         future(discard = LocalCache::close) { LocalCache(client.cache(keys, timeout.kotlin)) }
+
+    /** See [DEngineClient.register]. */
+    @JvmOverloads
+    public fun register(
+        key: String,
+        value: String,
+        options: RegisterOptions = RegisterOptions.builder().build(),
+    ): CompletableFuture<ServiceRegistration> = register(key.encodeToByteArray(), value.encodeToByteArray(), options)
+
+    /** See [DEngineClient.register]. */
+    @JvmOverloads
+    public fun register(
+        key: ByteArray,
+        value: ByteArray,
+        options: RegisterOptions = RegisterOptions.builder().build(),
+    ): CompletableFuture<ServiceRegistration> =
+        future(discard = { it.deregisterAsync() }) { options.register(client, key, value, timeout) }
 
     /** See [DEngineClient.grantLease]. */
     @JvmOverloads

@@ -17,16 +17,21 @@ import dengine.PutResponse
 import dengine.Stats
 import dengine.SwapResponse
 import dengine.TxnResponse
-import dengine.internal.patiently
 import dengine.pagesBlocking
 import dengine.wait
+import dengine.waitUninterruptibly
 import kotlinx.coroutines.flow.toList
 import java.time.Duration
 import java.time.Instant
 import java.util.Optional
 import java.util.stream.Stream
 import kotlin.streams.asStream
+import kotlin.time.Duration.Companion.seconds
+import kotlin.time.measureTimedValue
 import kotlin.time.toKotlinDuration
+
+/** Bounded, because a listener may wait for the thread that closes the client, as `System.exit` waits for shutdown hooks. */
+private val DEPOSE_TIMEOUT = 30.seconds
 
 /**
  * The client for Java. It is thread-safe, and an application needs only one. Its methods block; [async] has variants that return
@@ -41,15 +46,19 @@ import kotlin.time.toKotlinDuration
  * Strings are stored as UTF-8. A failed request throws a [DEngineException], which says whether a write was applied. Interrupting
  * a thread cancels its request, which then fails with the kind `CANCELLED`; the thread stays interrupted.
  */
-public class DEngineClient internal constructor(private val client: Client, private val timeout: Duration?) : AutoCloseable {
+public class DEngineClient internal constructor(
+    private val client: Client,
+    private val timeout: Duration?,
+    private val candidates: Candidates = Candidates(),
+) : AutoCloseable {
     /** Returns a view of this client whose methods return futures. It has the same timeout and namespace. */
     public fun async(): DEngineAsyncClient = DEngineAsyncClient(client, timeout)
 
     /** Returns a view of this client with another [timeout] for each request, including the wait for a lock or a leadership. */
-    public fun withTimeout(timeout: Duration): DEngineClient = DEngineClient(client, timeout)
+    public fun withTimeout(timeout: Duration): DEngineClient = DEngineClient(client, timeout, candidates)
 
     /** Returns a view of this client that is confined to the keys, locks and elections under [prefix]. */
-    public fun namespace(prefix: String): DEngineClient = DEngineClient(client.namespace(prefix), timeout)
+    public fun namespace(prefix: String): DEngineClient = DEngineClient(client.namespace(prefix), timeout, candidates)
 
     /** Writes a key, and returns once the write is durable. */
     @JvmOverloads
@@ -151,6 +160,9 @@ public class DEngineClient internal constructor(private val client: Client, priv
     /** Applies a transaction, atomically and at one revision. A transaction without writes is served as a read. */
     public fun txn(txn: Txn): TxnResponse = wait { txn.send(client, timeout) }
 
+    @JvmSynthetic
+    internal fun txnUninterruptibly(txn: Txn): TxnResponse = waitUninterruptibly { txn.send(client, timeout) }
+
     /**
      * Passes every change after this returns to [listener]. The watch survives outages. It ends with `COMPACTED` if the changes
      * that it needs next are no longer in the history; a [cache] recovers from that, too.
@@ -164,6 +176,27 @@ public class DEngineClient internal constructor(private val client: Client, priv
 
     /** Opens a local copy of keys, and returns once it is loaded. */
     public fun cache(keys: Keys): LocalCache = wait { LocalCache(client.cache(keys, timeout.kotlin)) }
+
+    /**
+     * Keeps [key] present until the registration or the client is closed. An existing key is taken over without a deletion.
+     *
+     * It returns once the key is written, and waits through an outage, by default without a timeout. It fails at once without the
+     * permission to read and write the key. After an error or an interrupt, nothing stays registered.
+     */
+    @JvmOverloads
+    public fun register(
+        key: String,
+        value: String,
+        options: RegisterOptions = RegisterOptions.builder().build(),
+    ): ServiceRegistration = register(key.encodeToByteArray(), value.encodeToByteArray(), options)
+
+    /** Like the other overload, with arbitrary bytes. */
+    @JvmOverloads
+    public fun register(
+        key: ByteArray,
+        value: ByteArray,
+        options: RegisterOptions = RegisterOptions.builder().build(),
+    ): ServiceRegistration = wait { options.register(client, key, value, timeout) }
 
     /** Grants a lease that expires after [ttl] (100 ms to one year) unless it is renewed. By default it gets a new [id]. */
     @JvmOverloads
@@ -256,7 +289,8 @@ public class DEngineClient internal constructor(private val client: Client, priv
 
     /**
      * Campaigns in the background, and again whenever its leadership has ended, until the subscription is closed or a campaign
-     * fails. Outages and this client's timeout do not fail a campaign.
+     * fails. Outages and this client's timeout do not fail a campaign, nor does a restore that the client
+     * [follows][DEngineClientBuilder.followRestore].
      */
     @JvmOverloads
     public fun joinElection(
@@ -264,19 +298,7 @@ public class DEngineClient internal constructor(private val client: Client, priv
         value: String,
         options: CampaignOptions = CampaignOptions.builder().build(),
         listener: CandidateListener,
-    ): Subscription = subscribe(listener) {
-        while (true) {
-            val leadership = patiently { options.campaign(client, election, value.encodeToByteArray(), timeout = null) }
-            leadership.held.use { held ->
-                try {
-                    listener.onElected(leadership)
-                    held.awaitLost()
-                } finally {
-                    listener.onDeposed(leadership)
-                }
-            }
-        }
-    }
+    ): Subscription = candidates.join(client.election(election), value, options.ttl.kotlin, listener)
 
     /** Passes the leaders of an election to [listener]. */
     public fun observe(election: String, listener: LeaderListener): Subscription =
@@ -298,11 +320,22 @@ public class DEngineClient internal constructor(private val client: Client, priv
     /**
      * Closes the client and all of its views. Requests in flight fail and report their outcome. Locks and leaderships are
      * released, which may take five seconds, and count as lost. The keys of a kept lease stay until its TTL has passed.
+     * Registered keys are deleted.
+     *
+     * Before that, the leaders of [joinElection] have up to 30 seconds to stop their work in [CandidateListener.onDeposed], where
+     * they can still use the client. A listener that calls this is not waited for.
      */
-    override fun close(): Unit = client.close()
+    override fun close(): Unit = client.use { waitUninterruptibly { candidates.stop(DEPOSE_TIMEOUT) } }
 
-    /** Like [close], but lets requests in flight finish for up to [timeout]. Returns true if none was interrupted. */
-    public fun shutdown(timeout: Duration): Boolean = wait { client.shutdown(timeout.toKotlinDuration()) }
+    /**
+     * Like [close], but leaders and then requests in flight together have up to [timeout] to finish. Returns true if all have.
+     */
+    public fun shutdown(timeout: Duration): Boolean = client.use {
+        wait {
+            val (haveResigned, elapsed) = measureTimedValue { candidates.stop(timeout.toKotlinDuration()) }
+            client.shutdown(timeout.toKotlinDuration() - elapsed) && haveResigned
+        }
+    }
 
     /** Creates clients. */
     public companion object {

@@ -52,13 +52,16 @@ public class DEngineClientBuilder internal constructor() {
     /** Whether reads never return older state than the client has already seen. */
     public fun monotonicReads(enabled: Boolean): DEngineClientBuilder = apply { options.monotonicReads = enabled }
 
+    /** Whether registrations, caches, observers and candidates continue after the cluster was restored from a backup. */
+    public fun followRestore(enabled: Boolean): DEngineClientBuilder = apply { options.followRestore = enabled }
+
     /** The maximum number of requests in flight. Further requests wait. */
     public fun callsInFlightMax(calls: Int): DEngineClientBuilder = apply { options.callsInFlightMax = calls }
 
     /** The maximum total size of the requests in flight. Further requests wait. */
     public fun bytesInFlightMax(bytes: Int): DEngineClientBuilder = apply { options.bytesInFlightMax = bytes }
 
-    /** Logs new leaders, watches that resumed at another node, and lost leases. */
+    /** Logs new leaders, watches that resumed at another node, lost leases, and problems of registrations. */
     public fun logger(logger: System.Logger): DEngineClientBuilder = apply { options.logger = logger }
 
     /** Creates the client without waiting for a connection. Fails with `INVALID_ARGUMENT` if an option is invalid. */

@@ -3,10 +3,10 @@ package dengine.javaapi
 import dengine.Client
 import dengine.DEngineException
 import dengine.Holder
+import dengine.isOutage
+import dengine.waitInterruptibly
+import dengine.waitUninterruptibly
 import java.time.Duration
-import java.util.concurrent.CompletableFuture
-import java.util.concurrent.CompletionException
-import java.util.concurrent.ExecutionException
 import java.util.concurrent.TimeUnit
 import java.util.concurrent.locks.Condition
 import java.util.concurrent.locks.Lock
@@ -15,8 +15,9 @@ import java.util.concurrent.locks.Lock
  * A fair distributed [Lock] that is reentrant for each thread, from [DEngineClient.reentrantLock]. All objects with the same
  * client and name are the same lock.
  *
- * Acquiring it throws a [DEngineException] if no node responds. Unlike a local lock, it can be lost: reentering it and the last
- * [unlock] then fail with `LEASE_NOT_FOUND`. Protect writes with the fencing token of [held].
+ * Waiting for it continues through an outage. [lock] and [lockInterruptibly] throw a [DEngineException] if the client has never
+ * reached the cluster. Unlike a local lock, it can be lost: reentering it and the last [unlock] then fail with `LEASE_NOT_FOUND`.
+ * Protect writes with the fencing token of [held].
  */
 public class DEngineLock internal constructor(
     private val client: Client,
@@ -29,31 +30,27 @@ public class DEngineLock internal constructor(
 
     /** Waits for the lock without a timeout. An interrupt does not end the wait, and the thread stays interrupted. */
     override fun lock() {
-        acquire { request { options.lock(client, name, null) }.uninterruptibly() }
+        acquire { waitUninterruptibly { options.lock(client, name, null) } }
     }
 
     /** Waits for the lock until the thread is interrupted. */
     @Throws(InterruptedException::class)
     override fun lockInterruptibly() {
         if (Thread.interrupted()) throw InterruptedException()
-        acquire { request { options.lock(client, name, null) }.interruptibly() }
+        acquire { waitInterruptibly { options.lock(client, name, null) } }
     }
 
-    /** Acquires the lock if it is free, within the client's call timeout. */
-    override fun tryLock(): Boolean = acquire { request { options.tryLock(client, name, Duration.ZERO, null) }.uninterruptibly() }
+    /** Acquires the lock if it is free. Throws a [DEngineException] if no node responds within the client's call timeout. */
+    override fun tryLock(): Boolean = acquire { waitUninterruptibly { options.tryLock(client, name, Duration.ZERO, null) } }
 
-    /** Acquires a free lock even if the request takes longer than [time], and otherwise waits for the rest of that time. */
+    /**
+     * Waits for the lock for up to [time], also through an outage, and then returns false. However short the time is, the cluster
+     * has one second to grant a free lock.
+     */
     @Throws(InterruptedException::class)
     override fun tryLock(time: Long, unit: TimeUnit): Boolean {
         if (Thread.interrupted()) throw InterruptedException()
-        val began = System.nanoTime()
-        return acquire {
-            request {
-                val free = options.tryLock(client, name, Duration.ZERO, null)
-                val left = Duration.ofNanos(unit.toNanos(time)).minusNanos(System.nanoTime() - began)
-                if (free == null && left > Duration.ZERO) options.tryLock(client, name, left, null) else free
-            }.interruptibly()
-        }
+        return acquire { waitInterruptibly { lockWithin(Duration.ofNanos(unit.toNanos(time))) } }
     }
 
     /**
@@ -65,7 +62,7 @@ public class DEngineLock internal constructor(
         val entry = own()
         if (--entry.depth > 0) return
         synchronized(entries) { entries.remove(client.holder(name)) }
-        completion { entry.lock.held.giveUpAfterWork() }.uninterruptibly()
+        entry.lock.close()
     }
 
     /** Throws [UnsupportedOperationException]. */
@@ -78,6 +75,20 @@ public class DEngineLock internal constructor(
      * @throws IllegalMonitorStateException if this thread has not acquired the lock.
      */
     public fun held(): HeldLock = own().lock
+
+    private suspend fun lockWithin(time: Duration): HeldLock? {
+        val began = System.nanoTime()
+        if (time < FREE_LOCK_TIMEOUT) {
+            try {
+                options.tryLock(client, name, Duration.ZERO, FREE_LOCK_TIMEOUT)?.let { return it }
+            } catch (error: DEngineException) {
+                if (!error.isOutage) throw error
+            }
+        }
+        val left = time.minusNanos(System.nanoTime() - began)
+        // The library treats less than a millisecond as one more attempt, with the client's call timeout.
+        return if (left.toMillis() > 0) options.tryLock(client, name, left, null) else null
+    }
 
     private fun find(): Entry? = synchronized(entries) { entries[client.holder(name)] }
 
@@ -98,24 +109,10 @@ public class DEngineLock internal constructor(
     }
 }
 
+/** The JDK's locks grant a free lock even for a time of zero, which here takes a few round trips. */
+private val FREE_LOCK_TIMEOUT: Duration = Duration.ofSeconds(1)
+
 private class Entry(val lock: HeldLock, var depth: Long = 1)
 
 /** The locks that threads hold. Its monitor also makes a holder's writes visible to the next holder in this process. */
 private val entries: MutableMap<Holder, Entry> = HashMap()
-
-private fun request(work: suspend () -> HeldLock?): CompletableFuture<HeldLock?> = future({ it?.discard() }, work)
-
-private fun <T> CompletableFuture<T>.uninterruptibly(): T = try {
-    join()
-} catch (failed: CompletionException) {
-    throw failed.cause ?: failed
-}
-
-private fun CompletableFuture<HeldLock?>.interruptibly(): HeldLock? = try {
-    get()
-} catch (failed: ExecutionException) {
-    throw failed.cause ?: failed
-} catch (interrupted: InterruptedException) {
-    if (!cancel(false)) thenAccept { it?.discard() }
-    throw interrupted
-}

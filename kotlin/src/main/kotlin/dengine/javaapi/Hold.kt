@@ -10,13 +10,14 @@ import dengine.Leadership
 import dengine.Lock
 import dengine.LossReason
 import dengine.wait
+import dengine.waitUninterruptibly
 import java.time.Duration
 import java.util.Optional
 import java.util.concurrent.CompletableFuture
 
 /**
  * A lock, a permit, a leadership or a kept lease. It is renewed in the background until it is released or lost. Any thread may
- * use and release it.
+ * use and release it. An interrupt does not affect a release.
  */
 public sealed class Hold(@get:JvmSynthetic internal val held: Held) : AutoCloseable {
     private val block = BlockingHold(held)
@@ -38,7 +39,7 @@ public sealed class Hold(@get:JvmSynthetic internal val held: Held) : AutoClosea
      * `LEASE_NOT_FOUND` if this was lost. After any other error, call it again to retry.
      */
     @JvmOverloads
-    public fun release(timeout: Duration? = null): Unit = wait { held.giveUp(timeout.kotlin) }
+    public fun release(timeout: Duration? = null): Unit = waitUninterruptibly { held.giveUp(timeout.kotlin) }
 
     /** Like [release], with a future. Cancelling the future does not stop the release. */
     public fun releaseAsync(): CompletableFuture<Void?> = completion { held.giveUp(null) }

@@ -2,7 +2,7 @@ package dengine.javaapi
 
 import dengine.Client
 import dengine.DEngineException
-import dengine.ErrorKind
+import dengine.isOutage
 import java.time.Duration
 
 /** The options of a lock or a semaphore. */
@@ -44,7 +44,7 @@ public class LockOptions private constructor(
         return try {
             lock(client, name, waitTime)
         } catch (error: DEngineException) {
-            if (error.kind == ErrorKind.DEADLINE_EXCEEDED) null else throw error
+            if (error.isOutage) null else throw error
         }
     }
 
@@ -57,7 +57,7 @@ public class LockOptions private constructor(
 }
 
 /** The options of a candidate in an election. */
-public class CampaignOptions private constructor(private val ttl: Duration?) {
+public class CampaignOptions private constructor(@get:JvmSynthetic internal val ttl: Duration?) {
     /** Builds immutable [CampaignOptions]. */
     public class Builder internal constructor() {
         private var ttl: Duration? = null

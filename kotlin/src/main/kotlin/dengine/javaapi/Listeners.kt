@@ -4,6 +4,7 @@ import dengine.DEngineException
 import dengine.ElectionLeader
 import dengine.ErrorKind
 import dengine.Event
+import dengine.RegistrationState
 import dengine.Update
 import dengine.internal.defaultLogger
 import java.util.Optional
@@ -36,12 +37,18 @@ public fun interface CacheListener : Listener {
     /**
      * Called with a put for each key that the cache has when the listener is added, and then for each change. The cache already
      * includes the change, and may include later ones. Several changes of a key are merged into one if the listener falls far
-     * behind, or if the cache reloads after a compaction.
+     * behind, or if the cache reloads after a compaction or a restore.
      */
     public fun onChange(event: Event)
 
     /** Called once, after the keys that the cache had when the listener was added. */
     public fun onInitialized() {}
+}
+
+/** Follows the state of a [ServiceRegistration]. */
+public fun interface RegistrationListener : Listener {
+    /** Called with the current state, and then for each new one. A brief state may be skipped. */
+    public fun onState(state: RegistrationState)
 }
 
 /** Observes an election. */
@@ -59,8 +66,8 @@ public interface CandidateListener : Listener {
     public fun onElected(leadership: HeldLeadership)
 
     /**
-     * Called once after each [onElected]: stop the work. If the subscription was closed, the candidate resigns when this returns.
-     * If the leadership was lost, [Hold.lossReason] says why, and another candidate may already lead.
+     * Called once after each [onElected]: stop the work. If the subscription or the client is being closed, the candidate resigns
+     * when this returns. If the leadership was lost, [Hold.lossReason] says why, and another candidate may already lead.
      */
     public fun onDeposed(leadership: HeldLeadership)
 }

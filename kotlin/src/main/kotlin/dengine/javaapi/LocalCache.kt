@@ -62,11 +62,7 @@ public class LocalCache internal constructor(private val cache: Cache) : AutoClo
             deliver()
             listener.onInitialized()
             while (true) {
-                try {
-                    events += patiently { changes.next() }.events
-                } catch (ended: DEngineException) {
-                    throw cache.error ?: ended
-                }
+                events += patiently { changes.next() }.events
                 deliver()
             }
         }

@@ -9,6 +9,7 @@ import dengine.RunRecord
 import dengine.SkipReason
 import dengine.Skipped
 import dengine.wait
+import dengine.waitUninterruptibly
 import java.time.Duration
 import java.time.Instant
 import java.util.Optional
@@ -44,13 +45,7 @@ public class HeldRun internal constructor(private val run: JobRun) : Hold(run) {
     public fun execute(work: Runnable): Unit = use {
         run.checkBeforeWork()
         val done = runCatching(work::run)
-        // An interrupt would keep the result from being recorded.
-        val wasInterrupted = Thread.interrupted()
-        try {
-            wait { run.finishAfterWork(done) }
-        } finally {
-            if (wasInterrupted) Thread.currentThread().interrupt()
-        }
+        waitUninterruptibly { run.finishAfterWork(done) }
         done.getOrThrow()
     }
 
@@ -60,7 +55,8 @@ public class HeldRun internal constructor(private val run: JobRun) : Hold(run) {
      * longer held, and may count as abandoned.
      */
     @JvmOverloads
-    public fun finish(error: String? = null, timeout: Duration? = null): Unit = wait { run.finish(error, timeout.kotlin) }
+    public fun finish(error: String? = null, timeout: Duration? = null): Unit =
+        waitUninterruptibly { run.finish(error, timeout.kotlin) }
 
     /** Like [finish], with a future. */
     @JvmOverloads

@@ -24,7 +24,8 @@ import java.util.UUID
 
 /**
  * ShedLock's lock provider. The application has to depend on `shedlock-core`. A failed request throws a
- * [DEngineException], and ShedLock then does not run the task.
+ * [DEngineException], and ShedLock then does not run the task. A lock that such a request may have left is released in the
+ * background. An interrupt does not affect a request.
  *
  * ShedLock passes no scheduled time, and allows locking again right after an unlock, so this cannot use `once`. Its keys are:
  *
@@ -48,7 +49,12 @@ public class DEngineLockProvider(client: DEngineClient) : ExtensibleLockProvider
         private val untilKey: String = "${config.name}@until"
         private val startedKey: String = "${config.name}@started"
 
-        fun acquire(): Optional<SimpleLock> = Optional.ofNullable(takeIf { contend() })
+        fun acquire(): Optional<SimpleLock> = try {
+            Optional.ofNullable(takeIf { contend() })
+        } catch (failed: DEngineException) {
+            if (failed.outcome != Outcome.NOT_APPLIED) deleteInBackground(holderKey, untilKey, startedKey)
+            throw failed
+        }
 
         /** Every attempt compares the time at which the trigger fired, so a late one cannot repeat another replica's run. */
         private fun contend(): Boolean {
@@ -61,7 +67,7 @@ public class DEngineLockProvider(client: DEngineClient) : ExtensibleLockProvider
             var mayHaveWon: DEngineException? = null
             while (true) {
                 try {
-                    val response = client.txn(attempt)
+                    val response = client.txnUninterruptibly(attempt)
                     if (response.succeeded) return true
                     val early = response.results.single() as TxnResponse
                     return !early.succeeded && (early.results.single() as TxnResponse).also(::warn).succeeded
@@ -87,23 +93,27 @@ public class DEngineLockProvider(client: DEngineClient) : ExtensibleLockProvider
         }
 
         override fun doUnlock() {
-            // A task that ends with its thread interrupted must still release the lock.
-            val wasInterrupted = Thread.interrupted()
             try {
-                ifHeld(listOf(Operation.delete(holderKey), Operation.delete(startedKey)))
-            } finally {
-                if (wasInterrupted) Thread.currentThread().interrupt()
+                client.txnUninterruptibly(ifHeld(listOf(Operation.delete(holderKey), Operation.delete(startedKey))))
+            } catch (failed: DEngineException) {
+                deleteInBackground(holderKey, startedKey)
+                throw failed
             }
         }
 
         override fun doExtend(newConfiguration: LockConfiguration): Optional<SimpleLock> {
+            if (ClockProvider.now() >= config.lockAtMostUntil) return Optional.empty()
             val extended = Claim(newConfiguration, holder)
-            return Optional.ofNullable(extended.takeIf { ClockProvider.now() < config.lockAtMostUntil && ifHeld(it.writes()) })
+            return Optional.ofNullable(extended.takeIf { client.txnUninterruptibly(ifHeld(it.writes())).succeeded })
         }
 
-        private fun ifHeld(writes: List<Operation>): Boolean =
-            client.txn(Txn.builder().`when`(Condition.value(holderKey) equalTo holder).then(*writes.toTypedArray()).build())
-                .succeeded
+        /** Retries through an outage. If that fails too, the keys expire. */
+        private fun deleteInBackground(vararg keys: String) {
+            client.withTimeout(config.lockAtMostFor).async().txn(ifHeld(keys.map { Operation.delete(it) }))
+        }
+
+        private fun ifHeld(writes: List<Operation>): Txn =
+            Txn.builder().`when`(Condition.value(holderKey) equalTo holder).then(*writes.toTypedArray()).build()
 
         private fun writes(): List<Operation> = listOfNotNull(
             put(holderKey, holder, maxOf(config.lockAtMostFor, TTL_MIN)),

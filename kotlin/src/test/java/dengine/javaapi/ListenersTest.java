@@ -1,6 +1,7 @@
 package dengine.javaapi;
 
 import static org.junit.jupiter.api.Assertions.assertEquals;
+import static org.junit.jupiter.api.Assertions.assertFalse;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
 import dengine.DEngineException;
@@ -18,6 +19,8 @@ import java.util.concurrent.TimeUnit;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
 import org.junit.jupiter.api.extension.ExtendWith;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 
 @ExtendWith(DEngineExtension.class)
 @Timeout(value = 2, unit = TimeUnit.MINUTES, threadMode = Timeout.ThreadMode.SEPARATE_THREAD)
@@ -136,10 +139,62 @@ class ListenersTest {
             expect("deposed while LOST", "elected");
         }
         expect("deposed while HELD");
+        client.campaign("joined", "two").close();
+    }
 
-        client.joinElection("joined", "two", LONG, recorder);
+    @ParameterizedTest
+    @ValueSource(booleans = {true, false})
+    void closingTheClientWaitsForOnDeposed(boolean closesSubscription, DEngineClient client) throws Exception {
+        var view = client.namespace("closing/" + closesSubscription);
+        var candidate = view.joinElection("election", "one", LONG, new Recorder() {
+            @Override
+            public void onDeposed(HeldLeadership leadership) {
+                leadership.proclaim("stopping");
+                super.onDeposed(leadership);
+            }
+        });
         expect("elected");
+        if (closesSubscription) candidate.close();
         client.close();
+        assertEquals("deposed while HELD", calls.poll());
+        candidate.ended().get();
+        assertEquals(closesSubscription ? null : "CLOSED", calls.poll());
+    }
+
+    @Test
+    void aCandidateThatClosesItsClientDoesNotWaitForItself(DEngineClient client) throws Exception {
+        client.joinElection("own", "one", LONG, new Recorder() {
+            @Override
+            public void onElected(HeldLeadership leadership) {
+                client.shutdown(Duration.ofHours(1));
+            }
+        });
         expect("deposed while LOST", "CLOSED");
+    }
+
+    @Test
+    void aHungCandidateDoesNotKeepItsClientOpen(DEngineClient client) throws Exception {
+        var proceed = new CompletableFuture<Void>();
+        client.joinElection("hung", "one", LONG, new Recorder() {
+            @Override
+            public void onDeposed(HeldLeadership leadership) {
+                proceed.join();
+            }
+        });
+        expect("elected");
+        assertFalse(client.shutdown(Duration.ofMillis(50)));
+        proceed.complete(null);
+    }
+
+    @Test
+    void aRegistrationOutlivesItsReferenceAndEndsWithItsClient(DEngineClient client) throws Exception {
+        client.register("unreferenced", "");
+        System.gc();
+        var subscription = client.async().register("instance", "").get().addListener(state -> calls.add(state.name()));
+        expect("REGISTERED");
+        assertEquals(1, client.count(Keys.key("unreferenced")));
+        client.close();
+        subscription.ended().get();
+        assertTrue(calls.contains("CLOSED"));
     }
 }

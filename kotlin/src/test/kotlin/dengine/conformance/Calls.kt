@@ -4,6 +4,7 @@ import dengine.Condition
 import dengine.Consistency
 import dengine.Keys
 import dengine.Operation
+import dengine.RegistrationState
 import io.opentelemetry.api.trace.Span
 import io.opentelemetry.api.trace.SpanContext
 import io.opentelemetry.api.trace.TraceFlags
@@ -45,6 +46,8 @@ internal fun Args.manyKeys(): Array<ByteArray> = texts("keys").map { it.toByteAr
 internal fun Args.expected(): ByteArray? = if (has("expected")) bytes("expected") else null
 
 internal fun Args.consistency(): Consistency? = Consistency.entries.find { it.name.lowercase() == text("consistency") }
+
+internal fun Args.awaitedState(): RegistrationState? = RegistrationState.entries.find { it.name.lowercase() == text("until") }
 
 internal fun conditions(with: Args): List<Condition> = with.all("compare").map { compare ->
     val key = compare.bytes("key")

@@ -1,6 +1,8 @@
 package dengine.conformance
 
+import dengine.Event
 import dengine.Update
+import dengine.javaapi.CacheListener
 import dengine.javaapi.CampaignOptions
 import dengine.javaapi.DEngineClient
 import dengine.javaapi.DeleteOptions
@@ -9,15 +11,19 @@ import dengine.javaapi.HeldLeadership
 import dengine.javaapi.HeldRun
 import dengine.javaapi.Hold
 import dengine.javaapi.IncrementOptions
+import dengine.javaapi.LocalCache
 import dengine.javaapi.LockOptions
 import dengine.javaapi.OnceOptions
 import dengine.javaapi.PutOptions
 import dengine.javaapi.RangeOptions
+import dengine.javaapi.RegisterOptions
+import dengine.javaapi.ServiceRegistration
 import dengine.javaapi.Txn
 import dengine.javaapi.WatchListener
 import dengine.javaapi.WatchOptions
 import java.nio.file.Path
 import java.time.Duration
+import java.util.concurrent.CountDownLatch
 import java.util.concurrent.SynchronousQueue
 import kotlin.jvm.optionals.getOrNull
 import kotlin.time.toJavaDuration
@@ -30,6 +36,7 @@ internal class JavaCalls(private val driver: Driver, options: Args) : Calls {
     private val client = DEngineClient.builder().apply {
         endpoints(options.texts("endpoints")).onlyEndpoints(options.flag("only_endpoints"))
         sessions(!options.flag("without_session")).user(options.text("user")).password(options.text("password"))
+        followRestore(options.flag("follow_restore"))
         options.time("call_timeout_ms")?.let(::callTimeout)
         if (options.has("tls")) {
             val (ca, certificate, key) = listOf("ca_file", "cert_file", "key_file").map { Path.of(options.args("tls").text(it)) }
@@ -89,6 +96,12 @@ internal class JavaCalls(private val driver: Driver, options: Args) : Calls {
             val updates = Updates()
             answer("handle" to driver.keep(updates), "revision" to watch(with.keys(), options.build(), updates).startRevision)
         }
+        "cache" -> answer("handle" to driver.keep(cache(with.keys())))
+        "register" -> {
+            val options = RegisterOptions.builder()
+            with.time("ttl_ms")?.let(options::ttl)
+            answer("handle" to driver.keep(register(with.bytes("key"), with.bytes("value"), options.build())))
+        }
         "keep_lease" -> keepLease(checkNotNull(with.time("ttl_ms")))
             .let { answer("handle" to keep(it, with), "lease" to it.id, "ttl_ms" to it.ttl.toMillis()) }
         "lock" -> {
@@ -121,6 +134,9 @@ internal class JavaCalls(private val driver: Driver, options: Args) : Calls {
     private fun use(operation: String, with: Args, timeout: Duration?): JsonObject {
         val resource = driver.find(with.number("handle"))
         if (operation == "next") return update((resource as Updates).next())
+        if (operation == "cached") return answer("kvs" to (resource as LocalCache).range())
+        if (resource is LocalCache) return answer("handle" to driver.keep(Updates().also(resource::addListener)))
+        if (resource is ServiceRegistration) return resource.call(operation, with, timeout)
         val (hold, isBlock) = resource as Kept
         return when (operation) {
             "proclaim" -> done { (hold as HeldLeadership).proclaim(with.bytes("value"), timeout) }
@@ -133,14 +149,28 @@ internal class JavaCalls(private val driver: Driver, options: Args) : Calls {
         }
     }
 
+    private fun ServiceRegistration.call(operation: String, with: Args, timeout: Duration?): JsonObject = when (operation) {
+        "update" -> done { update(with.bytes("value")) }
+        "wait_registered" -> done { awaitRegistered(timeout) }
+        "registration_state" -> {
+            val (until, reached) = with.awaitedState() to CountDownLatch(1)
+            if (until != null) addListener { if (it == until) reached.countDown() }.use { reached.await() }
+            registered(until ?: state, error.getOrNull())
+        }
+        "release" -> done { deregister(timeout) }
+        else -> error("no operation is called $operation")
+    }
+
     private data class Kept(val hold: Hold, val isBlock: Boolean)
 }
 
 /** Hands each update to one `next` command, and blocks until then, as a slow listener does. */
-private class Updates : WatchListener {
+private class Updates : WatchListener, CacheListener {
     private val results = SynchronousQueue<Result<Update>>()
 
     override fun onUpdate(update: Update) = results.put(Result.success(update))
+
+    override fun onChange(event: Event) = onUpdate(Update(event.revision, listOf(event)))
 
     override fun onError(error: Throwable) {
         // Every further command gets the error, too.

@@ -1,6 +1,7 @@
 package dengine.conformance
 
 import dengine.Bytes
+import dengine.DEngineException
 import dengine.DeleteResponse
 import dengine.ElectionLeader
 import dengine.Event
@@ -15,6 +16,7 @@ import dengine.LeaseStatus
 import dengine.LossReason
 import dengine.PutResponse
 import dengine.RangeResponse
+import dengine.RegistrationState
 import dengine.Response
 import dengine.RunRecord
 import dengine.SkipReason
@@ -87,6 +89,9 @@ internal inline fun done(command: () -> Unit): JsonObject = answer().also { comm
 
 internal fun state(state: HoldState, reason: LossReason?, isHeld: Boolean): JsonObject =
     answer("state" to (if (state == HoldState.LOST) "$reason" else "$state").lowercase(), "held" to isHeld)
+
+internal fun registered(state: RegistrationState, error: DEngineException?): JsonObject =
+    answer("state" to state.name.lowercase(), "code" to (error?.code?.toLong() ?: 0L))
 
 internal fun elected(leader: ElectionLeader?): JsonObject = answer(
     "present" to (leader != null), "value" to (leader?.value ?: ""),

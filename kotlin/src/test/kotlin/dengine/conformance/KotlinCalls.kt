@@ -1,11 +1,13 @@
 package dengine.conformance
 
+import dengine.Cache
 import dengine.Client
 import dengine.Held
 import dengine.JobRun
 import dengine.KeptLease
 import dengine.Leadership
 import dengine.Lock
+import dengine.Registration
 import dengine.Skipped
 import dengine.Watch
 import kotlin.time.Duration
@@ -13,6 +15,7 @@ import kotlinx.coroutines.CompletableDeferred
 import kotlinx.coroutines.CoroutineScope
 import kotlinx.coroutines.Dispatchers
 import kotlinx.coroutines.async
+import kotlinx.coroutines.flow.first
 import kotlinx.coroutines.flow.toList
 import kotlinx.serialization.json.JsonObject
 
@@ -21,6 +24,7 @@ internal class KotlinCalls(private val driver: Driver, options: Args) : Calls {
     private val client = Client(*options.texts("endpoints").toTypedArray()) {
         callTimeout = options.duration("call_timeout_ms")
         onlyEndpoints = options.flag("only_endpoints")
+        followRestore = options.flag("follow_restore")
         sessions = !options.flag("without_session")
         user = options.text("user")
         password = options.text("password")
@@ -71,6 +75,10 @@ internal class KotlinCalls(private val driver: Driver, options: Args) : Calls {
                 answer("handle" to driver.keep(watch), "revision" to watch.cursor)
             }
             "next" -> update((driver.find(with.number("handle")) as Watch).next(timeout))
+            "register" -> answer("handle" to driver.keep(client.register(with.bytes("key"), with.bytes("value"), ttl, timeout)))
+            "cache" -> answer("handle" to driver.keep(client.cache(with.keys(), timeout)))
+            "cached" -> answer("kvs" to (driver.find(with.number("handle")) as Cache).range())
+            "watch_cache" -> answer("handle" to driver.keep((driver.find(with.number("handle")) as Cache).watch().watch))
             "once" -> {
                 val (overlap, takeover) = with.flag("overlap") to with.flag("takeover")
                 val (name, label) = with.text("name") to with.text("label")
@@ -128,7 +136,9 @@ internal class KotlinCalls(private val driver: Driver, options: Args) : Calls {
     }
 
     private suspend fun use(operation: String, with: Args, timeout: Duration?): JsonObject {
-        val (held, release) = driver.find(with.number("handle")) as Kept
+        val resource = driver.find(with.number("handle"))
+        if (resource is Registration) return resource.call(operation, with, timeout)
+        val (held, release) = resource as Kept
         return when (operation) {
             "proclaim" -> done { (held as Leadership).proclaim(with.bytes("value"), timeout) }
             "finish" -> finish(with, { (held as JobRun).finish(it) }) { work -> (held as JobRun).execute { work.run() } }
@@ -137,6 +147,14 @@ internal class KotlinCalls(private val driver: Driver, options: Args) : Calls {
             "release" -> done { release(timeout) }
             else -> error("no operation is called $operation")
         }
+    }
+
+    private suspend fun Registration.call(operation: String, with: Args, timeout: Duration?): JsonObject = when (operation) {
+        "update" -> done { update(with.bytes("value")) }
+        "wait_registered" -> done { awaitRegistered(timeout) }
+        "registration_state" -> registered(with.awaitedState()?.let { until -> states.first { it == until } } ?: state, error)
+        "release" -> done { deregister(timeout) }
+        else -> error("no operation is called $operation")
     }
 
     private data class Kept(val held: Held, val release: suspend (timeout: Duration?) -> Unit)
