@@ -3,8 +3,10 @@
 import asyncio
 import gc
 import select
+import threading
 from collections import deque
 from collections.abc import Callable, Coroutine
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from typing import Any
 
@@ -492,5 +494,17 @@ def test_a_cancelled_call_of_a_closed_client_ends(run: Run) -> None:
         with pytest.raises(asyncio.CancelledError) as caught:
             await task
         assert isinstance(caught.value.__cause__, d_engine.Closed)
+
+    run(work())
+
+
+def test_a_client_closes_while_the_executor_of_the_loop_is_busy(run: Run) -> None:
+    async def work() -> None:
+        loop, closed = asyncio.get_running_loop(), threading.Event()
+        loop.set_default_executor(ThreadPoolExecutor(1))
+        waiter = loop.run_in_executor(None, closed.wait, PATIENCE)
+        await aio.Client().close()
+        closed.set()
+        assert await waiter
 
     run(work())

@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any, Generic, TypeAlias, TypeVar
 from weakref import WeakKeyDictionary, finalize
@@ -50,7 +51,12 @@ class AsyncCalls:
         # For their tasks, the calls of this round of the loop are in flight already.
         if queue := self._queues.get(asyncio.get_running_loop()):
             queue.send()
-        ended = await asyncio.to_thread(self._client.close, timeout)
+        # Not the loop's executor: all of its threads may be waiting for requests that only closing ends.
+        executor = ThreadPoolExecutor(1, "d-engine-close")
+        closing = executor.submit(self._client.close, timeout)
+        executor.shutdown(wait=False)
+        # Unshielded, a cancellation before the thread has started would leave the client open, and its locks held.
+        ended = await asyncio.shield(asyncio.wrap_future(closing))
         _close(self._queues)
         return ended
 
