@@ -6,7 +6,6 @@ discovery.py watch NAME                        shows all instances, then every c
 """
 
 import sys
-import time
 from contextlib import suppress
 
 import d_engine
@@ -15,60 +14,33 @@ TTL = 2
 """Seconds after which an instance that has died is removed."""
 
 
-def register(client: d_engine.Client, name: str, instance: str, address: str) -> None:
-    """Keeps an instance registered, until it is cut off from the cluster for longer than its time to live."""
-    with client.keep_lease(TTL) as lease:
-        client.put(f"services/{name}/{instance}", address, lease=lease.id)
-        print(f"registered {instance} at {address}", flush=True)
-        lease.lost()
+def register(client: d_engine.Client, key: str, address: str) -> None:
+    """Keeps an instance registered, and prints each state of its registration."""
+    with client.register(key, address, ttl=TTL) as registration:
+        for state in registration.states():
+            print(f"{key}: {registration.error or state}", flush=True)
 
 
-def watch(client: d_engine.Client, name: str, known: set[bytes]) -> None:
-    """Prints all instances and every change, until it is cut off for longer than the cluster keeps its history."""
-    with client.watch_from_snapshot(prefix=f"services/{name}/") as instances:
-        # Only this list shows which instances have gone since the last watch.
-        for key in known - {kv.key for kv in instances.kvs}:
-            known.discard(key)
-            print(f"- {key.decode()}", flush=True)
-        for kv in instances.kvs:
-            known.add(kv.key)
+def watch(client: d_engine.Client, prefix: str) -> None:
+    """Prints all instances and then every change. At its start, it waits up to a minute for the cluster."""
+    with client.cache(prefix=prefix, timeout=60) as instances, instances.watch() as changes:
+        for kv in changes.kvs:
             print(f"+ {kv.key.decode()} {kv.value.decode()}", flush=True)
-        for update in instances:
+        for update in changes:
             for event in update:
                 match event:
                     case d_engine.Put(kv):
-                        known.add(kv.key)
                         print(f"+ {kv.key.decode()} {kv.value.decode()}", flush=True)
                     case d_engine.Delete(key):
-                        known.discard(key)
                         print(f"- {key.decode()}", flush=True)
 
 
-def run(client: d_engine.Client, known: set[bytes]) -> None:
-    """Does what the command line says, and retries after errors until the cluster is restored or replaced."""
-    while True:
-        try:
-            match sys.argv[1:]:
-                case ["register", name, instance, address]:
-                    register(client, name, instance, address)
-                case ["watch", name]:
-                    watch(client, name, known)
-                case _:
-                    sys.exit(__doc__)
-        except (d_engine.InvalidArgument, d_engine.Closed):
-            # A retry would not help.
-            raise
-        except d_engine.Error as error:
-            print(error, file=sys.stderr)
-            time.sleep(1)
-            if isinstance(error, d_engine.WrongCluster):
-                return
-
-
 if __name__ == "__main__":
-    known: set[bytes] = set()
-    with suppress(KeyboardInterrupt):
-        while True:
-            # A client belongs to one cluster. After a restore, start over with a new client.
-            with d_engine.Client() as cluster:
-                run(cluster, known)
+    with suppress(KeyboardInterrupt), d_engine.Client(follow_restore=True) as cluster:
+        match sys.argv[1:]:
+            case ["register", name, instance, address]:
+                register(cluster, f"services/{name}/{instance}", address)
+            case ["watch", name]:
+                watch(cluster, f"services/{name}/")
+            case _:
+                sys.exit(__doc__)

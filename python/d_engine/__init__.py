@@ -53,6 +53,7 @@ from d_engine.blocking import (
     Leadership,
     LockGuard,
     Observer,
+    Registration,
     SnapshotWatch,
     Watch,
     connect,
@@ -90,7 +91,7 @@ from d_engine.errors import (
     UsedAfterFork,
     WrongCluster,
 )
-from d_engine.types import Between, Consistency, Data, Duration, LeaseId, LossReason, Tls
+from d_engine.types import Between, Consistency, Data, Duration, LeaseId, LossReason, RegistrationState, Tls
 
 __all__ = [
     "AlreadyAcknowledged",
@@ -150,6 +151,8 @@ __all__ = [
     "PutResponse",
     "QueueFull",
     "RangeResponse",
+    "Registration",
+    "RegistrationState",
     "ResourceExhausted",
     "RevokeLeaseResponse",
     "RunRecord",

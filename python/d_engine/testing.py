@@ -126,9 +126,11 @@ def mock_aio_client() -> Any:
     client.__aenter__.return_value = client.namespace.return_value = client
     election = client.election.return_value = mock.create_autospec(aio.Election, instance=True)
     _mock_opening(client.cache, aio.Cache)
+    _mock_opening(client.cache.return_value.watch, aio.SnapshotWatch)
     _mock_opening(client.keep_lease, aio.KeptLease)
     _mock_opening(client.lock, aio.LockGuard)
     _mock_opening(client.lock_now, aio.LockGuard)
+    _mock_opening(client.register, aio.Registration)
     _mock_opening(client.semaphore, aio.LockGuard)
     _mock_opening(client.watch, aio.Watch)
     _mock_opening(client.watch_from_snapshot, aio.SnapshotWatch)

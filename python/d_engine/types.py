@@ -38,6 +38,15 @@ Consistency = Literal["linearizable", "lease", "eventual"]
 LossReason = Literal["expired", "revoked", "key_deleted", "permission_lost", "client_closed", "cluster_restored"]
 """Why a lock, a leadership or a kept lease is lost. "expired" is by the local clock. Later versions may add reasons."""
 
+RegistrationState = Literal["registered", "pending", "superseded", "failed", "closed"]
+"""The state of a registration. Only "closed" is final.
+
+- "registered": the key exists and belongs to this registration.
+- "pending": the key may be missing, and the client is writing it again.
+- "superseded": another client has written the key. The registration resumes once the key is deleted.
+- "failed": an error needs an operator, such as a missing permission. The client keeps retrying.
+"""
+
 
 @dataclass(frozen=True, slots=True)
 class Tls:

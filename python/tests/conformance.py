@@ -183,7 +183,7 @@ class Driver:
             case "open":
                 tls = d_engine.Tls(**args["tls"]) if "tls" in args else None
                 timeout, sessions = args["call_timeout_ms"] / 1000, not args.get("without_session", False)
-                more = chosen(args, "only_endpoints", "user", "password")
+                more = chosen(args, "only_endpoints", "user", "password", "follow_restore")
                 client = self.client(*args["endpoints"], call_timeout=timeout, tls=tls, sessions=sessions, **more)
                 self.clients[line["client"]] = client
             case "close":
@@ -307,7 +307,34 @@ class Driver:
             case "release":
                 guard = self.opened[args["handle"]]
                 block = self.blocks.pop(guard, None)
-                await done(block.aclose() if block else guard.release(**timeout))
+                release = guard.release if hasattr(guard, "release") else guard.close
+                await done(block.aclose() if block else release(**timeout))
+            case _:
+                return await self.discover(client, name, args, timeout)
+        return {}
+
+    async def discover(self, client: Any, name: str, args: Json, timeout: Json) -> Json:
+        """Makes a call for registrations and caches."""
+        resource: Any = self.opened.get(args.get("handle", 0))
+        match name:
+            case "register":
+                registering = client.register(data(args["key"]), data(args["value"]), **seconds(args), **timeout)
+                return {"handle": self.keep(await done(registering))}
+            case "update":
+                await done(resource.update(data(args["value"])))
+            case "wait_registered":
+                await done(resource.wait_registered(**timeout))
+            case "registration_state":
+                state, states = None if "until" in args else resource.state, resource.states()
+                while state not in (args.get("until", state), "closed"):
+                    state = await anext(states) if hasattr(states, "__anext__") else next(states)
+                return {"state": state, "code": error.code if (error := resource.error) else 0}
+            case "cache":
+                return {"handle": self.keep(await done(client.cache(between=between(args), **timeout)))}
+            case "cached":
+                return {"kvs": [key_value(kv) for kv in resource.kvs()]}
+            case "watch_cache":
+                return {"handle": self.keep(await done(resource.watch()))}
             case _:
                 raise d_engine.Unsupported(f"no operation is called {name}", outcome="not applied")
         return {}

@@ -5,6 +5,7 @@ from d_engine.aio.client import Client, connect
 from d_engine.aio.election import Election, Leadership, Observer
 from d_engine.aio.held import KeptLease, LockGuard
 from d_engine.aio.once import JobRun
+from d_engine.aio.registration import Registration
 from d_engine.aio.watch import SnapshotWatch, Watch
 
 __all__ = [
@@ -16,6 +17,7 @@ __all__ = [
     "Leadership",
     "LockGuard",
     "Observer",
+    "Registration",
     "SnapshotWatch",
     "Watch",
     "connect",

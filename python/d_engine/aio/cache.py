@@ -7,6 +7,8 @@ from typing import Literal, Self, TypeVar, overload
 from d_engine import _native
 from d_engine._calls import Opened
 from d_engine.aio._calls import AsyncCalls
+from d_engine.aio._opening import opening
+from d_engine.aio.watch import SnapshotWatch
 from d_engine.answers import KeyValue
 from d_engine.errors import Error
 from d_engine.types import Data, Duration
@@ -93,6 +95,15 @@ class Cache(Mapping[bytes, bytes]):
         """Waits until the cache has all changes up to `revision`, such as that of your own write."""
         await self._calls.call(_native.reach(self._handle, revision), timeout)
 
+    @opening
+    async def watch(self) -> SnapshotWatch:
+        """Returns the current keys, as `kvs`, and a watch of the cache's later changes. Events have previous values.
+
+        It sends no request. After a compaction or a restore, or if its reader falls far behind, the watch delivers the
+        difference to the new contents. Once the cache has ended, the watch raises its `error`, or else `Closed`.
+        """
+        return _CacheWatch(self._calls, await self._calls.call(_native.watch_cache(self._handle)), self)
+
     def close(self) -> None:
         """Closes the cache, which is empty afterwards."""
         self._handle.forget()
@@ -104,3 +115,11 @@ class Cache(Mapping[bytes, bytes]):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.close()
+
+
+class _CacheWatch(SnapshotWatch):
+    """Keeps its cache from being garbage-collected, which would end both."""
+
+    def __init__(self, calls: AsyncCalls, opened: Opened, cache: Cache) -> None:
+        super().__init__(calls, opened, progress=False)
+        self._cache = cache

@@ -15,6 +15,7 @@ from d_engine.aio.cache import Cache
 from d_engine.aio.election import Election
 from d_engine.aio.held import KeptLease, LockGuard, forget_lost
 from d_engine.aio.once import JobRun
+from d_engine.aio.registration import Registration, forget_closed
 from d_engine.aio.watch import SnapshotWatch, Watch
 from d_engine.answers import (
     CompareAndSwapResponse,
@@ -83,6 +84,7 @@ class Client:
         tls: Tls | None = None,
         user: str = "",
         password: str = "",
+        follow_restore: bool = False,
     ) -> None:
         """Creates a client.
 
@@ -101,8 +103,10 @@ class Client:
         - `user`, `password`: the credentials to use when authentication is enabled. Default: `D_ENGINE_USER`, and the
           password in the file `D_ENGINE_PASSWORD_FILE` or in `D_ENGINE_PASSWORD`.
         - `calls_in_flight_max`, `bytes_in_flight_max`: requests beyond these limits wait. Default: 65536 and 64 MiB.
+        - `follow_restore`: continue on a cluster that was restored from a backup, with registrations, caches and new
+          requests. Locks and leases are still lost, and plain watches and requests in flight raise `WrongCluster`.
         """
-        more = (consistency, sessions, monotonic_reads, calls_in_flight_max, bytes_in_flight_max)
+        more = (consistency, sessions, monotonic_reads, calls_in_flight_max, bytes_in_flight_max, follow_restore)
         timeouts, login = (call_timeout, connect_timeout), (user, password)
         options = (addresses(endpoints), only_endpoints, *timeouts, tls_options(tls), login, more)
         self._use(_native.Client(*options), partial(_native.Client, *options))
@@ -145,10 +149,13 @@ class Client:
 
         Everything that the client holds is lost, so a block that still uses it raises `LeaseNotFound`. Locks and
         leaderships are released, unless a write was interrupted and may still be applied: then they last until their
-        leases expire. The keys of a kept lease stay until its TTL has passed.
+        leases expire. The keys of a kept lease stay until its TTL has passed. Registered keys are deleted.
+
+        Closing does not wait for those blocks. End them first, or a successor may start while they still run.
         """
         ended = await self._calls.close(timeout)
         forget_lost()
+        forget_closed()
         return ended
 
     async def __aenter__(self) -> Self:
@@ -377,7 +384,18 @@ class Client:
         """Returns a local copy of keys that is kept up to date. Reading it sends no request and never waits."""
         return Cache(self._calls, await self._calls.call(_native.cache((None, prefix, between)), timeout))
 
-    # Leases, locks, elections.
+    # Registrations, leases, locks, elections.
+
+    @opening
+    async def register(
+        self, key: Data, value: Data, *, ttl: Duration | None = None, timeout: Duration | None = None
+    ) -> Registration:
+        """Writes a key, and keeps it present until the `with` block ends. It takes over an existing key.
+
+        If this process dies, the key is deleted after `ttl` (default: 10 s). Without a `timeout`, the first write waits
+        through an outage of any length. An error that needs an operator, such as `PermissionDenied`, is raised at once.
+        """
+        return Registration(self._calls, await self._calls.call(_native.register(key, value, ttl), timeout))
 
     async def grant_lease(self, ttl: Duration, *, id: int | None = None, timeout: Duration | None = None) -> Lease:
         """Grants a lease that expires after `ttl` (100 ms to one year) unless it is renewed. It never expires early."""

@@ -6,6 +6,7 @@ from d_engine.blocking.client import Client, connect
 from d_engine.blocking.election import Election, Leadership, Observer
 from d_engine.blocking.held import KeptLease, LockGuard
 from d_engine.blocking.once import JobRun
+from d_engine.blocking.registration import Registration
 from d_engine.blocking.watch import SnapshotWatch, Watch
 
 __all__ = [
@@ -17,6 +18,7 @@ __all__ = [
     "Leadership",
     "LockGuard",
     "Observer",
+    "Registration",
     "SnapshotWatch",
     "Watch",
     "connect",

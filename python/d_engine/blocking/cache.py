@@ -8,6 +8,7 @@ from typing import Literal, Self, TypeVar, overload
 from d_engine import _native
 from d_engine._calls import Opened
 from d_engine._calls import Calls
+from d_engine.blocking.watch import SnapshotWatch
 from d_engine.answers import KeyValue
 from d_engine.errors import Error
 from d_engine.types import Data, Duration
@@ -94,6 +95,14 @@ class Cache(Mapping[bytes, bytes]):
         """Waits until the cache has all changes up to `revision`, such as that of your own write."""
         self._calls.call(_native.reach(self._handle, revision), timeout)
 
+    def watch(self) -> SnapshotWatch:
+        """Returns the current keys, as `kvs`, and a watch of the cache's later changes. Events have previous values.
+
+        It sends no request. After a compaction or a restore, or if its reader falls far behind, the watch delivers the
+        difference to the new contents. Once the cache has ended, the watch raises its `error`, or else `Closed`.
+        """
+        return _CacheWatch(self._calls, self._calls.call(_native.watch_cache(self._handle)), self)
+
     def close(self) -> None:
         """Closes the cache, which is empty afterwards."""
         self._handle.forget()
@@ -105,3 +114,11 @@ class Cache(Mapping[bytes, bytes]):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.close()
+
+
+class _CacheWatch(SnapshotWatch):
+    """Keeps its cache from being garbage-collected, which would end both."""
+
+    def __init__(self, calls: Calls, opened: Opened, cache: Cache) -> None:
+        super().__init__(calls, opened, progress=False)
+        self._cache = cache
