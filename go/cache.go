@@ -151,6 +151,21 @@ func (c *Cache) WaitFor(ctx context.Context, revision Revision) error {
 	}), nothing{})
 }
 
+// Watch returns the current keys, and a watch of the cache's later changes. Events have previous values. It sends no
+// request.
+//
+// After a compaction or a restore, or if its reader falls far behind, the watch delivers the difference to the new
+// contents. Once the cache has ended, the watch fails with [Cache.Err], or else with ErrClosed.
+func (c *Cache) Watch(ctx context.Context) ([]*KeyValue, *Watch, error) {
+	opened, err := ask[opened](ctx, c.client, operationWatchCache, c.handle)
+	if err != nil {
+		return nil, nil, err
+	}
+	watch := c.client.watching(opened)
+	watch.cache = c
+	return opened.kvs, watch, nil
+}
+
 // Close stops the cache, which is empty afterwards. The error is always nil.
 func (c *Cache) Close() error {
 	c.mu.Lock()

@@ -60,7 +60,9 @@ func (c *Client) Namespace(prefix string) *Client {
 // fail, too. Locks and leaderships that are still held are lost to their holders, and then released. But if a write was
 // interrupted, they last until their leases expire, since it may still be applied. The keys of a [KeptLease] always
 // stay until its TTL has passed. Close waits for up to five seconds for releases, and for leaving the queue for a lock
-// or a leadership. Close is idempotent. The error is always nil.
+// or a leadership. Registered keys are deleted. Close is idempotent. The error is always nil.
+//
+// Wait for the goroutines that work under a lock or a leadership first, or a successor may start while they still run.
 func (c *Client) Close() error {
 	_ = c.queue.close(expired)
 	return nil

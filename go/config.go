@@ -25,6 +25,9 @@ type Config struct {
 	Consistency Consistency
 	// MonotonicReads keeps reads from returning older state than this client has already seen, whichever node responds.
 	MonotonicReads bool
+	// FollowRestore lets registrations, caches and new requests continue on a cluster that was restored from a backup.
+	// Locks and leases are still lost, and plain watches and requests in flight fail with ErrWrongCluster.
+	FollowRestore bool
 	// TLS configures TLS. If any of its fields is set, all connections use TLS.
 	TLS TLS
 	// User is the user to authenticate as when authentication is enabled. Default: D_ENGINE_USER.
@@ -33,8 +36,9 @@ type Config struct {
 	// D_ENGINE_PASSWORD.
 	Password string
 	// Logger logs events that concern operators: a new leader, a watch that resumed at another node, the loss of a
-	// lease that was kept alive. Request errors are only returned to their callers. If nil, nothing is logged, except
-	// that reading a [Cache] that an error has ended logs to [slog.Default].
+	// lease that was kept alive, a registration that is superseded or has failed. Request errors are only returned to
+	// their callers. If nil, nothing is logged, except that reading a [Cache] that an error has ended logs to
+	// [slog.Default].
 	Logger *slog.Logger
 	// Span returns the span of a request's context. The spans of the servers become its children. It is called for
 	// every request, possibly concurrently. If nil, requests are not part of the application's traces. With

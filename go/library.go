@@ -131,6 +131,7 @@ func openLibrary(config Config) (library, error) {
 		monotonic_reads:    C.bool(config.MonotonicReads),
 		user:               text(config.User),
 		password:           text(config.Password),
+		follow_restore:     C.bool(config.FollowRestore),
 	}
 	var opened library
 	var answer *C.d_engine_answer
@@ -195,6 +196,17 @@ func (l library) cache(h handle) *localCopy {
 // The revision up to which a watch has delivered all changes; 0 if it was closed.
 func (l library) cursor(h handle) Revision {
 	return Revision(C.d_engine_client_cursor(l.client, C.uint64_t(h)))
+}
+
+// The state of a registration, and its error.
+func (l library) registrationState(h handle) (RegistrationState, error) {
+	var answer *C.d_engine_answer
+	state := RegistrationState(C.d_engine_client_registration_state(l.client, C.uint64_t(h), &answer))
+	if answer == nil {
+		return state, nil
+	}
+	defer C.d_engine_answer_free(answer)
+	return state, errorOf(C.d_engine_answer_code(answer), answer)
 }
 
 // Ends an open resource, without waiting for the servers, and even if the queue is full.

@@ -58,8 +58,8 @@ func (c *claim) append(b []byte) []byte {
 // Lock is a lock, or a permit of a semaphore, held by this process.
 type Lock struct{ held *held }
 
-// Lock acquires a lock, and waits for it as long as the context allows. Waiters acquire it in arrival order. If no node
-// responds to the first request, it fails like any other request.
+// Lock acquires a lock, and waits for it as long as the context allows. Waiters acquire it in arrival order. It waits
+// through outages, unless the context has no deadline and the client has never reached the cluster.
 func (c *Client) Lock(ctx context.Context, name string, options ...ClaimOption) (*Lock, error) {
 	return c.lock(ctx, newClaim(name, nil, options))
 }
@@ -153,8 +153,8 @@ type Leader struct {
 // Leadership is a leadership held by this process.
 type Leadership struct{ held *held }
 
-// Campaign waits until this candidate is elected, as long as the context allows. Other clients can see its value. If no
-// node responds to the first request, it fails like any other request.
+// Campaign waits until this candidate is elected, as long as the context allows. Other clients can see its value. It
+// waits through outages as [Client.Lock] does.
 func (e *Election) Campaign(ctx context.Context, value []byte, options ...ClaimOption) (*Leadership, error) {
 	var opened opened
 	if err := e.client.wait(ctx, operationCampaign, newClaim(e.name, value, options), &opened); err != nil {

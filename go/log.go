@@ -14,6 +14,7 @@ type notice struct {
 	address string
 	term    uint64
 	lease   LeaseID
+	text    string
 }
 
 // Logs the notices of the client until it is closed.
@@ -34,6 +35,8 @@ func (q *queue) log(logger *slog.Logger) {
 			logger.Info("d-engine: a watch resumed after an interruption; no event was lost")
 		case noticeKindLeaseLost:
 			logger.Warn("d-engine: a lease was lost, and with it any lock or leadership", "lease", uint64(happened.lease))
+		case noticeKindRegistration:
+			logger.Warn("d-engine: " + happened.text)
 		}
 	}
 }
@@ -41,5 +44,6 @@ func (q *queue) log(logger *slog.Logger) {
 func (n *notice) read(b []byte) error {
 	m, err := readNoticed(b)
 	*n = notice{kind: m.kind, node: m.node, address: string(m.address), term: m.term, lease: LeaseID(m.lease)}
+	n.text = string(m.text)
 	return err
 }

@@ -284,6 +284,15 @@ func (q *queue) cursor(h handle) Revision {
 	return q.library.cursor(h)
 }
 
+func (q *queue) registrationState(h handle) (RegistrationState, error) {
+	q.libraryMu.RLock()
+	defer q.libraryMu.RUnlock()
+	if q.freed {
+		return RegistrationClosed, nil
+	}
+	return q.library.registrationState(h)
+}
+
 func (q *queue) stats() Stats {
 	q.libraryMu.RLock()
 	defer q.libraryMu.RUnlock()

@@ -17,6 +17,8 @@ type Watch struct {
 	handle handle
 	// The revision of the last update. The library knows a newer one if nothing has changed since.
 	seen atomic.Uint64
+	// The cache that it follows, if any, whose garbage collection would end both.
+	cache *Cache
 }
 
 // Update holds the changes of one or more complete revisions.

@@ -145,16 +145,28 @@ func store(t *testing.T, endpoints []string, values map[string]string) {
 	}
 }
 
-func TestTheZoneOfAReplacedClusterIsServed(t *testing.T) {
+func TestTheZoneOfARestoredClusterIsServed(t *testing.T) {
 	cluster := denginetest.Start(t)
+	address, directory := cluster.Endpoints[0], t.TempDir()
+	backup, data := filepath.Join(directory, "backup"), filepath.Join(directory, "data")
+	command := func(arguments ...string) *exec.Cmd {
+		return exec.CommandContext(t.Context(), cmp.Or(os.Getenv("D_ENGINE_PROGRAM"), "d-engine"), arguments...)
+	}
+	store(t, cluster.Endpoints, map[string]string{"dns/saved.example.test/A": "60 192.0.2.3"})
+	for _, step := range []*exec.Cmd{
+		command("snapshot", "save", backup, "--endpoints", address, "--timeout", "60s"),
+		command("snapshot", "restore", backup, "--data-dir", data, "--node-id", "1", "--address", address),
+	} {
+		if output, err := step.CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, output)
+		}
+	}
 	store(t, cluster.Endpoints, map[string]string{"dns/old.example.test/A": "60 192.0.2.1"})
 	server := start(t, cluster)
 	server.says(t, "old.example.test A", "192.0.2.1")
 	cluster.Kill(0)
 
-	next := exec.CommandContext(t.Context(), cmp.Or(os.Getenv("D_ENGINE_PROGRAM"), "d-engine"),
-		"server", "--dev", "--listen-address", cluster.Endpoints[0])
-	next.Env = append(os.Environ(), "TMPDIR="+t.TempDir())
+	next := command("server", "--node-id", "1", "--listen-address", address, "--data-dir", data)
 	if err := next.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -162,6 +174,7 @@ func TestTheZoneOfAReplacedClusterIsServed(t *testing.T) {
 	store(t, cluster.Endpoints, map[string]string{"dns/new.example.test/A": "60 192.0.2.2"})
 	server.says(t, "new.example.test A", "192.0.2.2")
 	server.says(t, "old.example.test A")
+	server.says(t, "saved.example.test A", "192.0.2.3")
 }
 
 func TestWildcardsAndLargeSetsAreServed(t *testing.T) {

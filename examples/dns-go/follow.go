@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"time"
 
@@ -14,33 +13,26 @@ const pause = time.Second
 
 // Keeps the zone current until the context ends, and calls loaded whenever it has read the whole zone. While the store
 // cannot be read, the zone keeps its records.
-func follow(ctx context.Context, config dengine.Config, zone *Zone, loaded func()) error {
+func follow(ctx context.Context, client *dengine.Client, zone *Zone, loaded func()) {
 	for {
-		client, err := dengine.New(config)
-		if err != nil {
-			return err
+		err := mirror(ctx, client, zone, loaded)
+		if ctx.Err() != nil {
+			return
 		}
-		// A client belongs to one cluster. After a restore, start over with a new client.
-		for !errors.Is(err, dengine.ErrWrongCluster) {
-			err = mirror(ctx, client, zone, loaded)
-			if ctx.Err() != nil {
-				client.Close()
-				return ctx.Err()
-			}
-			slog.Warn("cannot follow the store, so the zone is unchanged", "problem", err)
-			select {
-			case <-time.After(pause):
-			case <-ctx.Done():
-			}
-		}
-		client.Close()
+		slog.Warn("cannot follow the store, so the zone is unchanged", "problem", err)
+		time.Sleep(pause)
 	}
 }
 
-// Reads the zone and applies every change after that, until the watch fails. An outage is no failure, unless the store
-// has compacted the missed changes.
+// Loads the zone and applies every change, through outages and restores. It fails if the store is unreachable at the
+// start, or with an error that needs an operator, such as a missing permission.
 func mirror(ctx context.Context, client *dengine.Client, zone *Zone, loaded func()) error {
-	kvs, watch, err := client.WatchFromSnapshot(ctx, dengine.Prefix(prefix))
+	cache, err := client.Cache(ctx, dengine.Prefix(prefix))
+	if err != nil {
+		return err
+	}
+	defer cache.Close()
+	kvs, watch, err := cache.Watch(ctx)
 	if err != nil {
 		return err
 	}

@@ -33,12 +33,17 @@ func main() {
 
 // Serves until the context ends.
 func serve(parent context.Context, origin, listen string) error {
+	client, err := dengine.New(dengine.Config{FollowRestore: true, Logger: slog.Default()})
+	if err != nil {
+		return err
+	}
+	defer client.Close()
 	ctx, stop := context.WithCancelCause(parent)
 	defer stop(nil)
 	zone := NewZone(origin)
 	known, loaded := context.WithCancel(ctx)
 	defer loaded()
-	go func() { stop(follow(ctx, dengine.Config{Logger: slog.Default()}, zone, loaded)) }()
+	go follow(ctx, client, zone, loaded)
 	// Do not answer before the zone is known: an empty one would deny every name.
 	<-known.Done()
 

@@ -22,6 +22,7 @@ type arguments struct {
 		KeyFile  string `json:"key_file"`
 	}
 	OnlyEndpoints  bool  `json:"only_endpoints"`
+	FollowRestore  bool  `json:"follow_restore"`
 	WithinMS       int64 `json:"within_ms"`
 	User, Password string
 	ID             uint64
@@ -50,7 +51,7 @@ type arguments struct {
 	Delta                        int64
 	Min, Max                     *int64
 	Permits                      *int
-	Text, Other                  string
+	Text, Other, Until           string
 	Label, Traceparent           string
 	ScheduledMS                  int64 `json:"scheduled_ms"`
 	Overlap, Takeover, Failed    bool
@@ -386,7 +387,48 @@ func (d *driver) use(ctx context.Context, client *dengine.Client, operation stri
 			return answer{}, held.Release(ctx)
 		case *dengine.Leadership:
 			return answer{}, held.Resign(ctx)
+		case *dengine.Registration:
+			return answer{}, held.Close()
 		}
+	}
+	return d.discover(ctx, client, operation, with)
+}
+
+// Makes a call for registrations and caches.
+func (d *driver) discover(ctx context.Context, client *dengine.Client, operation string, with *arguments) (answer, error) {
+	registration, _ := d.find(with.Handle).(*dengine.Registration)
+	cache, _ := d.find(with.Handle).(*dengine.Cache)
+	kept := func(resource any, err error) (answer, error) { return answer{"handle": d.keep(resource)}, err }
+	switch operation {
+	case "register":
+		var options []dengine.RegisterOption
+		if with.TTLMS != 0 {
+			options = append(options, dengine.WithRegistrationTTL(with.ttl()))
+		}
+		return kept(client.Register(ctx, string(with.Key), []byte(with.Value), options...))
+	case "update":
+		return answer{}, registration.Update([]byte(with.Value))
+	case "wait_registered":
+		return answer{}, registration.WaitRegistered(ctx)
+	case "registration_state":
+		found := answer{"code": 0}
+		for state := range registration.States(ctx) {
+			if found["state"] = state.String(); with.Until == "" || with.Until == state.String() {
+				break
+			}
+		}
+		if err := registration.Err(); err != nil {
+			found["code"] = failure(err)["code"]
+		}
+		return found, nil
+	case "cache":
+		return kept(client.Cache(ctx, with.keys()))
+	case "cached":
+		kvs, err := cache.TryRange(dengine.Keys{})
+		return answer{"kvs": keyValues(kvs)}, err
+	case "watch_cache":
+		_, watch, err := cache.Watch(ctx)
+		return kept(watch, err)
 	}
 	return nil, fmt.Errorf("no operation is called %s", operation)
 }

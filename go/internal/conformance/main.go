@@ -127,6 +127,7 @@ func (d *driver) execute(ctx context.Context, said *line) (answer, error) {
 		client, err := dengine.New(dengine.Config{
 			Endpoints:     with.Endpoints,
 			OnlyEndpoints: with.OnlyEndpoints,
+			FollowRestore: with.FollowRestore,
 			User:          with.User,
 			Password:      with.Password,
 			Span:          spanOf,
