@@ -1,32 +1,23 @@
-/** Service discovery: instances register themselves under a lease, and their clients watch them. */
+/** Service discovery: instances register themselves, and their clients watch them. */
 
-import { setTimeout } from "node:timers/promises";
-import { Client, DEngineError } from "d-engine";
+import { Client } from "d-engine";
 
 /** An instance that has crashed is removed after this time. */
 const TTL_MS = 5000;
 
-/** Keeps an instance registered until `signal` aborts. It fails if no node is reachable for longer than the TTL. */
+/** Keeps an instance registered, and prints each state of its registration. */
 async function register(client: Client, key: string, address: string, signal: AbortSignal): Promise<void> {
-  await client.withLease(TTL_MS, async (lease) => {
-    await client.put(key, address, { lease: lease.id, signal });
-    console.log(`registered ${key} at ${address}`);
-    await lease.lost({ signal });
-  });
+  await using registration = await client.register(key, address, { ttlMs: TTL_MS, signal });
+  for await (const state of registration.states({ signal })) console.log(`${key}: ${registration.error ?? state}`);
 }
 
-/** Prints all instances and then every change. `known` has the instances that earlier watches have printed. */
-async function watch(client: Client, prefix: string, known: Set<string>, signal: AbortSignal): Promise<void> {
-  const show = (key: string, address?: Buffer): void => {
-    if (address === undefined) known.delete(key);
-    else known.add(key);
-    console.log(address === undefined ? `- ${key}` : `+ ${key} ${address}`);
-  };
-  await using instances = await client.watchFromSnapshot({ prefix }, { signal });
-  const current = new Map(instances.kvs.map(({ key, value }) => [key.toString(), value]));
-  for (const key of new Set([...known, ...current.keys()])) show(key, current.get(key));
-  for await (const { events } of instances) {
-    for (const { kind, kv } of events) show(kv.key.toString(), kind === "put" ? kv.value : undefined);
+/** Prints all instances and then every change. At its start, it waits up to a minute for the cluster. */
+async function watch(client: Client, prefix: string, signal: AbortSignal): Promise<void> {
+  await using instances = await client.cache({ prefix }, { timeoutMs: 60_000, signal });
+  const changes = await instances.watch({ signal });
+  for (const { key, value } of changes.kvs) console.log(`+ ${key} ${value}`);
+  for await (const { events } of changes) {
+    for (const { kind, kv } of events) console.log(kind === "put" ? `+ ${kv.key} ${kv.value}` : `- ${kv.key}`);
   }
 }
 
@@ -36,24 +27,12 @@ if (!(command === "watch" && name) && !(command === "register" && address)) {
   process.exit(2);
 }
 const stop = new AbortController();
-const { signal } = stop;
 process.once("SIGINT", () => stop.abort());
 
-const known = new Set<string>();
-while (!signal.aborted) {
-  await using client = new Client();
-  while (!signal.aborted) {
-    try {
-      if (address === undefined) await watch(client, `services/${name}/`, known, signal);
-      else await register(client, `services/${name}/${instance}`, address, signal);
-    } catch (error) {
-      // A retry would not help.
-      if (!(error instanceof DEngineError) || error.code === "InvalidArgument") throw error;
-      if (signal.aborted) break;
-      console.error(error.message);
-      await setTimeout(1000);
-      // A client belongs to one cluster. After a restore, start over with a new client.
-      if (error.code === "WrongCluster") break;
-    }
-  }
+await using client = new Client({ followRestore: true });
+try {
+  if (address === undefined) await watch(client, `services/${name}/`, stop.signal);
+  else await register(client, `services/${name}/${instance}`, address, stop.signal);
+} catch (error) {
+  if (!stop.signal.aborted) throw error;
 }

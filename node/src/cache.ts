@@ -8,7 +8,11 @@ import type { CacheState } from "./native.js";
 import type { CallOptions } from "./options.js";
 import { done } from "./queue.js";
 import type { Resource } from "./scope.js";
+import { SnapshotWatch } from "./watch.js";
 import { type Bytes, Reader, toBuffer } from "./wire.js";
+
+/** Keeps the cache of each watch from being garbage-collected, which would end both. */
+const watched = new WeakMap<SnapshotWatch, Cache>();
 
 /**
  * A local copy of a range of keys, which other threads keep up to date. Reads are synchronous and send no request, even
@@ -63,6 +67,21 @@ export class Cache implements AsyncDisposable {
       done,
       checked(options),
     );
+  }
+
+  /**
+   * Returns the current keys, as `kvs`, and a watch of the cache's later changes. Events have previous values. It sends
+   * no request, and the signal also closes the watch.
+   *
+   * After a compaction or a restore, or if its reader falls far behind, the watch delivers the difference to the new
+   * contents. Once the cache has ended, the watch fails with its `error`, or else with `Closed`.
+   */
+  async watch(options: CallOptions = {}): Promise<SnapshotWatch> {
+    checked(options, "the watch of a cache");
+    const opened = await this.#resource.scope.open(pb.requests.watchCache, this.#resource, options);
+    const watch = new SnapshotWatch(...opened, options.signal);
+    watched.set(watch, this);
+    return watch;
   }
 
   /** Ends the cache, which is empty from then on. */

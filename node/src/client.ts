@@ -21,6 +21,7 @@ import {
   whole,
 } from "./options.js";
 import { Queue } from "./queue.js";
+import { type RegisterOptions, Registration } from "./registration.js";
 import { Scope } from "./scope.js";
 import {
   checkTxn,
@@ -235,6 +236,16 @@ export class Client implements AsyncDisposable {
     return new Cache((await this.#scope.open(pb.requests.cache, bounds(keys), options))[0]);
   }
 
+  /**
+   * Writes a key and keeps it present. It takes over an existing key. By default, the first write waits through an outage
+   * without a timeout. An error that needs an operator, such as a missing permission, fails it at once.
+   */
+  async register(key: Bytes, value: Bytes, options: RegisterOptions = {}): Promise<Registration> {
+    checkCallOptions(options);
+    const request = { key, value, ttlMs: whole(checked(options, "register").ttlMs, "ttlMs") };
+    return new Registration(this.#scope, await this.#scope.call(pb.requests.register, request, pb.readOpened, options));
+  }
+
   /** Grants a lease that expires after `ttlMs`, from 100 ms to one year, unless it is renewed. */
   async grantLease(ttlMs: number, options: LeaseOptions = {}): Promise<pb.LeaseGrantResponse> {
     checked(options, "a new lease");
@@ -383,7 +394,9 @@ export class Client implements AsyncDisposable {
    * `Closed`. Returns true if no request was interrupted.
    *
    * Everything that the client holds is lost. Its locks and leaderships are released, unless a write was interrupted.
-   * The keys of a kept lease stay until its TTL has passed.
+   * The keys of a kept lease stay until its TTL has passed. Registered keys are deleted.
+   *
+   * It does not wait for `withLock` or `lead`. Await them first, or a successor may start while their work still runs.
    */
   async close(options: Pick<CallOptions, "timeoutMs"> = {}): Promise<boolean> {
     const { timeoutMs = 5000 } = checked(options, "close");

@@ -4,7 +4,7 @@ import { DEngineError, failed, invalid } from "./error.js";
 import * as pb from "./generated/messages.js";
 import { checked } from "./names.js";
 import type { HoldState, LossReason } from "./native.js";
-import { type CallOptions, whole } from "./options.js";
+import { type CallOptions, forRelease, whole } from "./options.js";
 import { done, whenAccepted } from "./queue.js";
 import type { Resource } from "./scope.js";
 import { Condition } from "./txn.js";
@@ -134,10 +134,10 @@ export class Held implements AsyncDisposable {
   /**
    * Releases a lock, resigns a leadership or revokes a lease, and returns once other clients can take over. It fails with
    * `LeaseNotFound` if this was lost. The default timeout is 5 seconds. Even after another error, this is no longer held;
-   * call it again to retry.
+   * call it again to retry. A signal that has already aborted is ignored.
    */
   async release(options: CallOptions = {}): Promise<void> {
-    await this.endWith(() => this.#ask(pb.requests.release, options));
+    await this.endWith(() => this.#ask(pb.requests.release, forRelease(options)));
   }
 
   /** @internal Sends a request that releases this. */

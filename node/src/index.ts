@@ -43,6 +43,7 @@ export type { Keys } from "./keys.js";
 export type { CacheState, HoldState, LossReason, Stats } from "./native.js";
 export { JobRun, type OnceOptions, type RunRecord, type Skipped } from "./once.js";
 export type { CallOptions, ClientOptions, Logger, ReadOptions } from "./options.js";
+export { type RegisterOptions, Registration, type RegistrationState } from "./registration.js";
 export type { DeleteOptions, IncrementOptions, PutOptions, RangeOptions, Relation, Txn } from "./txn.js";
 export { Condition, Operation } from "./txn.js";
 export { SnapshotWatch, type SnapshotWatchOptions, Watch, type WatchOptions } from "./watch.js";

@@ -40,6 +40,7 @@ export interface NativeClient {
   forget(handle: number): void;
   holdState(handle: number): string;
   holdError(handle: number): Buffer | null;
+  registrationState(handle: number): number;
   cursor(handle: number): bigint;
   cached(handle: number, start: Uint8Array, end: Uint8Array): Buffer;
   cacheState(handle: number): CacheState;

@@ -4,7 +4,7 @@ import { invalid } from "./error.js";
 import * as pb from "./generated/messages.js";
 import { during, FencingToken, Lock, type Work } from "./held.js";
 import { checked } from "./names.js";
-import { type CallOptions, whole } from "./options.js";
+import { type CallOptions, forRelease, whole } from "./options.js";
 import { done } from "./queue.js";
 import type { Resource, Scope } from "./scope.js";
 
@@ -99,7 +99,7 @@ export class JobRun extends Lock {
     const { scope, handle } = this.#resource;
     const failed = error !== undefined && error !== null;
     const request = { handle, failed, error: failed ? String(error).toWellFormed() : "" };
-    await this.endWith(() => scope.call(pb.requests.finish, request, done, checked(options)));
+    await this.endWith(() => scope.call(pb.requests.finish, request, done, checked(forRelease(options))));
   }
 }
 

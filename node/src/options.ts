@@ -38,11 +38,16 @@ export interface ClientOptions {
   readonly sessions?: boolean | undefined;
   /** Whether reads never return older state than the client has already seen. Default: false. */
   readonly monotonicReads?: boolean | undefined;
+  /**
+   * Whether registrations, caches and new requests continue on a cluster that was restored from a backup. Locks and leases
+   * are still lost, and plain watches and requests in flight fail with `WrongCluster`. Default: false.
+   */
+  readonly followRestore?: boolean | undefined;
   /** The maximum number of requests in flight. Further requests wait. Default: 65536. */
   readonly callsInFlightMax?: number | undefined;
   /** The maximum total size of the requests in flight. Further requests wait. Default: 64 MiB. */
   readonly bytesInFlightMax?: number | undefined;
-  /** Logs new leaders, resumed watches and lost leases. */
+  /** Logs new leaders, resumed watches, lost leases, and registrations that are superseded or have failed. */
   readonly logger?: Logger | undefined;
 }
 
@@ -79,6 +84,12 @@ export function checkCallOptions(options: CallOptions): void {
   }
 }
 
+/** Drops a signal that has already aborted: a release usually cleans up after the work that this signal has stopped. */
+export function forRelease(options: CallOptions): CallOptions {
+  checkCallOptions(options);
+  return options.signal?.aborted ? { ...options, signal: undefined } : options;
+}
+
 /** Checks a duration. */
 export function duration(millis: number, name: string): number {
   if (typeof millis !== "number" || Number.isNaN(millis)) throw invalid(name, "a number of milliseconds", millis);
@@ -110,6 +121,7 @@ const CHECKS: Readonly<Record<keyof ClientOptions, Check>> = {
   consistency: text,
   sessions: flag,
   monotonicReads: flag,
+  followRestore: flag,
   callsInFlightMax: limit,
   bytesInFlightMax: limit,
   logger: ["an object with info and warn", (value) => "info" in Object(value) && "warn" in Object(value)],

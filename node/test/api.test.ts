@@ -370,11 +370,32 @@ describe("with one node", () => {
     await assert.rejects(lock[Symbol.asyncDispose](), { code: "LeaseNotFound", outcome: "unknown" });
   });
 
-  test("a release with an aborted signal still frees the lock", async () => {
+  test("an aborted signal fails no release, and loses no result of a run", async () => {
     const client = cluster.client();
     const lock = await client.lock("job", { ttlMs });
-    await assert.rejects(lock.release({ signal: AbortSignal.abort() }), { code: "Cancelled" });
-    await client.withLock("job", () => {}, { ttlMs, timeoutMs });
+    await lock.release({ signal: lock.signal, timeoutMs });
+    assert.equal(await client.count({ prefix: "job" }), 0);
+    const scheduled = new Date();
+    const run = await client.once("report", scheduled, { ttlMs });
+    assert.ok(run.won);
+    await run.finish(undefined, { signal: AbortSignal.abort(), timeoutMs });
+    assert.equal((await client.once("report", scheduled)).record.status, "succeeded");
+  });
+
+  test("a loop over the states of a registration ends with its iterator, its signal or its client", async () => {
+    const client = cluster.client();
+    const registration = await client.register("a", "one", { ttlMs });
+    const stop = new AbortController();
+    const [left, closed] = [registration.states(), registration.states()];
+    const aborted = registration.states({ signal: stop.signal });
+    for (const states of [left, aborted, closed]) assert.equal((await states.next()).value, "registered");
+    assert.equal((await Promise.all([left.next(), left.return()]))[0].done, true);
+    const waiting = aborted.next();
+    stop.abort("enough");
+    await assert.rejects(waiting, { code: "Cancelled", cause: "enough" });
+    assert.equal(registration.state, "registered");
+    await client.close();
+    assert.deepEqual(await collect(closed), ["closed"]);
   });
 
   test("withLease deletes the keys of its lease afterwards", async () => {

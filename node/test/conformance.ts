@@ -198,7 +198,19 @@ async function request(client: d.Client, name: string, args: Json, call: d.CallO
       state: snake(resource.state === "lost" ? resource.lossReason : resource.state),
     }),
     token: async () => tokens(args),
-    release: () => blocks.get(resource)?.() ?? resource.release(call),
+    release: () => blocks.get(resource)?.() ?? resource[resource instanceof d.Registration ? "close" : "release"](call),
+    register: async () => ({ handle: keep(await client.register(key, value, options)) }),
+    update: () => resource.update(value),
+    wait_registered: () => resource.waitRegistered(call),
+    registration_state: async () => {
+      let { state } = resource;
+      if (args.until) for await (state of resource.states(call)) if (state === args.until) break;
+      const { error }: d.Registration = resource;
+      return { state, code: error ? d.ERROR_NUMBERS[error.code] : 0 };
+    },
+    cache: async () => ({ handle: keep(await client.cache(keys(args), call)) }),
+    cached: async () => ({ kvs: resource.range() }),
+    watch_cache: async () => ({ handle: keep(await resource.watch(call)) }),
   };
   const send = requests[name];
   if (send === undefined) throw new Error(`no operation is called ${name}`);
@@ -213,7 +225,8 @@ async function execute({ id, do: name, client: clientName, timeout_ms, with: arg
     const { endpoints, call_timeout_ms, only_endpoints, without_session, tls, user, password } = args;
     const files = { tlsCaFile: tls?.ca_file, tlsCertFile: tls?.cert_file, tlsKeyFile: tls?.key_file };
     const options = { endpoints, onlyEndpoints: only_endpoints, sessions: !without_session, user, password, ...files };
-    clients.set(clientName, new d.Client({ ...options, callTimeoutMs: call_timeout_ms || undefined }));
+    const [callTimeoutMs, followRestore] = [call_timeout_ms || undefined, args.follow_restore];
+    clients.set(clientName, new d.Client({ ...options, callTimeoutMs, followRestore }));
   } else if (name === "close") {
     await client.close({ timeoutMs: args.within_ms });
   } else if (name === "cancel") {

@@ -40,6 +40,7 @@ describe("with one node", () => {
     ],
     ["a held lock", 'client.lock("alive", { ttlMs: 600000 })', "release"],
     ["a kept lease", "client.keepLease(600000)", "release"],
+    ["a registration", 'client.register("registered", "")', "close"],
   ]) {
     test(`${what} keeps the process alive until it ends`, async () => {
       // An unreferenced timer fires only if something else keeps the process alive.
