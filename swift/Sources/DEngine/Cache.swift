@@ -27,7 +27,7 @@ public final class Cache: Sendable {
         /// No node can be reached at the moment. The contents are as of the cache's revision.
         case stale
         /// The cache has stopped updating: its client was closed, or ``Cache/error`` has ended it. After the cluster
-        /// was restored from a backup, a new client is needed.
+        /// was restored from a backup, a new client is needed, unless the client has `followRestore`.
         case ended
     }
 
@@ -79,6 +79,16 @@ public final class Cache: Sendable {
     /// if the client was closed.
     public var error: DEngineError? {
         copy.failure
+    }
+
+    /// Returns the current keys, and a watch of the cache's later changes, which keeps the cache open. Events have
+    /// previous values. Sends no request.
+    ///
+    /// After a compaction or a restore, or if its reader falls far behind, the watch delivers the difference to the new
+    /// contents. Once the cache has ended, the watch throws its ``error``, or else ``DEngineError/Kind/closed``.
+    public func watch() async throws -> (keyValues: [KeyValue], watch: Watch) {
+        let opened: Opened = try await client.call(.watchCache) { $0.handle(handle: handle) }
+        return (opened.keyValues, Watch(client, opened, of: self))
     }
 
     /// Waits until the cache has all changes up to a revision.

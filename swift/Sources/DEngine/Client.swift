@@ -39,6 +39,9 @@ public final class Client: Sendable {
     ///   - consistency: The default consistency of reads. With `nil`, the servers' configuration applies.
     ///   - monotonicReads: Whether reads never return older state than the client has already seen, whichever node
     ///     responds.
+    ///   - followRestore: Whether registrations, caches and new requests continue on a cluster that was restored from a
+    ///     backup. Locks and leases are still lost, and plain watches and requests in flight throw
+    ///     ``DEngineError/Kind/wrongCluster``.
     ///   - logger: Receives events that concern operators. Request errors are only thrown to their callers.
     ///   - traceparent: Returns the current span as a W3C `traceparent` header, or `nil` if there is none. The spans of
     ///     the servers become its children. It is called in the task of each request. A malformed header is ignored.
@@ -46,14 +49,14 @@ public final class Client: Sendable {
     public init(
         endpoints: [String] = [], onlyEndpoints: Bool = false, tls: TLS = TLS(), user: String? = nil,
         password: String? = nil, callTimeout: Duration = .seconds(5), connectTimeout: Duration = .seconds(1),
-        consistency: Consistency? = nil, monotonicReads: Bool = false,
+        consistency: Consistency? = nil, monotonicReads: Bool = false, followRestore: Bool = false,
         logger: (@Sendable (Notice) -> Void)? = nil,
         traceparent: (@Sendable () -> String?)? = nil
     ) throws {
         let library = try Library(
             endpoints: endpoints, onlyEndpoints: onlyEndpoints, tls: tls, user: user, password: password,
             callTimeout: callTimeout, connectTimeout: connectTimeout, consistency: consistency,
-            monotonicReads: monotonicReads)
+            monotonicReads: monotonicReads, followRestore: followRestore)
         core = ClientCore(Calls(library, traceparent: traceparent))
         namespace = Data()
         if let logger {
@@ -80,9 +83,11 @@ public final class Client: Sendable {
     ///
     /// Locks and leaderships are released, and are lost with ``LossReason/clientClosed``. If a write was interrupted,
     /// they expire after their TTL instead. A kept lease is lost, too, but its keys stay until its TTL has passed.
+    /// Registered keys are deleted. Closing does not wait for `withLock` or `lead`: await their tasks first, or a
+    /// successor may start while they still run.
     ///
     /// A client closes automatically, without waiting for requests, when the last reference to it is released and it
-    /// holds no lock, leadership or lease.
+    /// holds no lock, leadership, lease or registration.
     public func close(within patience: Duration = .zero) async {
         await core.calls.close(within: patience)
     }

@@ -28,6 +28,22 @@ public struct Election: Sendable {
         return Leadership(client, try await client.hold(.campaign, timeout: timeout, claim.write))
     }
 
+    /// Campaigns as ``campaign(_:ttl:timeout:)`` does, runs `body`, and resigns once `body` has ended.
+    ///
+    /// A loss does not cancel `body`: to stop early, check ``Leadership/isLeader`` or await ``Leadership/lost()``.
+    ///
+    /// - Returns: What `body` returns, even if no node can be reached to resign. The leadership then ends after `ttl`.
+    /// - Throws: What the campaign or `body` throws. After `body` has succeeded, it throws only
+    ///   ``DEngineError/Kind/leaseNotFound``, with an unknown outcome: the leadership was lost meanwhile.
+    public func lead<Result: Sendable>(
+        _ value: some DEngineBytes, ttl: Duration? = nil, timeout: Duration? = nil,
+        isolation: isolated (any Actor)? = #isolation,
+        _ body: (Leadership) async throws -> Result
+    ) async throws -> Result {
+        let leadership = try await campaign(value, ttl: ttl, timeout: timeout)
+        return try await leadership.held.release(after: { try await body(leadership) })
+    }
+
     /// The current leader, or `nil` if there is no leader.
     public func leader(timeout: Duration? = nil) async throws -> ElectionLeader? {
         let answer: LeaderResponse = try await client.call(.askLeader, timeout: timeout, Claim(name: name).write)
@@ -59,7 +75,7 @@ public struct ElectionLeader: Sendable, Hashable {
 
 /// A leadership held by this process.
 public final class Leadership: Sendable {
-    private let held: Held
+    fileprivate let held: Held
 
     fileprivate init(_ client: Client, _ opened: Opened) {
         held = Held(client, opened)

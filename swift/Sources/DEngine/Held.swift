@@ -21,7 +21,7 @@ public enum LossReason: Sendable, Hashable {
     case permissionLost
     /// Its client was closed.
     case clientClosed
-    /// The cluster was restored from a backup. A new client is needed.
+    /// The cluster was restored from a backup. Without `followRestore`, a new client is needed.
     case clusterRestored
 }
 
@@ -115,7 +115,8 @@ final class Held: Sendable {
             // The outcome is that of the work, and not of the release.
             throw DEngineError(
                 .leaseNotFound, .unknown,
-                "the lock or lease was lost before the block ended (\(reason)): another client may have held it")
+                "the lock, leadership or lease was lost before the block ended (\(reason)): "
+                    + "another client may have held it")
         }
         return result
     }

@@ -66,7 +66,7 @@ extension Calls {
 }
 
 private struct Noticed: Message {
-    /// `nil` for a kind that only a newer library knows.
+    /// `nil` for other kinds: applications switch over `Notice`, so it cannot get a further case.
     let notice: Notice?
 
     init(reading bytes: UnsafeRawBufferPointer) throws(DEngineError) {
@@ -78,7 +78,7 @@ private struct Noticed: Message {
             notice = .leader(leader)
         case .watchResumed: notice = .watchResumed
         case .leaseLost: notice = .leaseLost(read.lease)
-        case .other, nil: notice = nil
+        case .registration, .other, nil: notice = nil
         }
     }
 }

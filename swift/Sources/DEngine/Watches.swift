@@ -110,9 +110,12 @@ public final class Watch: AsyncSequence, Sendable {
     private let lock = AsyncLock()
     /// An update that arrived after its reader was cancelled, for the next reader.
     private let kept = Mutex<Update?>(nil)
+    /// The cache that it follows, which would end with its last reference.
+    private let cache: Cache?
 
-    fileprivate init(_ client: Client, _ opened: Opened) {
+    init(_ client: Client, _ opened: Opened, of cache: Cache? = nil) {
         self.client = client
+        self.cache = cache
         handle = opened.handle
         delivered = Atomic(opened.revision)
     }

@@ -89,7 +89,7 @@ final class Driver: Sendable {
                 endpoints: with.endpoints ?? [], onlyEndpoints: with.onlyEndpoints ?? false, tls: tls,
                 user: with.user, password: with.password,
                 callTimeout: callTimeout == 0 ? .seconds(5) : .milliseconds(callTimeout),
-                traceparent: { Driver.traceparent })
+                followRestore: with.followRestore ?? false, traceparent: { Driver.traceparent })
             state.withLock { $0.clients[line.client] = client }
         case "close":
             try await client(line.client).close(within: .milliseconds(with.withinMs ?? 0))

@@ -33,7 +33,7 @@ struct Text: Decodable, DEngineBytes {
 /// The arguments of all commands.
 struct Arguments: Decodable {
     var endpoints: [String]?
-    var onlyEndpoints: Bool?
+    var onlyEndpoints, followRestore: Bool?
     var callTimeoutMs: Int64?
     var tls: Files?
     var withinMs: Int64?
@@ -62,7 +62,7 @@ struct Arguments: Decodable {
     var handle: UInt64?
     var delta, min, max: Int64?
     var permits: Int?
-    var label, traceparent, user, password, text, other, error: String?
+    var label, traceparent, user, password, text, other, error, until: String?
 
     struct Files: Decodable {
         var caFile, certFile, keyFile: String?

@@ -85,6 +85,11 @@ extension Driver {
                     name, permits: with.permits ?? 1, label: with.label ?? "", ttl: with.ttl, timeout: timeout, body)
             }
             return held(keep(block), lock.token, lock.lease)
+        case "campaign" where with.block == true:
+            let (leads, block): (Leadership, Block) = try await Block.enter { body in
+                try await client.election(name).lead(value, ttl: with.ttl, timeout: timeout, body)
+            }
+            return held(keep(block), leads.token, leads.lease)
         case "keep_lease":
             let lease = try await client.keepLease(with.ttl ?? .zero, timeout: timeout)
             return ["handle": keep(lease), "lease": lease.id, "ttl_ms": milliseconds(lease.ttl)]
@@ -144,6 +149,31 @@ extension Driver {
         case ("release", let lease as KeptLease): try await lease.revoke(timeout: timeout)
         case ("release", let lock as Lock): try await lock.release(timeout: timeout)
         case ("release", let leads as Leadership): try await leads.resign(timeout: timeout)
+        default: return try await discover(line, client)
+        }
+        return [:]
+    }
+
+    /// Makes a call for registrations and caches.
+    private func discover(_ line: Line, _ client: Client) async throws -> [String: Any] {
+        let (with, timeout) = (line.with, line.timeout)
+        let (key, value) = (with.key?.data ?? Data(), with.value?.data ?? Data())
+        switch (line.do, find(with.handle ?? 0)) {
+        case ("register", _):
+            return ["handle": keep(try await client.register(key, value, ttl: with.ttl, timeout: timeout))]
+        case ("update", let registration as Registration): try await registration.update(value)
+        case ("wait_registered", let registration as Registration):
+            try await registration.waitRegistered(timeout: timeout)
+        case ("registration_state", let registration as Registration):
+            var state = registration.state
+            if let until = with.until {
+                state = await registration.states.first { "\($0)" == until } ?? .closed
+            }
+            return ["state": "\(state)", "code": Int(registration.error?.kind.rawValue ?? 0)]
+        case ("release", let registration as Registration): try await registration.close(timeout: timeout)
+        case ("cache", _): return ["handle": keep(try await client.cache(with.range, timeout: timeout))]
+        case ("cached", let cache as Cache): return ["kvs": try cache.tryRange(.prefix("")).map(answer)]
+        case ("watch_cache", let cache as Cache): return ["handle": keep(try await cache.watch().watch)]
         default: throw Unknown(what: "operation \(line.do)")
         }
         return [:]
