@@ -1,4 +1,4 @@
-// The calls that coordinate processes: compare-and-swap, ranges, leases, watches, locks and a cache.
+// The calls that coordinate processes: compare-and-swap, ranges, leases, watches, locks, a cache and a registration.
 //
 //     cc coordination.c $(pkg-config --cflags --libs d_engine) -o coordination
 //     D_ENGINE_ENDPOINTS=127.0.0.1:9081 ./coordination
@@ -18,6 +18,17 @@ static d_engine_answer *checked(int code, d_engine_answer *answer) {
 static void print(const char *what, d_engine_key_value kv) {
     printf("%s %.*s = %.*s\n", what, (int)kv.key.len, (const char *)kv.key.data, (int)kv.value.len,
            (const char *)kv.value.data);
+}
+
+// One update can have several events. After D_ENGINE_DEADLINE_EXCEEDED, an application can just ask again.
+static void print_events(const d_engine_watch *watch, size_t expected) {
+    for (size_t seen = 0, count = 0; seen < expected; seen += count) {
+        d_engine_answer *answer = NULL;
+        int code = d_engine_watch_next(watch, 60000, &answer);
+        const d_engine_event *events = d_engine_answer_events(checked(code, answer), &count);
+        for (size_t i = 0; i < count; i++) print(events[i].kind == D_ENGINE_PUT ? "put" : "deleted", events[i].kv);
+        d_engine_answer_free(answer);
+    }
 }
 
 int main(void) {
@@ -77,13 +88,7 @@ int main(void) {
     d_engine_answer_free(answer);
     d_engine_delete(client, d_engine_text("workers/2"), NULL, NULL);
 
-    // One update can have several events. After D_ENGINE_DEADLINE_EXCEEDED, just ask again.
-    for (int seen = 0; seen < 4;) {
-        code = d_engine_watch_next(watch, 60000, &answer);
-        const d_engine_event *events = d_engine_answer_events(checked(code, answer), &count);
-        for (size_t i = 0; i < count; i++, seen++) print(events[i].kind == D_ENGINE_PUT ? "put" : "deleted", events[i].kv);
-        d_engine_answer_free(answer);
-    }
+    print_events(watch, 4);
     d_engine_watch_free(watch);
 
     // The lock is renewed in the background. Send its token along with writes to the resource that it protects.
@@ -110,6 +115,25 @@ int main(void) {
     code = d_engine_cache_get(cache, d_engine_text("config/color"), &answer);
     print("cached", *d_engine_answer_key_value(checked(code, answer)));
     d_engine_answer_free(answer);
+
+    // The changes of a cache are read like those of any watch. This answer has the keys from which they start.
+    code = d_engine_cache_watch(cache, &watch, &answer);
+    d_engine_answer_free(checked(code, answer));
+
+    // A registration keeps its key present until it is closed, and writes it again after an outage.
+    d_engine_registration *registration = NULL;
+    d_engine_register_options lasting = {.size = sizeof lasting, .ttl_ms = 60000};
+    code = d_engine_register(client, d_engine_text("config/api"), d_engine_text("starting"), &lasting, &registration, &answer);
+    d_engine_answer_free(checked(code, answer));
+    code = d_engine_registration_update(registration, d_engine_text("ready"), &answer);
+    d_engine_answer_free(checked(code, answer));
+    code = d_engine_registration_wait(registration, 60000, &answer);
+    d_engine_answer_free(checked(code, answer));
+    code = d_engine_registration_close(registration, 60000, &answer);
+    d_engine_answer_free(checked(code, answer));
+    d_engine_registration_free(registration);
+    print_events(watch, 3);
+    d_engine_watch_free(watch);
     d_engine_cache_free(cache);
 
     d_engine_client_close(client, 1000);

@@ -146,6 +146,8 @@ static const struct field leader[] = {{FLAG, 1, "present", 0, 0},
                                       {NUMBER, 3, "epoch", 0, 0},
                                       {NUMBER, 4, "revision", 0, 0},
                                       {0}};
+static const struct field registration[] = {
+    {BYTES, 1, "key", 0, 0}, {BYTES, 2, "value", 0, 0}, {NUMBER, 3, "ttl_ms", 0, 0}, {0}};
 static const struct field nothing[] = {{0}};
 
 static const struct field error_detail[] = {
@@ -187,6 +189,11 @@ static const struct operation {
     {"leader", 111, claim, leader, 0},
     {"once", 119, claim_run, claimed_run, 0},
     {"finish", 120, finish_run, nothing, 0},
+    {"register", 121, registration, opened, 0},
+    {"update", 106, of_handle, nothing, 0},
+    {"wait_registered", 122, of_handle, nothing, 0},
+    {"cache", 113, interval, opened, 0},
+    {"watch_cache", 118, of_handle, opened, 0},
 };
 enum { OPERATIONS = sizeof operations / sizeof *operations };
 
@@ -392,6 +399,7 @@ static void open_client(json_int_t id, const char *name, json_t *with) {
         .password = json_string_value(json_object_get(with, "password")),
         .without_session = json_is_true(json_object_get(with, "without_session")),
         .only_endpoints = json_is_true(json_object_get(with, "only_endpoints")),
+        .follow_restore = json_is_true(json_object_get(with, "follow_restore")),
     };
     d_engine_answer *answer = NULL;
     i = client_of(name);
@@ -432,7 +440,7 @@ static int32_t submit(size_t client, json_int_t id, json_int_t timeout_ms, unsig
 static bool blocking;
 
 static void call(json_int_t id, const char *name, size_t client, json_int_t timeout_ms, json_t *with) {
-    if (blocking && call_blocking(id, name, clients[client].client, timeout_ms, with)) return;
+    if ((blocking || is_local(name)) && call_blocking(id, name, clients[client].client, timeout_ms, with)) return;
     size_t i = 0;
     while (i < OPERATIONS && strcmp(operations[i].name, name)) i++;
     if (i == OPERATIONS) {

@@ -18,6 +18,9 @@ json_t *text_of(const uint8_t *data, size_t len);
 // Answers a line: `what` is "answer" or "error". Threads may call it.
 void say(json_int_t id, const char *what, json_t *said);
 
+// Whether an operation reads the client's memory, which takes a function even for the handle of a queue.
+bool is_local(const char *name);
+
 // Runs an operation by its blocking function, in a thread of its own. Returns false, and does nothing, if there is
 // none.
 bool call_blocking(json_int_t id, const char *name, const d_engine_client *client, json_int_t timeout_ms, json_t *with);

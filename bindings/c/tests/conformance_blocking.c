@@ -2,6 +2,7 @@
 #include "conformance.h"
 
 #include <assert.h>
+#include <poll.h>
 #include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
@@ -241,8 +242,77 @@ static int32_t lost(struct task *task, d_engine_answer **answer, json_t *said) {
     return D_ENGINE_OK;
 }
 
+// The lowest bit of a handle tells a registration from a lock.
+static const d_engine_registration *registration(const struct task *task) {
+    return (const d_engine_registration *)(uintptr_t)(number(task, "handle") - 1);
+}
+
+static int32_t register_key(struct task *task, d_engine_answer **answer, json_t *said) {
+    d_engine_register_options options = {.size = sizeof options, .timeout_ms = task->timeout_ms, .ttl_ms = number(task, "ttl_ms")};
+    d_engine_registration *opened = NULL;
+    d_engine_bytes key = bytes(task, "key"), value = bytes(task, "value");
+    int32_t code = d_engine_register(task->client, key, value, &options, &opened, answer);
+    give(said, "handle", (uintptr_t)opened + 1);
+    return code;
+}
+
+static int32_t update(struct task *task, d_engine_answer **answer, json_t *said) {
+    (void)said;
+    return d_engine_registration_update(registration(task), bytes(task, "value"), answer);
+}
+
+static int32_t wait_registered(struct task *task, d_engine_answer **answer, json_t *said) {
+    (void)said;
+    return d_engine_registration_wait(registration(task), task->timeout_ms ? task->timeout_ms : LONG_MS, answer);
+}
+
+static int32_t registration_state(struct task *task, d_engine_answer **answer, json_t *said) {
+    static const char *const names[] = {
+        [D_ENGINE_REGISTRATION_REGISTERED] = "registered", [D_ENGINE_REGISTRATION_PENDING] = "pending",
+        [D_ENGINE_REGISTRATION_SUPERSEDED] = "superseded", [D_ENGINE_REGISTRATION_FAILED] = "failed",
+        [D_ENGINE_REGISTRATION_CLOSED] = "closed",
+    };
+    const char *until = json_string_value(json_object_get(task->with, "until"));
+    uint64_t handle = number(task, "handle");
+    for (;;) {
+        int32_t state = handle < ADDRESSES ? d_engine_client_registration_state(task->client, handle, answer)
+                                           : d_engine_registration_state(registration(task), answer);
+        json_object_set_new(said, "state", json_string(names[state]));
+        give(said, "code", (uint64_t)d_engine_answer_code(*answer));
+        if (!until || !strcmp(until, names[state]) || state == D_ENGINE_REGISTRATION_CLOSED) return D_ENGINE_OK;
+        d_engine_answer_free(*answer);
+        // Only the main thread uses the queue. The driver for Go covers its `next_state`.
+        if (handle < ADDRESSES) poll(NULL, 0, 5);
+        else d_engine_registration_next_state(registration(task), state, LONG_MS);
+    }
+}
+
+static int32_t cache(struct task *task, d_engine_answer **answer, json_t *said) {
+    d_engine_cache *opened = NULL;
+    int32_t code = d_engine_cache_open(task->client, interval(task), task->timeout_ms, &opened, answer);
+    give(said, "handle", (uintptr_t)opened);
+    return code;
+}
+
+static int32_t cached(struct task *task, d_engine_answer **answer, json_t *said) {
+    uint64_t handle = number(task, "handle");
+    // Never freed, as that would end the handle.
+    const d_engine_cache *opened = handle < ADDRESSES ? d_engine_cache_of(task->client, handle) : (d_engine_cache *)(uintptr_t)handle;
+    int32_t code = d_engine_cache_range(opened, d_engine_prefix(d_engine_text("")), answer);
+    json_object_set_new(said, "kvs", key_values(*answer));
+    return code;
+}
+
+static int32_t watch_cache(struct task *task, d_engine_answer **answer, json_t *said) {
+    d_engine_watch *opened = NULL;
+    int32_t code = d_engine_cache_watch((const d_engine_cache *)(uintptr_t)number(task, "handle"), &opened, answer);
+    give(said, "handle", (uintptr_t)opened);
+    return code;
+}
+
 static int32_t release(struct task *task, d_engine_answer **answer, json_t *said) {
     (void)said;
+    if (number(task, "handle") & 1) return d_engine_registration_close(registration(task), task->timeout_ms, answer);
     return d_engine_lock_release((const d_engine_lock *)(uintptr_t)number(task, "handle"), task->timeout_ms, answer);
 }
 
@@ -269,6 +339,13 @@ static const struct {
     {"finish", finish},
     {"lost", lost},
     {"release", release},
+    {"register", register_key},
+    {"update", update},
+    {"wait_registered", wait_registered},
+    {"registration_state", registration_state},
+    {"cache", cache},
+    {"cached", cached},
+    {"watch_cache", watch_cache},
 };
 
 static void *run(void *argument) {
@@ -295,13 +372,15 @@ static void *run(void *argument) {
     return NULL;
 }
 
+bool is_local(const char *name) { return !strcmp(name, "registration_state") || !strcmp(name, "cached"); }
+
 bool call_blocking(json_int_t id, const char *name, const d_engine_client *client, json_int_t timeout_ms, json_t *with) {
     size_t i = 0, functions_len = sizeof functions / sizeof *functions;
     while (i < functions_len && strcmp(functions[i].name, name)) i++;
     json_t *handle = json_object_get(with, "handle");
     bool of_queue = handle && (uint64_t)json_integer_value(handle) < ADDRESSES;
     bool filtered = json_object_get(with, "no_puts") || json_object_get(with, "no_deletes");
-    if (i == functions_len || of_queue || filtered) return false;
+    if (i == functions_len || (of_queue && !is_local(name)) || filtered) return false;
     struct task *task = malloc(sizeof *task);
     assert(task);
     *task = (struct task){.id = id, .timeout_ms = (uint64_t)timeout_ms, .client = client, .with = json_incref(with), .does = functions[i].does};
