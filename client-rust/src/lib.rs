@@ -20,7 +20,7 @@
 //! scope:
 //!
 //! ```text
-//!   recipes      locks, semaphores, elections and scheduled jobs
+//!   recipes      locks, semaphores, elections, scheduled jobs and registrations
 //!   watch lease  streams of changes, caches; leases and their keeper
 //!   requests     put, get, range, txn, ...: builders that are awaited
 //!   client       the handle, and how it is built
@@ -46,6 +46,9 @@ struct GuideToAllLanguages;
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/guides/counters.md")]
 struct GuideToCounters;
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/guides/service-discovery.md")]
+struct GuideToServiceDiscovery;
 
 mod calls;
 mod client;
@@ -79,7 +82,8 @@ pub use observe::{Attempt, Call, End, Notice, Observer, Stats, TraceContext};
 pub use protocol::explain_no_grpc;
 pub use recipes::{
     Election, ElectionLeader, ElectionObserver, FencingToken, InvalidFencingToken, JobRun, Leadership, Lock,
-    LockClaimant, LockGuard, LockStatus, MissReason, Once, OnceResult, RunRecord, RunStatus, SkipReason,
+    LockClaimant, LockGuard, LockStatus, MissReason, Once, OnceResult, Register, Registration, RegistrationState,
+    RunRecord, RunStatus, SkipReason,
 };
 pub use requests::{
     ChangeMember, ChangeMemberResponse, CheckFinding, CheckResponse, Compact, CompactResponse, Compare, CompareAndSwap,

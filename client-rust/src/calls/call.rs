@@ -16,6 +16,7 @@ use super::choose::NoRoute;
 use super::deadline::{Deadline, WaitError};
 use super::fast_path::FastAttempt;
 use super::observed::ObservedCall;
+use super::restore::Generation;
 use super::retry::{Decision, decide};
 use super::scope::Scope;
 use super::session::{SequenceNumber, TrySequenceNumber};
@@ -97,6 +98,7 @@ impl Shared {
             if let Some(parent) = scope.trace {
                 observed.set_parent(parent);
             }
+            let generation = self.generation();
             let _write = self.in_flight.count_write(policy.idempotency);
             let mut attempt = self.begin_fast_attempt(request, policy, scope.cancel.as_ref(), &mut observed);
             let mut failure = None;
@@ -119,7 +121,7 @@ impl Shared {
             let span = observed.span();
             // An attempt without a failure has executed nothing, so the call begins anew.
             let failed = attempt.take().zip(failure);
-            let rest = self.admit(request, policy, scope, &mut observed, failed).instrument(span);
+            let rest = self.admit(request, policy, scope, &mut observed, failed, generation).instrument(span);
             let rest = self.network.tasks.with_runtime(Box::pin(rest));
             let result = rest.await;
             let mut answer = self.finish(result, &mut observed)?;
@@ -171,7 +173,7 @@ impl Shared {
     ) -> Result<(R::Reply, Moment), Error> {
         let mut observed = self.observe::<R>(true);
         let span = observed.span();
-        let mut attempts = Attempts::new::<R>(self, &mut request, policy, *deadline);
+        let mut attempts = Attempts::new::<R>(self, &mut request, policy, *deadline, self.generation());
         let result = attempts.run(&mut request, None, &mut observed).instrument(span).await;
         let result = result.map_err(|error| if attempts.in_doubt { error.in_doubt() } else { error });
         observed.ends(&result);
@@ -187,6 +189,7 @@ impl Shared {
         scope: &Scope,
         observed: &mut ObservedCall<'_>,
         failed: Option<(FastAttempt<'_>, Failure)>,
+        generation: Generation,
     ) -> Result<R::Reply, Error> {
         let tasks = &self.network.tasks;
         let probe = (!tasks.is_current_runtime()).then(|| (tasks.probe(), Instant::now() + PROBE_TIMEOUT));
@@ -208,7 +211,7 @@ impl Shared {
                 (permit, None)
             }
         };
-        let mut attempts = Attempts::new::<R>(self, request, policy, deadline);
+        let mut attempts = Attempts::new::<R>(self, request, policy, deadline, generation);
         match attempts.run(request, failed, observed).await {
             Ok((reply, _)) => {
                 self.record_revision(R::header(&reply).map_or(0, |header| header.revision));
@@ -268,6 +271,7 @@ struct Attempts<'a> {
     operation: &'static str,
     policy: CallPolicy,
     deadline: Deadline<'a>,
+    generation: Generation,
     under_session: bool,
     /// Whether the request exceeds [`LARGE_REQUEST_BYTES`].
     is_large: bool,
@@ -289,7 +293,13 @@ struct Attempts<'a> {
 }
 
 impl<'a> Attempts<'a> {
-    fn new<R: Unary>(shared: &'a Arc<Shared>, request: &mut R, policy: CallPolicy, deadline: Deadline<'a>) -> Self {
+    fn new<R: Unary>(
+        shared: &'a Arc<Shared>,
+        request: &mut R,
+        policy: CallPolicy,
+        deadline: Deadline<'a>,
+        generation: Generation,
+    ) -> Self {
         Self {
             under_session: shared.is_under_session(request, policy),
             is_large: request.encoded_len() > LARGE_REQUEST_BYTES,
@@ -297,6 +307,7 @@ impl<'a> Attempts<'a> {
             operation: R::OPERATION,
             policy,
             deadline,
+            generation,
             number: None,
             tried: Vec::new(),
             retries: 0,
@@ -326,6 +337,7 @@ impl<'a> Attempts<'a> {
                 None => {
                     self.number(request).await?;
                     let (route, another) = self.choose().await?;
+                    self.shared.check_generation(self.operation, self.generation)?;
                     match self.ask(request, &route, another, observed).await {
                         Ok(answered) => return Ok(answered),
                         Err(failure) => (route, failure),

@@ -1,5 +1,5 @@
-//! The leases behind locks and leaderships. Closing a client revokes them, so that others need not wait until they
-//! expire.
+//! The leases behind locks, leaderships and registrations. Closing a client revokes them, so that others need not wait
+//! until they expire.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{DefaultHasher, Hasher};

@@ -50,6 +50,7 @@ impl Shared {
             }
             Notice::Session(session) => tracing::debug!(%session, "registered a new session for writes"),
             Notice::WatchResumed => tracing::info!("a watch resumed after an interruption; no event was lost"),
+            Notice::Registration(error) => tracing::warn!("{}", error.message()),
             Notice::LeaseLost(lease) => {
                 tracing::warn!(%lease, "a lease was lost, and with it any lock or leadership");
             }

@@ -238,7 +238,9 @@ async fn refresh(shared: &Shared, queries: &mut MemberQueries<'_>) {
         if refusal.kind == ErrorKind::WrongCluster && !without!("restore-lock") {
             shared.cluster_replaced.notify_waiters();
         }
-        state.topology.set_refusal(refusal);
+        if refusal.kind != ErrorKind::WrongCluster || !shared.follow_restore(&mut state) {
+            state.topology.set_refusal(refusal);
+        }
     }
     shared.changed.notify_waiters();
     shared.network.connections.retain(|address| state.topology.knows(address));

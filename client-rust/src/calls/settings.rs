@@ -22,6 +22,7 @@ pub(crate) struct Settings {
     /// The only node of an embedded engine's client.
     pub(crate) in_process: Option<Arc<InProcessNode>>,
     pub(crate) monotonic_reads: bool,
+    pub(crate) follow_restore: bool,
     pub(crate) calls_in_flight_max: u32,
     pub(crate) bytes_in_flight_max: u32,
     pub(crate) security: Security,

@@ -1,7 +1,9 @@
 //! The state that all calls of one client share.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use d_engine_common::secret;
@@ -41,6 +43,10 @@ pub(crate) struct Shared {
     pub(crate) changed: Notify,
     /// Notified after each refresh in which only nodes of another cluster or epoch responded.
     pub(crate) cluster_replaced: Notify,
+    /// See [`Generation`](super::Generation).
+    pub(super) restores: AtomicU32,
+    /// The leases that registrations share, by TTL. Their type belongs to a higher layer.
+    pub(crate) registration_leases: Mutex<BTreeMap<Duration, Weak<dyn Any + Send + Sync>>>,
     pub(crate) counters: Counters,
     /// The highest revision that callers have seen.
     pub(crate) max_revision_seen: AtomicU64,
@@ -108,6 +114,8 @@ impl Shared {
             routes,
             changed: Notify::new(),
             cluster_replaced: Notify::new(),
+            restores: AtomicU32::new(0),
+            registration_leases: Mutex::default(),
             counters: Counters::default(),
             max_revision_seen: AtomicU64::new(0),
             runtime_ended: AtomicBool::new(false),

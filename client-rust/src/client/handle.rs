@@ -188,7 +188,8 @@ impl Client {
     ///
     /// If a write was interrupted, locks and leaderships last until their leases expire, since it may still be applied.
     ///
-    /// Watches, caches and lease keepers do not delay this.
+    /// The keys of registrations are deleted along with the locks. Watches, caches and lease keepers do not delay this,
+    /// and neither does work under a lock or a leadership: stop that first, or a successor may start while it runs.
     ///
     /// If the future is dropped, the client rejects new requests, but stays open: call [`close`](Self::close) then.
     ///

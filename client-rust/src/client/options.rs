@@ -99,6 +99,7 @@ impl ClientBuilder {
                 only_endpoints: false,
                 in_process: None,
                 monotonic_reads: false,
+                follow_restore: false,
                 calls_in_flight_max: CALLS_IN_FLIGHT_MAX,
                 bytes_in_flight_max: BYTES_IN_FLIGHT_MAX,
                 security: Security::default(),
@@ -204,6 +205,18 @@ impl ClientBuilder {
     /// for its node to catch up, or move to another node.
     pub fn monotonic_reads(mut self, monotonic: bool) -> Self {
         self.settings.monotonic_reads = monotonic;
+        self
+    }
+
+    /// Lets the client continue on a cluster that was restored in place of its own. Default: false, and every request
+    /// after a restore fails with [`WrongCluster`](crate::ErrorKind::WrongCluster).
+    ///
+    /// The client moves when no member of its cluster responds, and a node with a higher restore epoch does. It cannot
+    /// tell from whose backup that node was restored. Registrations are then written again, caches report the
+    /// difference, and new requests see the restored data, which may lack acknowledged writes. Locks, leaderships and
+    /// kept leases are lost. Watches and requests in progress fail, so no write is retried across the restore.
+    pub fn follow_restore(mut self, follow: bool) -> Self {
+        self.settings.follow_restore = follow;
         self
     }
 

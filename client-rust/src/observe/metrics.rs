@@ -108,6 +108,7 @@ impl Observer for ClientMetrics {
             Notice::Session(_) => &self.sessions,
             Notice::WatchResumed => &self.watch_resumes,
             Notice::LeaseLost(_) => &self.leases_lost,
+            Notice::Registration(_) => return,
         }
         .inc();
     }

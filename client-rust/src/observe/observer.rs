@@ -10,7 +10,7 @@ use std::time::Duration;
 use d_engine_proto::{LeaseId, SessionId, v1};
 use tokio::time::Instant;
 
-use crate::types::{ErrorKind, Leader, Outcome};
+use crate::types::{Error, ErrorKind, Leader, Outcome};
 
 /// The largest number of observers of one client.
 pub(crate) const OBSERVERS_MAX: usize = 8;
@@ -139,6 +139,8 @@ pub enum Notice {
     WatchResumed,
     /// A lease that was kept alive is lost.
     LeaseLost(LeaseId),
+    /// A registration was superseded or has failed. The error names its key.
+    Registration(Error),
 }
 
 /// Identifies a span, as in W3C Trace Context.

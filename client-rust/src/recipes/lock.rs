@@ -80,7 +80,7 @@ impl Lock {
 
     /// Makes [`acquire`](Self::acquire) keep waiting through outages, however long they last. If the waiter's lease
     /// expires meanwhile, it rejoins the end of the queue. Without a timeout this may wait forever, but it still
-    /// fails like any other request if no node responds to the first one.
+    /// fails like any other request if no node has ever responded to this client.
     pub fn through_outages(mut self) -> Self {
         self.through_outages = true;
         self

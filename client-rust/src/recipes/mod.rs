@@ -1,5 +1,6 @@
 //! Locks, semaphores and elections. A claimant has a `place` in a `queue`: a key under a lease that is kept alive. It
 //! watches the keys of the claimants just before it. The winner of a scheduled `job` holds such a key too; see `once`.
+//! A `registration` keeps a key present for service discovery.
 //!
 //! They use requests, leases and watches only, as any program could. Only `cluster_clock` asks particular nodes.
 
@@ -13,6 +14,7 @@ mod lock;
 mod once;
 mod place;
 mod queue;
+mod registration;
 
 pub use claimant::{LockClaimant, LockStatus};
 pub use election::{Election, ElectionLeader, ElectionObserver, Leadership};
@@ -21,3 +23,4 @@ pub use job::{RunRecord, RunStatus};
 pub use job_history::MissReason;
 pub use lock::{Lock, LockGuard};
 pub use once::{JobRun, Once, OnceResult, SkipReason};
+pub use registration::{Register, Registration, RegistrationState};

@@ -155,9 +155,9 @@ impl Claim {
 
     /// Joins a queue, and waits for this claimant's turn. Dropping the future leaves the queue.
     ///
-    /// With a `timeout`, it tries to join until that has passed. Without one, a claimant that never had a lease gets the
-    /// error of its first request, as there may be no node at the addresses. `through_outages`: a claimant that lost its
-    /// place joins again.
+    /// With a `timeout`, it tries to join until that has passed. `through_outages`: it also tries without one, and a
+    /// claimant that lost its place joins again. But a client that has never reached its cluster then gets the error of its
+    /// first request, as there may be no node at the addresses.
     pub(super) async fn win(
         client: &Client,
         wish: &Wish,
@@ -170,19 +170,20 @@ impl Claim {
             if is_zero(timeout) {
                 return Self::win_at_once(client, wish, ErrorKind::DeadlineExceeded).await;
             }
-            let (mut lease, mut had_lease, mut retries) = (None, false, 0);
+            let (mut lease, mut retries) = (None, 0);
+            let has_reached_cluster = || client.shared().state.lock().topology.is_discovered();
             loop {
+                let generation = client.shared().generation();
                 let joined = Self::join_again(client, wish, &mut lease).await;
-                had_lease |= lease.is_some();
                 outage = None;
                 let (error, may_retry) = match joined {
                     Ok((claim, mut place)) => match claim.while_alive(claim.turn(&mut place)).await {
                         Ok(()) => return Ok(claim.won(wish, place.token)),
                         Err(error) => (error, through_outages),
                     },
-                    Err(error) => (error, timeout.is_some() || (through_outages && had_lease)),
+                    Err(error) => (error, timeout.is_some() || (through_outages && has_reached_cluster())),
                 };
-                if !may_retry || !is_recoverable(&error) {
+                if !may_retry || !(is_recoverable(&error) || client.shared().is_followed_restore(&error, generation)) {
                     return Err(error);
                 }
                 outage = Some(error);

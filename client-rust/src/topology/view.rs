@@ -83,6 +83,8 @@ pub(crate) struct Topology {
     cluster_id: Option<u64>,
     /// The same for the restore epoch, which only a node with data knows.
     epoch: Option<u64>,
+    /// The highest later epoch that has answered since this cluster last did, and its cluster id.
+    restored: Option<(u64, u64)>,
     /// Set while every node that answers refuses this client.
     refusal: Option<Refusal>,
     leader_changes: u64,
@@ -144,6 +146,7 @@ impl Topology {
             denied_until: None,
             cluster_id: None,
             epoch: None,
+            restored: None,
             refusal: None,
             leader_changes: 0,
             forwarder: None,
@@ -482,6 +485,9 @@ impl Topology {
         let cluster_id = *self.cluster_id.get_or_insert(header.cluster_id);
         let epoch = Some(header.epoch).filter(|epoch| *epoch != 0 || header.revision != 0);
         if cluster_id != header.cluster_id || epoch.zip(self.epoch).is_some_and(|(answered, known)| answered != known) {
+            if Epoch(header.epoch) > self.epoch() {
+                self.restored = self.restored.max(Some((header.epoch, header.cluster_id)));
+            }
             return Err(WrongCluster(format!(
                 "the node belongs to cluster {:016x}, restore epoch {}; this client talks to cluster \
                  {cluster_id:016x}, restore epoch {}",
@@ -490,11 +496,33 @@ impl Topology {
                 self.epoch()
             )));
         }
+        self.restored = None;
         if self.epoch.is_none() && epoch.is_some() {
             self.epoch = epoch;
             self.routes.clear();
         }
         Ok(())
+    }
+
+    /// Whether a restored cluster has answered since this cluster last did.
+    pub(crate) fn has_seen_restore(&self) -> bool {
+        self.restored.is_some()
+    }
+
+    /// Starts over with that cluster, if there is one. The members' addresses stay, as it may be at none of the seeds.
+    pub(crate) fn adopt_restored(&mut self) -> bool {
+        let Some((epoch, cluster_id)) = self.restored else { return false };
+        *self = Self {
+            cluster_id: Some(cluster_id),
+            epoch: Some(epoch),
+            own: self.own.take(),
+            members: std::mem::take(&mut self.members),
+            nodes: self.nodes.keys().map(|address| (address.clone(), Node::default())).collect(),
+            leader_changes: self.leader_changes,
+            ..Self::new(self.seeds.clone(), self.only_seeds, self.routes.clone())
+        };
+        self.routes.clear();
+        true
     }
 
     /// Backs off from an address. Failures of attempts that were already in flight do not prolong the backoff.

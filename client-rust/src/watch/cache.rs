@@ -27,7 +27,7 @@ use tokio::task::AbortHandle;
 
 use super::snapshot::{SnapshotWatch, SnapshotWatchCall};
 use super::stream::WatchStream;
-use crate::calls::cooperative;
+use crate::calls::{Generation, cooperative};
 use crate::client::Client;
 use crate::types::{Consistency, Error, ErrorKind, IntoBytes, KeyRange, KeyValue, Outcome, WatchEvent, WatchUpdate};
 
@@ -193,7 +193,8 @@ impl IntoFuture for CacheCall {
 ///
 /// The cache shows a committed state of the range, and lags only by the time that changes take to arrive. To read your
 /// own writes, [`wait_for`](Self::wait_for) the revision of the write. The cache recovers from the same failures as a
-/// [`WatchStream`], and reloads the range if the history was compacted.
+/// [`WatchStream`], and reloads the range if the history was compacted, or if the client
+/// [follows a restore](crate::ClientBuilder::follow_restore).
 ///
 /// An error that the watch cannot recover from, such as a revoked permission, ends the cache permanently. The client
 /// then logs an error, and [`try_get`](Self::try_get), [`try_view`](Self::try_view) and `wait_for` fail. The other
@@ -221,7 +222,7 @@ impl Drop for Owner {
 /// The state that readers and the task share.
 struct Local {
     content: RwLock<Content>,
-    /// Updated after `content`, never before it.
+    /// Its revision is updated after `content`, never before it.
     status: watch::Sender<Status>,
 }
 
@@ -351,7 +352,7 @@ impl Cache {
             }
             None => stream::empty().boxed(),
         };
-        (view, CacheChanges(cooperative(changes)))
+        (view, CacheChanges { changes: cooperative(changes), begun: VecDeque::new() })
     }
 
     /// Returns a receiver for changes of `revision` and `state`.
@@ -386,14 +387,32 @@ impl CacheStatus {
 /// that it read and the current state, marked as [`merged`](CacheChange::merged). Applied in order, the changes always
 /// lead to the state of the cache.
 #[must_use = "changes do nothing unless they are read"]
-pub struct CacheChanges(BoxStream<'static, CacheChange>);
+pub struct CacheChanges {
+    /// Each with whether it is the last of its update.
+    changes: BoxStream<'static, (CacheChange, bool)>,
+    /// What a dropped [`next_batch`](Self::next_batch) has taken.
+    begun: VecDeque<CacheChange>,
+}
 
 impl CacheChanges {
     /// The next change, or `None` when the cache has ended.
     ///
     /// It is safe to drop the future.
     pub async fn next(&mut self) -> Option<CacheChange> {
-        self.0.next().await
+        StreamExt::next(self).await
+    }
+
+    /// The next changes up to the end of a revision, so that no transaction is split, or `None` when the cache has ended.
+    ///
+    /// It is safe to drop the future.
+    pub async fn next_batch(&mut self) -> Option<Vec<CacheChange>> {
+        loop {
+            let (change, is_last) = self.changes.next().await?;
+            self.begun.push_back(change);
+            if is_last {
+                return Some(std::mem::take(&mut self.begun).into());
+            }
+        }
     }
 }
 
@@ -401,7 +420,10 @@ impl Stream for CacheChanges {
     type Item = CacheChange;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<CacheChange>> {
-        self.0.poll_next_unpin(cx)
+        match self.begun.pop_front() {
+            Some(change) => Poll::Ready(Some(change)),
+            None => self.changes.poll_next_unpin(cx).map(|next| next.map(|(change, _)| change)),
+        }
     }
 }
 
@@ -426,11 +448,11 @@ impl ChangeReader {
         Self { batches, seen: view.clone(), behind: false, pending: VecDeque::new() }
     }
 
-    fn changes(self) -> BoxStream<'static, CacheChange> {
+    fn changes(self) -> BoxStream<'static, (CacheChange, bool)> {
         stream::unfold(self, |mut reader| async move {
             loop {
                 if let Some(change) = reader.pending.pop_front() {
-                    return Some((change, reader));
+                    return Some(((change, reader.pending.is_empty()), reader));
                 }
                 match reader.batches.recv().await {
                     Ok(batch) => reader.take(&batch),
@@ -482,11 +504,12 @@ impl Local {
     }
 
     fn end(&self, error: Error) {
-        self.content.write().changes = None;
         self.status.send_modify(|status| {
             status.live = false;
             status.error = Some(error);
         });
+        // Afterwards, so that a reader whose changes have ended finds the error.
+        self.content.write().changes = None;
     }
 }
 
@@ -516,14 +539,15 @@ impl Drop for EndOnDrop {
 async fn keep_fresh(guard: EndOnDrop, client: Client, list: SnapshotWatchCall, mut watch: WatchStream) {
     let local = &guard.0;
     let error = loop {
+        let generation = client.shared().generation();
         let error = follow(local, watch).await;
         local.set_live(false);
-        if error.kind() != ErrorKind::Compacted {
+        if error.kind() != ErrorKind::Compacted && !awaits_restore(&client, &error) {
             break error;
         }
-        tracing::debug!(%error, "a cache reloads its keys after a compaction");
+        tracing::debug!(%error, "a cache reloads its keys");
         let revision = local.status.borrow().revision;
-        match list_again(&client, &list, revision).await {
+        match list_again(&client, &list, revision, generation).await {
             Ok(snapshot) => {
                 local.replace(CacheView::of(snapshot.revision, snapshot.kvs));
                 watch = snapshot.watch;
@@ -558,21 +582,32 @@ async fn follow(local: &Local, mut watch: WatchStream) -> Error {
     }
 }
 
-/// Lists again, for as long as it takes. The list is never older than `seen`, whichever node answers.
-async fn list_again(client: &Client, list: &SnapshotWatchCall, seen: Revision) -> Result<SnapshotWatch, Error> {
+/// Lists again, for as long as it takes. Within one `generation`, the list is never older than `seen`.
+async fn list_again(
+    client: &Client,
+    list: &SnapshotWatchCall,
+    seen: Revision,
+    generation: Generation,
+) -> Result<SnapshotWatch, Error> {
     let mut retries = 0;
     loop {
+        let seen = if client.shared().generation() == generation { seen } else { Revision(0) };
         let error = match list.clone().min_revision(seen).await {
             Ok(snapshot) => return Ok(snapshot),
             Err(error) => error,
         };
-        if !error.kind().is_transient() {
+        if !error.kind().is_transient() && !awaits_restore(client, &error) {
             return Err(error);
         }
         let pause = client.shared().backoff(retries);
         retries += 1;
         tokio::time::sleep(pause).await;
     }
+}
+
+/// Whether to outlast another cluster. An empty one may run at the same addresses until the backup is restored.
+fn awaits_restore(client: &Client, error: &Error) -> bool {
+    error.kind() == ErrorKind::WrongCluster && client.settings().follow_restore
 }
 
 fn closed() -> Error {

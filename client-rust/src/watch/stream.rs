@@ -21,7 +21,7 @@ use futures_util::{FutureExt, Stream};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::calls::{NoRoute, Shared, WaitError};
+use crate::calls::{Generation, NoRoute, Shared, WaitError};
 use crate::client::Client;
 use crate::connection::{Address, Delivery, EndReason, MAILBOX_BYTES_MAX, Subscription};
 use crate::observe::Notice;
@@ -264,6 +264,7 @@ impl fmt::Debug for WatchStream {
 /// What is needed to request a watch again from the point where it broke.
 struct Resumable {
     client: Client,
+    generation: Generation,
     create: v1::WatchCreate,
     mailbox_bytes_max: u32,
     /// The cursor with which the watch was or will be requested from a node. `None` until a node has said where a watch
@@ -294,6 +295,7 @@ struct Active {
 impl Resumable {
     fn new(client: Client, create: v1::WatchCreate, mailbox_bytes_max: u32) -> Self {
         Self {
+            generation: client.shared().generation(),
             client,
             mailbox_bytes_max,
             cursor: create.from_revision.checked_sub(1).map(Revision),
@@ -320,6 +322,7 @@ impl Resumable {
                 Ok(delivery) => delivery,
                 Err(_) => Delivery::Ended(EndReason::Failed(Failure::TimedOut { sent: true, after: patience })),
             };
+            self.client.shared().check_generation(OPERATION, self.generation)?;
             match delivery {
                 // The node is behind, and would report as new what the caller has already written or read.
                 Delivery::Created(created) if self.cursor.is_none() && (1..=seen).contains(&created.from_revision) => {

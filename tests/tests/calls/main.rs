@@ -10,6 +10,7 @@ mod exactly_once;
 mod leases;
 mod locks;
 mod once;
+mod registrations;
 mod retry_matrix;
 mod semaphores;
 mod tls;

@@ -1,0 +1,315 @@
+//! The task of a registration. In each round it reads the key, writes it if need be, and waits for a change.
+//!
+//! Every write and the deletion are conditional on the version that was read. Only the first write of a registration
+//! replaces another owner's version. After that, a newer version supersedes the registration until the key is deleted.
+//! So a restarted instance takes over with one put, and two owners never take turns.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use d_engine_proto::v1::txn_operation::Operation;
+use d_engine_proto::{LeaseId, Revision, v1};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::OPERATION;
+use super::shared_lease::{SharedLease, background_call, jitter};
+use super::status::{RegistrationState, Status};
+use crate::calls::{Generation, Hold};
+use crate::client::Client;
+use crate::observe::Notice;
+use crate::protocol::Idempotency;
+use crate::recipes::queue::{is_recoverable, pause};
+use crate::types::{Error, ErrorKind, HoldState, LossReason, Outcome};
+
+/// The key is read again after one to two of these periods without a change. No watch reports that a server was rolled back.
+const RESYNC_PERIOD: Duration = Duration::from_secs(60);
+/// An error that needs an operator is retried after one to two of these periods.
+const FAILED_PERIOD: Duration = Duration::from_secs(2);
+/// A key that was left alone for this long counts as settled: earlier rounds no longer lengthen the backoff.
+const SETTLED_AFTER: Duration = Duration::from_secs(1);
+/// How many different writes with an unknown outcome are remembered. A read precedes each, and shows whether the earlier
+/// ones were applied by then.
+const UNCONFIRMED_MAX: usize = 8;
+
+/// See the module's description.
+pub(super) struct Registrar {
+    client: Client,
+    key: Bytes,
+    /// The key with the prefix of the namespace.
+    full_key: Bytes,
+    value: watch::Receiver<Bytes>,
+    status: watch::Sender<Status>,
+    lease: Arc<SharedLease>,
+    /// The lease of the last write that was sent.
+    hold: Option<Arc<Hold>>,
+    /// The revision of the last write that is known to be applied; 0 before the first.
+    written: Revision,
+    /// The lease and the value of later writes that may have been applied.
+    unconfirmed: VecDeque<(LeaseId, Bytes)>,
+}
+
+/// The key as of a revision.
+struct Found {
+    kv: Option<v1::KeyValue>,
+    revision: Revision,
+}
+
+impl Found {
+    /// 0 if the key does not exist.
+    fn mod_revision(&self) -> Revision {
+        Revision(self.kv.as_ref().map_or(0, |kv| kv.mod_revision))
+    }
+}
+
+/// The result of a conditional write.
+enum Swap {
+    Applied(Revision),
+    Conflict(Found),
+}
+
+impl Registrar {
+    pub(super) fn new(
+        client: Client,
+        key: Bytes,
+        ttl: Duration,
+        value: watch::Receiver<Bytes>,
+        status: watch::Sender<Status>,
+    ) -> Self {
+        let (full_key, lease) = (client.scope().namespace.join(&key), SharedLease::of(&client, ttl));
+        let (hold, written, unconfirmed) = (None, Revision(0), VecDeque::new());
+        Self { client, key, full_key, value, status, lease, hold, written, unconfirmed }
+    }
+
+    /// Keeps the key present until `closed` is cancelled, and then deletes it. A client that is being closed ends this
+    /// at any point, and revokes the lease instead.
+    pub(super) async fn run(mut self, closed: CancellationToken) {
+        let client_closed = self.client.shared().claims.ended().clone();
+        closed.run_until_cancelled(self.maintain()).await;
+        let result = client_closed.run_until_cancelled(self.withdraw()).await;
+        self.status.send_replace(Status::Closed(result.unwrap_or(Ok(()))));
+    }
+
+    async fn maintain(&mut self) {
+        let (mut retries, mut is_recovering) = (0, false);
+        loop {
+            let generation = self.client.shared().generation();
+            let reconciled = self.reconcile(is_recovering).await;
+            is_recovering = true;
+            // Updates do not shorten the backoff after an error.
+            let (mut value, follows_updates) = (self.value.clone(), reconciled.is_ok());
+            let next_round = async {
+                match reconciled {
+                    Ok(revision) => {
+                        let since = Instant::now();
+                        self.disturbance(revision).await;
+                        if since.elapsed() >= SETTLED_AFTER {
+                            retries = 0;
+                        }
+                    }
+                    Err(error) if self.is_temporary(&error, generation) => self.report_outage(error),
+                    Err(error) => {
+                        self.report(Status::Failed(error.for_operation(OPERATION, &self.describe("cannot register"))));
+                        let period = FAILED_PERIOD.min(self.lease.ttl);
+                        sleep(period + jitter(&self.client, period)).await;
+                    }
+                }
+                pause(&self.client, &mut retries).await;
+            };
+            tokio::select! {
+                biased;
+                () = next_round => {}
+                Ok(()) = value.changed(), if follows_updates => {}
+            }
+        }
+    }
+
+    /// Writes the key unless it is current or another owner's. Returns the revision as of which the status is true.
+    async fn reconcile(&mut self, is_recovering: bool) -> Result<Revision, Error> {
+        self.value.mark_unchanged();
+        // A stale read does no harm: the condition of the write or the watch shows what came after it.
+        let request = v1::GetRequest { key: self.full_key.clone(), read: None };
+        let read = background_call(&self.client, request, Idempotency::NoSideEffects).await?;
+        let mut found = Found { kv: read.kv, revision: Revision(read.header.unwrap_or_default().revision) };
+        loop {
+            self.recognize(&found);
+            // An older version is no rival's: a restore has brought it back.
+            if self.written != Revision(0) && found.mod_revision() > self.written {
+                self.report(Status::Superseded(self.superseded()));
+                return Ok(found.revision);
+            }
+            if found.kv.is_none() && !matches!(*self.status.borrow(), Status::Pending(_) | Status::Failed(_)) {
+                self.report(Status::Pending(None));
+            }
+            let hold = self.lease.get(is_recovering).await?;
+            let value = self.value.borrow_and_update().clone();
+            let is_current = found.mod_revision() == self.written
+                && found.kv.as_ref().is_some_and(|kv| kv.lease == hold.lease.get() && kv.value == value);
+            self.hold = Some(Arc::clone(&hold));
+            if !is_current {
+                match self.put(found.mod_revision(), &hold, &value).await? {
+                    Swap::Applied(revision) => found.revision = revision,
+                    Swap::Conflict(newer) => {
+                        found = newer;
+                        continue;
+                    }
+                }
+            }
+            self.report(Status::Registered { value, hold });
+            return Ok(found.revision);
+        }
+    }
+
+    /// Confirms a write whose response was lost, if it has made this version.
+    fn recognize(&mut self, found: &Found) {
+        if found.mod_revision() > self.written
+            && found.kv.as_ref().is_some_and(|kv| self.unconfirmed.contains(&(LeaseId(kv.lease), kv.value.clone())))
+        {
+            self.confirm(found.mod_revision());
+        }
+    }
+
+    fn confirm(&mut self, written: Revision) {
+        self.written = written;
+        self.unconfirmed.clear();
+        // A monotonic read must show the key.
+        self.client.shared().record_revision(written.get());
+    }
+
+    async fn put(&mut self, expected: Revision, hold: &Hold, value: &Bytes) -> Result<Swap, Error> {
+        // Recorded first, because closing the registration drops this future.
+        let (earlier, write) = (self.unconfirmed.clone(), (hold.lease, value.clone()));
+        self.unconfirmed.retain(|other| *other != write);
+        self.unconfirmed.push_front(write);
+        self.unconfirmed.truncate(UNCONFIRMED_MAX);
+        let (key, value, lease) = (self.full_key.clone(), value.clone(), hold.lease.get());
+        let put = Operation::Put(v1::PutRequest { key, value, lease, ..Default::default() });
+        let result = self.swap(expected, put).await;
+        match &result {
+            Ok(Swap::Applied(revision)) => self.confirm(*revision),
+            Err(error) if error.outcome() != Outcome::NotApplied => {}
+            Ok(Swap::Conflict(_)) | Err(_) => self.unconfirmed = earlier,
+        }
+        if result.as_ref().is_err_and(|error| error.kind() == ErrorKind::LeaseNotFound) {
+            // The keeper would notice only with its next renewal.
+            hold.lose(LossReason::Revoked);
+        }
+        result
+    }
+
+    /// Applies `write` if the key was last changed at the revision `expected`, and reads the key otherwise.
+    async fn swap(&self, expected: Revision, write: Operation) -> Result<Swap, Error> {
+        let key = self.full_key.clone();
+        let target = Some(v1::compare::Target::ModRevision(expected.get()));
+        let request = v1::TxnRequest {
+            compare: vec![v1::Compare { key: key.clone(), relation: v1::compare::Relation::Equal.into(), target }],
+            then: vec![v1::TxnOperation { operation: Some(write) }],
+            otherwise: vec![v1::TxnOperation { operation: Some(Operation::Get(v1::GetRequest { key, read: None })) }],
+            ..Default::default()
+        };
+        let mut response = background_call(&self.client, request, Idempotency::NotIdempotent).await?;
+        let revision = Revision(response.header.unwrap_or_default().revision);
+        Ok(match response.results.pop().and_then(|result| result.result) {
+            Some(v1::txn_result::Result::Get(read)) => Swap::Conflict(Found { kv: read.kv, revision }),
+            _ => Swap::Applied(revision),
+        })
+    }
+
+    /// Waits until the status, which was true at `revision`, may no longer be.
+    async fn disturbance(&self, revision: Revision) {
+        let changed = async {
+            // An error of the watch only ends the wait. If it matters, the next read fails too.
+            if let Ok(mut watch) = self.client.watch(&self.key).from(revision.next()).keys_only().await {
+                watch.next().await;
+            }
+        };
+        let status = self.status.borrow().clone();
+        tokio::select! {
+            () = changed => {}
+            () = status.lease_ended() => {}
+            () = sleep(RESYNC_PERIOD + jitter(&self.client, RESYNC_PERIOD)) => {}
+        }
+    }
+
+    /// Deletes the key if it is this registration's. Retries until the lease has ended, and takes the key with it.
+    async fn withdraw(&mut self) -> Result<(), Error> {
+        let owns_nothing = self.written == Revision(0) || matches!(*self.status.borrow(), Status::Superseded(_));
+        let Some(hold) = self.hold.clone().filter(|_| !owns_nothing || !self.unconfirmed.is_empty()) else {
+            return Ok(());
+        };
+        let (mut expected, mut retries) = (self.written, 0);
+        let result = loop {
+            let delete = Operation::Delete(v1::DeleteRequest { key: self.full_key.clone(), ..Default::default() });
+            match self.swap(expected, delete).await {
+                Ok(Swap::Applied(_)) if expected == Revision(0) => break Ok(()),
+                Ok(Swap::Applied(revision)) => {
+                    self.confirm(revision);
+                    break Ok(());
+                }
+                Ok(Swap::Conflict(found)) => {
+                    self.recognize(&found);
+                    expected = found.mod_revision();
+                    if found.kv.is_none() || expected > self.written {
+                        break Ok(());
+                    }
+                }
+                Err(error) if is_recoverable(&error) && hold.state() == HoldState::Held => {
+                    pause(&self.client, &mut retries).await;
+                }
+                Err(error) => {
+                    break Err(error.for_operation("close", &self.describe("only its lease's expiry will delete")));
+                }
+            }
+        };
+        if result.is_err() || !self.unconfirmed.is_empty() {
+            // The key may exist, now or later, and the other registrations would keep it alive. They move to a new lease.
+            hold.end(HoldState::Released);
+        }
+        result
+    }
+
+    fn is_temporary(&self, error: &Error, begun: Generation) -> bool {
+        is_recoverable(error)
+            || matches!(error.kind(), ErrorKind::AlreadyAcknowledged | ErrorKind::Closed)
+            || self.client.shared().is_followed_restore(error, begun)
+    }
+
+    /// Records why a pending registration makes no progress. An outage changes no other state.
+    fn report_outage(&self, cause: Error) {
+        if self.status.borrow().state() == RegistrationState::Pending {
+            self.report(Status::Pending(Some(cause)));
+        }
+    }
+
+    /// Publishes the status, and logs a problem when it begins.
+    fn report(&self, status: Status) {
+        let previous = self.status.send_replace(status.clone());
+        match (previous, status) {
+            (Status::Failed(_), Status::Failed(_))
+            | (Status::Superseded(_), Status::Superseded(_))
+            | (Status::Pending(Some(_)), Status::Pending(_)) => {}
+            // Before the first write, the caller of `register` gets the error.
+            (_, Status::Failed(error) | Status::Superseded(error)) if self.written != Revision(0) => {
+                self.client.shared().notice(&Notice::Registration(error));
+            }
+            (_, Status::Pending(Some(error))) if error.kind().is_transient() => {
+                tracing::warn!(cause = error.message(), "{}", self.describe("waiting for the cluster to register"));
+            }
+            _ => {}
+        }
+    }
+
+    fn superseded(&self) -> Error {
+        let message = self.describe("another owner has overwritten")
+            + ", so this registration waits until the key is deleted: give each instance a key of its own";
+        Error::new(OPERATION, ErrorKind::FailedPrecondition, Outcome::NotApplied, message)
+    }
+
+    /// Completes a sentence whose object is the key.
+    fn describe(&self, beginning: &str) -> String {
+        format!("{beginning} the key {:?}", String::from_utf8_lossy(&self.key))
+    }
+}

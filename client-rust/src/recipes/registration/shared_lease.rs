@@ -1,0 +1,95 @@
+//! The lease that a client's registrations with the same TTL share, and its replacement after a loss.
+
+use std::any::Any;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use d_engine_common::clock::Moment;
+use d_engine_proto::{LeaseId, v1};
+
+use crate::calls::{CallPolicy, ClaimId, Hold};
+use crate::client::Client;
+use crate::lease::LeaseKeeper;
+use crate::protocol::{Idempotency, Unary};
+use crate::requests::ttl_ms;
+use crate::topology::ServedBy;
+use crate::types::{Error, HoldState, LossReason};
+
+/// A fleet spreads its return over a quarter of the TTL, but over no more than this. After an outage of the whole
+/// cluster the old leases still exist, and the keys must move to the new leases before the old ones expire.
+const JITTER_MAX: Duration = Duration::from_secs(3);
+
+/// See the module's description. The lease is revoked when the last registration drops this.
+pub(super) struct SharedLease {
+    client: Client,
+    pub(super) ttl: Duration,
+    /// Locked during a grant, for which the other registrations wait.
+    current: tokio::sync::Mutex<Option<(LeaseKeeper, ClaimId)>>,
+}
+
+impl SharedLease {
+    pub(super) fn of(client: &Client, ttl: Duration) -> Arc<Self> {
+        let mut leases = client.shared().registration_leases.lock();
+        if let Some(Ok(lease)) = leases.get(&ttl).and_then(Weak::upgrade).map(Arc::downcast) {
+            return lease;
+        }
+        leases.retain(|_, lease| lease.strong_count() > 0);
+        let lease = Arc::new(Self { client: client.clone(), ttl, current: tokio::sync::Mutex::default() });
+        leases.insert(ttl, Arc::downgrade(&lease) as Weak<dyn Any + Send + Sync>);
+        lease
+    }
+
+    /// Returns the lease, and grants one unless it is alive. A registration that `is_recovering` waits for a random time
+    /// before a grant. It must have had a response just before, or a fleet would wait during the outage instead of after.
+    pub(super) async fn get(&self, is_recovering: bool) -> Result<Arc<Hold>, Error> {
+        let (client, shared) = (&self.client, self.client.shared());
+        let mut current = self.current.lock().await;
+        if let Some((keeper, _)) = current.as_ref().filter(|(keeper, _)| keeper.is_alive()) {
+            return Ok(Arc::clone(keeper.hold()));
+        }
+        if is_recovering {
+            tokio::time::sleep(jitter(client, JITTER_MAX.min(self.ttl / 4))).await;
+        }
+        let (request, sent) = (v1::LeaseGrantRequest { ttl_ms: ttl_ms(self.ttl), ..Default::default() }, Moment::now());
+        let granted = background_call(client, request, Idempotency::NotIdempotent).await?;
+        let (lease, ttl) = (LeaseId(granted.lease), Duration::from_millis(granted.ttl_ms));
+        let keeper = LeaseKeeper::adopt(client.clone(), lease, ttl, sent, client.call_timeout()).await;
+        let hold = Arc::clone(keeper.hold());
+        // Closing the client revokes the leases of its claims. The lost lease is left to expire: keys are still on it.
+        if let Some((_, lost)) = current.replace((keeper, shared.claims.add(Arc::clone(&hold)))) {
+            shared.claims.remove(lost);
+        }
+        Ok(hold)
+    }
+}
+
+impl Drop for SharedLease {
+    fn drop(&mut self) {
+        let Some((keeper, claim)) = self.current.get_mut().take() else { return };
+        keeper.hold().end(HoldState::Released);
+        let (client, shared) = (self.client.clone(), self.client.shared());
+        match keeper.hold_state().loss() {
+            None => drop(shared.network.tasks.spawn(async move { client.shared().abandon_claim(claim).await })),
+            // The client revokes it.
+            Some(LossReason::ClientClosed) => {}
+            // A server that was rolled back may have given its ID to another client.
+            Some(_) => shared.claims.remove(claim),
+        }
+    }
+}
+
+/// Makes a call that does not count as the application's. It would otherwise delay closing the client, and keep that from
+/// releasing locks. Keys must have the prefix of the namespace.
+pub(super) async fn background_call<R: Unary>(
+    client: &Client,
+    request: R,
+    idempotency: Idempotency,
+) -> Result<R::Reply, Error> {
+    let policy = CallPolicy { served_by: ServedBy::Leader, idempotency, timeout: client.call_timeout() };
+    Box::pin(client.shared().own_call(request, policy, &client.deadline(policy.timeout))).await.map(|(reply, _)| reply)
+}
+
+/// A random time below `max`.
+pub(super) fn jitter(client: &Client, max: Duration) -> Duration {
+    max.mul_f64(client.shared().state.lock().rng.f64())
+}
