@@ -30,6 +30,7 @@ const (
 	answerDone            = 103
 	answerNoticed         = 104
 	answerValues          = 105
+	answerStateChange     = 106
 )
 
 // The fields of Answers.
@@ -678,6 +679,12 @@ func readMembersResponse(b []byte) (m membersResponseMessage, err error) {
 	return m, all.err
 }
 
+func appendNextState(b []byte, handle uint64, known uint64) []byte {
+	b = appendNumber(b, 1, handle)
+	b = appendNumber(b, 2, known)
+	return b
+}
+
 // Bytes are parts of what was read, and messages not read yet.
 type noticedMessage struct {
 	kind    uint64
@@ -685,6 +692,7 @@ type noticedMessage struct {
 	address []byte
 	term    uint64
 	lease   uint64
+	text    []byte
 }
 
 func readNoticed(b []byte) (m noticedMessage, err error) {
@@ -701,6 +709,8 @@ func readNoticed(b []byte) (m noticedMessage, err error) {
 			m.term = part.number
 		case 5:
 			m.lease = part.number
+		case 6:
+			m.text = part.bytes
 		}
 	}
 	return m, all.err
@@ -803,6 +813,9 @@ const (
 	operationWatchCache        = 118
 	operationOnce              = 119
 	operationFinish            = 120
+	operationRegister          = 121
+	operationWaitRegistered    = 122
+	operationNextState         = 123
 )
 
 // Bytes are parts of what was read, and messages not read yet.
@@ -921,6 +934,13 @@ func appendReadOptions(b []byte, consistency uint64, minRevision uint64, revisio
 	return b
 }
 
+func appendRegister[T1 text, T2 text](b []byte, key T1, value T2, ttlMs uint64) []byte {
+	b = appendBytes(b, 1, key)
+	b = appendBytes(b, 2, value)
+	b = appendNumber(b, 3, ttlMs)
+	return b
+}
+
 // Bytes are parts of what was read, and messages not read yet.
 type responseHeaderMessage struct {
 	clusterId uint64
@@ -944,6 +964,22 @@ func readResponseHeader(b []byte) (m responseHeaderMessage, err error) {
 			m.nodeId = part.number
 		case 5:
 			m.term = part.number
+		}
+	}
+	return m, all.err
+}
+
+// Bytes are parts of what was read, and messages not read yet.
+type stateChangeMessage struct {
+	state uint64
+}
+
+func readStateChange(b []byte) (m stateChangeMessage, err error) {
+	all := fields{rest: b}
+	for part, ok := all.next(); ok; part, ok = all.next() {
+		switch part.id {
+		case 1:
+			m.state = part.number
 		}
 	}
 	return m, all.err
@@ -1163,6 +1199,7 @@ const (
 	noticeKindLeader       = 1
 	noticeKindWatchResumed = 2
 	noticeKindLeaseLost    = 3
+	noticeKindRegistration = 4
 )
 
 // The values of Outcome.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use d_engine_client::{Cache, CancellationToken, Client, HoldState, Revision, TraceContext};
+use d_engine_client::{Cache, CancellationToken, Client, HoldState, RegistrationState, Revision, TraceContext};
 use d_engine_proto::v1::{self, answer, operation};
 
 use crate::backlog::Backlog;
@@ -122,6 +122,7 @@ impl ClientCore {
     }
 
     /// The error that ends a block whose lease, lock or leadership was lost. `None` if it is held or was released.
+    /// For a registration, the cause while it is superseded or has failed.
     #[must_use]
     pub fn hold_error(&self, handle: u64) -> Option<v1::OperationError> {
         self.handles.hold_error(handle).as_ref().map(codes::message)
@@ -133,6 +134,12 @@ impl ClientCore {
     #[must_use]
     pub fn cursor(&self, handle: u64) -> Option<Revision> {
         self.handles.cursor(handle)
+    }
+
+    /// The state of a registration. A handle that was forgotten counts as closed.
+    #[must_use]
+    pub fn registration_state(&self, handle: u64) -> RegistrationState {
+        self.handles.registration(handle).map_or(RegistrationState::Closed, |registration| registration.state())
     }
 
     /// The cache behind a handle.

@@ -32,6 +32,7 @@ mod options;
 mod poll;
 mod queue;
 mod ready;
+mod replies;
 mod resources;
 mod runtime;
 mod trace;

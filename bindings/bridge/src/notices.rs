@@ -60,6 +60,11 @@ impl Observer for Notices {
             Notice::LeaseLost(lease) => {
                 Noticed { kind: NoticeKind::LeaseLost.into(), lease: lease.get(), ..Noticed::default() }
             }
+            Notice::Registration(error) => Noticed {
+                kind: NoticeKind::Registration.into(),
+                text: error.message().to_owned(),
+                ..Noticed::default()
+            },
             // Sessions are internal to the client.
             _ => return,
         };

@@ -1,5 +1,5 @@
 //! The resources that a host has opened and uses by handles: watches, leases that are kept alive, locks, leaderships,
-//! runs of jobs, observers of elections and caches.
+//! runs of jobs, observers of elections, caches and registrations.
 
 use std::collections::HashMap;
 use std::panic::resume_unwind;
@@ -10,11 +10,11 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use d_engine_client::{
-    Bytes, Cache, CacheChange, CacheChanges, CancellationToken, Client, ElectionLeader, ElectionObserver, Error,
-    ErrorKind, FencingToken, Header, HoldState, JobRun, KeyRange, Leadership, LeaseId, LeaseKeeper, LockGuard,
-    NodeRole, NodeStatus, Once, OnceResult, Revision, SnapshotWatch, WatchEvent, WatchStream, WatchUpdate,
+    Cache, CacheChanges, CancellationToken, Client, ElectionObserver, Error, ErrorKind, HoldState, JobRun, KeyRange,
+    Leadership, LeaseId, LeaseKeeper, LockGuard, Once, OnceResult, Registration, RegistrationState, Revision,
+    SnapshotWatch, WatchStream, WatchUpdate,
 };
-use d_engine_proto::v1::{self, answer, operation, watch_event::Kind};
+use d_engine_proto::v1::{self, answer, operation};
 use futures_util::{FutureExt, Stream, StreamExt, TryStream, TryStreamExt};
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, watch};
@@ -22,11 +22,12 @@ use tokio::task::JoinSet;
 
 use crate::codes;
 use crate::messages::{
-    Claim, ClientReply, ClientRequest, Done, FinishRun, Found, Handle, Leader, OpenWatch, Opened, Proclaim, Reach,
-    Reply, Update, Values, key_value,
+    Claim, ClientReply, ClientRequest, Done, FinishRun, Found, Handle, Leader, NextState, OpenWatch, Opened, Proclaim,
+    Reach, Register, Reply, StateChange, Update, Values, key_value,
 };
 use crate::notices::Notices;
 use crate::once;
+use crate::replies::{cache_update, held, leads, message, status};
 
 /// The open resources of a client, by handle.
 #[derive(Debug)]
@@ -64,7 +65,9 @@ enum Resource {
     Run(Arc<JobRun>),
     Leadership(Arc<Leadership>),
     Cache(Cache),
-    CacheChanges(Arc<AsyncMutex<CacheChanges>>),
+    /// With the handle of the cache, which must be able to end before this.
+    CacheChanges(Arc<AsyncMutex<CacheChanges>>, u64),
+    Registration(Arc<Registration>),
 }
 
 impl Resource {
@@ -74,7 +77,9 @@ impl Resource {
             Self::Run(run) => run.hold_state(),
             Self::Leadership(leadership) => leadership.hold_state(),
             Self::Lease(lease) => lease.hold_state(),
-            Self::Watch(..) | Self::Observer(_) | Self::Cache(_) | Self::CacheChanges(_) => HoldState::Released,
+            Self::Watch(..) | Self::Observer(_) | Self::Cache(_) | Self::CacheChanges(..) | Self::Registration(_) => {
+                HoldState::Released
+            }
         }
     }
 
@@ -179,7 +184,7 @@ impl From<Result<ClientReply, ResourceError>> for Reply {
             Err(ResourceError::TimedOut) => not_applied(ErrorKind::DeadlineExceeded, "the wait timed out"),
             Err(ResourceError::Closed) => not_applied(ErrorKind::Closed, "the client was closed"),
             Err(ResourceError::UnknownHandle) => {
-                not_applied(ErrorKind::Closed, "the watch, cache or election was closed")
+                not_applied(ErrorKind::Closed, "the watch, cache, election or registration was closed")
             }
         }
     }
@@ -264,6 +269,9 @@ impl Handles {
             ClientRequest::Lost(Handle { handle }) => wait(timeout, &cancel, self.lost(handle)).await,
             ClientRequest::NextUpdate(Handle { handle }) => wait(timeout, &cancel, self.next_update(handle)).await,
             ClientRequest::NextLeader(Handle { handle }) => wait(timeout, &cancel, self.next_leader(handle)).await,
+            ClientRequest::Register(register) => self.register(client, register, timeout).await,
+            ClientRequest::WaitRegistered(Handle { handle }) => wait(timeout, &cancel, self.registered(handle)).await,
+            ClientRequest::NextState(next) => wait(timeout, &cancel, self.next_state(next).map(Ok)).await,
             ClientRequest::Reach(reach) => wait(timeout, &cancel, self.reach(reach)).await,
             ClientRequest::GetValues(keys) => get_values(client, keys, timeout).await,
             ClientRequest::NextNotice(_) => wait(timeout, &cancel, self.next_notice()).await,
@@ -285,7 +293,7 @@ impl Handles {
     /// background, by the runtime that the caller is in.
     pub(crate) fn forget(&self, handle: u64) {
         let Some(Entry { resource, gone }) = self.entries.lock().remove(&handle) else { return };
-        if resource.is_claimed() {
+        if resource.is_claimed() || matches!(resource, Resource::Registration(_)) {
             // Dropping it here might not release it yet: a wait for its loss may refer to it a moment longer.
             release_in_background(resource);
         }
@@ -298,19 +306,27 @@ impl Handles {
 
     pub(crate) fn hold_error(&self, handle: u64) -> Option<Error> {
         let resource = self.find(handle).ok()?.resource;
-        resource.hold_state().loss()?;
         match resource {
+            Resource::Registration(registration) => registration.error(),
+            _ if resource.hold_state().loss().is_none() => None,
             Resource::Lock(lock) => lock.check().err(),
             Resource::Run(run) => run.check().err(),
             Resource::Leadership(leadership) => leadership.check().err(),
             Resource::Lease(lease) => lease.check().err(),
-            Resource::Watch(..) | Resource::Observer(_) | Resource::Cache(_) | Resource::CacheChanges(_) => None,
+            Resource::Watch(..) | Resource::Observer(_) | Resource::Cache(_) | Resource::CacheChanges(..) => None,
         }
     }
 
     pub(crate) fn cache(&self, handle: u64) -> Option<Cache> {
         match self.find(handle).map(|entry| entry.resource) {
             Ok(Resource::Cache(cache)) => Some(cache),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn registration(&self, handle: u64) -> Option<Arc<Registration>> {
+        match self.find(handle).map(|entry| entry.resource) {
+            Ok(Resource::Registration(registration)) => Some(registration),
             _ => None,
         }
     }
@@ -382,7 +398,7 @@ impl Handles {
         let (view, changes) = self.cache(handle).ok_or(ResourceError::UnknownHandle)?.view_and_changes();
         let kvs = view.iter().cloned().map(key_value).collect();
         let opened = Opened { revision: view.revision().get(), kvs, ..Opened::default() };
-        Ok(self.opened(Resource::CacheChanges(Arc::new(AsyncMutex::new(changes))), opened))
+        Ok(self.opened(Resource::CacheChanges(Arc::new(AsyncMutex::new(changes)), handle), opened))
     }
 
     async fn keep_lease(
@@ -399,6 +415,36 @@ impl Handles {
         let ttl_ms = u64::try_from(keeper.ttl().as_millis()).unwrap_or(u64::MAX);
         let opened = Opened { lease: keeper.id().get(), ttl_ms, ..Opened::default() };
         Ok(self.opened(Resource::Lease(Arc::new(keeper)), opened))
+    }
+
+    async fn register(
+        &self,
+        client: &Client,
+        Register { key, value, ttl_ms }: Register,
+        timeout: Option<Duration>,
+    ) -> Result<ClientReply, ResourceError> {
+        let mut register = client.register(key, value);
+        if ttl_ms != 0 {
+            register = register.ttl(Duration::from_millis(ttl_ms));
+        }
+        if let Some(timeout) = timeout {
+            register = register.timeout(timeout);
+        }
+        Ok(self.opened(Resource::Registration(Arc::new(register.await?)), Opened::default()))
+    }
+
+    async fn registered(&self, handle: u64) -> Result<ClientReply, ResourceError> {
+        self.registration(handle).ok_or(ResourceError::UnknownHandle)?.wait_registered().await?;
+        Ok(ClientReply::Done(Done {}))
+    }
+
+    async fn next_state(&self, NextState { handle, known }: NextState) -> ClientReply {
+        let state = match self.registration(handle).map(|registration| (registration.state(), registration)) {
+            Some((state, registration)) if state as u32 == known => registration.next_state(state).await,
+            Some((state, _)) => state,
+            None => RegistrationState::Closed,
+        };
+        ClientReply::StateChange(StateChange { state: state as u32 })
     }
 
     async fn lock(
@@ -513,10 +559,11 @@ impl Handles {
         client: &Client,
         Proclaim { handle, value }: Proclaim,
     ) -> Result<ClientReply, ResourceError> {
-        let Resource::Leadership(leadership) = self.find(handle)?.resource else {
-            return Err(ResourceError::UnknownHandle);
-        };
-        leadership.proclaim_by(client, value).await?;
+        match self.find(handle)?.resource {
+            Resource::Leadership(leadership) => leadership.proclaim_by(client, value).await.map(drop)?,
+            Resource::Registration(registration) => registration.update(value)?,
+            _ => return Err(ResourceError::UnknownHandle),
+        }
         Ok(ClientReply::Done(Done {}))
     }
 
@@ -569,7 +616,11 @@ impl Handles {
                     Resource::Run(run) => run.lost().await,
                     Resource::Leadership(leadership) => leadership.lost().await,
                     Resource::Lease(lease) => lease.lost().await,
-                    Resource::Watch(..) | Resource::Observer(_) | Resource::Cache(_) | Resource::CacheChanges(_) => {}
+                    Resource::Watch(..)
+                    | Resource::Observer(_)
+                    | Resource::Cache(_)
+                    | Resource::CacheChanges(..)
+                    | Resource::Registration(_) => {}
                 }
             };
             let _ = gone.run_until_cancelled(lost).await;
@@ -579,9 +630,10 @@ impl Handles {
 
     async fn next_update(&self, handle: u64) -> Result<ClientReply, ResourceError> {
         let Entry { resource, gone } = self.find(handle)?;
-        if let Resource::CacheChanges(changes) = resource {
-            let change = gone.run_until_cancelled(async { changes.lock().await.next().await }).await.flatten();
-            return change.map(cache_update).ok_or(ResourceError::UnknownHandle);
+        if let Resource::CacheChanges(changes, cache) = resource {
+            let batch = gone.run_until_cancelled(async { changes.lock().await.next_batch().await }).await.flatten();
+            let failure = || self.cache(cache).and_then(|cache| cache.error()).map(ResourceError::Call);
+            return batch.map(cache_update).ok_or_else(|| failure().unwrap_or(ResourceError::UnknownHandle));
         }
         let Resource::Watch(updates, _) = resource else { return Err(ResourceError::UnknownHandle) };
         let update = gone.run_until_cancelled(updates.next()).await.ok_or(ResourceError::UnknownHandle)??;
@@ -659,8 +711,9 @@ async fn release_resource(resource: Resource, budget: Duration) -> Result<(), Re
         Resource::Lock(lock) => lock.release_within(budget).await?,
         Resource::Run(run) => run.release_within(budget).await?,
         Resource::Leadership(leadership) => leadership.resign_within(budget).await?,
+        Resource::Registration(registration) => registration.close_within(budget).await?,
         Resource::Lease(lease) => lease.revoke_within(budget).await.map(|_| ())?,
-        Resource::Watch(..) | Resource::Observer(_) | Resource::Cache(_) | Resource::CacheChanges(_) => {
+        Resource::Watch(..) | Resource::Observer(_) | Resource::Cache(_) | Resource::CacheChanges(..) => {
             return Err(ResourceError::UnknownHandle);
         }
     }
@@ -682,65 +735,4 @@ fn not_applied(kind: ErrorKind, message: &str) -> Reply {
 
 fn interval(v1::KeyRange { start, end }: v1::KeyRange) -> KeyRange {
     KeyRange::between(start, end)
-}
-
-fn held(FencingToken { epoch, revision }: FencingToken, lease: LeaseId, key: Bytes) -> Opened {
-    Opened { epoch: epoch.get(), revision: revision.get(), lease: lease.get(), key, ..Opened::default() }
-}
-
-fn leads(ElectionLeader { value, token }: ElectionLeader) -> Leader {
-    Leader { present: true, value, epoch: token.epoch.get(), revision: token.revision.get() }
-}
-
-fn status(status: NodeStatus) -> v1::StatusResponse {
-    let role = match status.role {
-        NodeRole::Leader => v1::NodeRole::Leader,
-        NodeRole::Follower => v1::NodeRole::Follower,
-        NodeRole::Candidate => v1::NodeRole::Candidate,
-        NodeRole::Learner => v1::NodeRole::Learner,
-        _ => v1::NodeRole::Unspecified,
-    };
-    let Header { cluster_id, epoch, revision, node_id, term } = status.header;
-    v1::StatusResponse {
-        header: Some(v1::ResponseHeader {
-            cluster_id,
-            epoch: epoch.get(),
-            revision: revision.get(),
-            node_id: node_id.get(),
-            term: term.get(),
-        }),
-        role: role.into(),
-        leader: status.leader.as_ref().map(codes::leader),
-        last_log_index: status.last_log_index.get(),
-        committed_index: status.committed_index.get(),
-        applied_index: status.applied_index.get(),
-        keys: status.keys,
-        disk_bytes: status.disk_bytes,
-        version: status.version,
-        ready: status.ready,
-        problem: status.problem,
-        alarm: status.alarm,
-        uptime_ms: u64::try_from(status.uptime.as_millis()).unwrap_or(u64::MAX),
-        ..v1::StatusResponse::default()
-    }
-}
-
-fn cache_update(CacheChange { key, before: previous, after, revision, .. }: CacheChange) -> ClientReply {
-    let event = match after {
-        Some(kv) => WatchEvent::Put { kv, previous },
-        None => WatchEvent::Delete { key, revision, previous },
-    };
-    ClientReply::Update(Update { revision: revision.get(), events: vec![message(&event)] })
-}
-
-fn message(event: &WatchEvent) -> v1::WatchEvent {
-    match event.clone() {
-        WatchEvent::Put { kv, previous } => {
-            v1::WatchEvent { kind: Kind::Put.into(), kv: Some(key_value(kv)), previous: previous.map(key_value) }
-        }
-        WatchEvent::Delete { key, revision, previous } => {
-            let kv = v1::KeyValue { key, mod_revision: revision.get(), ..v1::KeyValue::default() };
-            v1::WatchEvent { kind: Kind::Delete.into(), kv: Some(kv), previous: previous.map(key_value) }
-        }
-    }
 }

@@ -158,6 +158,21 @@
 // The lock is lost: the cluster was restored from a backup, rolled back or replaced.
 #define D_ENGINE_LOST_CLUSTER_RESTORED 8
 
+// The key exists and belongs to the registration.
+#define D_ENGINE_REGISTRATION_REGISTERED 1
+
+// The key may be missing. It is written again as soon as the cluster responds.
+#define D_ENGINE_REGISTRATION_PENDING 2
+
+// Another owner has written the key. The registration writes it again only once it is deleted.
+#define D_ENGINE_REGISTRATION_SUPERSEDED 3
+
+// An error needs an operator, such as a missing permission. The registration tries again every few seconds.
+#define D_ENGINE_REGISTRATION_FAILED 4
+
+// The registration or its client was closed. Only this state is final.
+#define D_ENGINE_REGISTRATION_CLOSED 5
+
 // The size of a buffer that has room for the text of any token, with its terminating zero.
 #define D_ENGINE_TOKEN_TEXT_SIZE 42
 
@@ -176,6 +191,10 @@ typedef struct d_engine_lock d_engine_lock;
 // A completion queue, for operations that do not block. They are submitted, cancelled and completed as the messages
 // of proto/d_engine/v1/pipeline.proto. It is thread-safe.
 typedef struct d_engine_queue d_engine_queue;
+
+// Keeps a key present, for service discovery. The key comes back after an outage, a revoked lease or a deletion. It is
+// thread-safe.
+typedef struct d_engine_registration d_engine_registration;
 
 // A watch: it delivers each change of the watched keys exactly once, in order. It survives the loss of its node, of
 // the leader and of the whole cluster.
@@ -265,6 +284,9 @@ typedef struct {
   const char *user;
   // The user's password. By default, it is read from the file D_ENGINE_PASSWORD_FILE or from D_ENGINE_PASSWORD.
   const char *password;
+  // Continue on a cluster that was restored in place of the client's own, with registrations, caches and new
+  // requests. Locks are still lost, and watches and requests in progress still fail.
+  bool follow_restore;
 } d_engine_client_options;
 
 // The counters of a client since it was created.
@@ -448,6 +470,16 @@ typedef struct {
   size_t room;
 } d_engine_answers;
 
+// Options of a registration.
+typedef struct {
+  // sizeof(d_engine_register_options); 0 is rejected
+  size_t size;
+  // How long to wait for the first write. 0 means no timeout.
+  uint64_t timeout_ms;
+  // How long the key outlives a process that has crashed or is partitioned. 0 means 10 seconds.
+  uint64_t ttl_ms;
+} d_engine_register_options;
+
 // Options of a watch.
 typedef struct {
   // sizeof(d_engine_watch_options); 0 is rejected
@@ -468,6 +500,9 @@ extern "C" {
 
 // The version of the library, such as "0.1.0". The string is never freed.
 const char *d_engine_version(void);
+
+// The error code of an answer. D_ENGINE_OK if the request succeeded, or the answer is null.
+int32_t d_engine_answer_code(const d_engine_answer *answer);
 
 // The human-readable cause, outcome and remedy of an error; empty after a success. Valid until the answer is freed.
 const char *d_engine_answer_message(const d_engine_answer *answer);
@@ -555,6 +590,12 @@ int32_t d_engine_cache_wait(const d_engine_cache *cache,
                             uint64_t revision,
                             uint64_t timeout_ms,
                             d_engine_answer **answer);
+
+// Follows the changes of a cache. The answer has the cache's current keys, and d_engine_watch_next then returns the
+// later changes, with the previous values. After a compaction or a restore, and for a slow reader, the changes are
+// the difference between two states. The watch ends with the cache. answer may be null; otherwise free it. On
+// failure the watch is null; otherwise free it with d_engine_watch_free.
+int32_t d_engine_cache_watch(const d_engine_cache *cache, d_engine_watch **watch, d_engine_answer **answer);
 
 // Ends and frees a cache that no thread uses any more. Passing null has no effect.
 void d_engine_cache_free(d_engine_cache *cache);
@@ -781,6 +822,50 @@ int32_t d_engine_queue_close(const d_engine_queue *queue);
 
 // Frees a queue that no thread uses any more; operations in flight are abandoned. Passing null has no effect.
 void d_engine_queue_free(d_engine_queue *queue);
+
+// Keeps a key present until the registration is closed or freed. Waits through any outage until the key is written,
+// and takes over an existing key. options and answer may be null; free the answer. On failure the registration is
+// null; otherwise free it with d_engine_registration_free, before or after the client.
+int32_t d_engine_register(const d_engine_client *client,
+                          d_engine_bytes key,
+                          d_engine_bytes value,
+                          const d_engine_register_options *options,
+                          d_engine_registration **registration,
+                          d_engine_answer **answer);
+
+// Sets the value, without waiting. It is written as soon as the cluster is reachable. answer may be null; otherwise
+// free it.
+int32_t d_engine_registration_update(const d_engine_registration *registration,
+                                     d_engine_bytes value,
+                                     d_engine_answer **answer);
+
+// Waits up to timeout_ms until the key exists with the latest value; otherwise returns D_ENGINE_DEADLINE_EXCEEDED.
+// Fails at once while the registration is superseded, has failed or is closed. answer may be null; otherwise free it.
+int32_t d_engine_registration_wait(const d_engine_registration *registration,
+                                   uint64_t timeout_ms,
+                                   d_engine_answer **answer);
+
+// Returns one of the D_ENGINE_REGISTRATION constants, without waiting. error may be null. Otherwise it is set to the
+// cause if the registration is superseded or has failed, and to null if not; free it.
+int32_t d_engine_registration_state(const d_engine_registration *registration, d_engine_answer **error);
+
+// The same as d_engine_registration_state, for a registration that was opened through a queue.
+int32_t d_engine_client_registration_state(const d_engine_client *client, uint64_t handle, d_engine_answer **error);
+
+// Waits up to timeout_ms until the state differs from known or is D_ENGINE_REGISTRATION_CLOSED, and then returns the
+// current state. A brief state may be skipped.
+int32_t d_engine_registration_next_state(const d_engine_registration *registration, int32_t known, uint64_t timeout_ms);
+
+// Deletes the key unless another owner has written it, and waits for that. A timeout of 0 means 5 seconds. After a
+// failure the registration is closed too, and the key is deleted later or expires. answer may be null; otherwise
+// free it.
+int32_t d_engine_registration_close(const d_engine_registration *registration,
+                                    uint64_t timeout_ms,
+                                    d_engine_answer **answer);
+
+// Frees a registration that no thread uses any more. If it was not closed, it is closed now, without waiting for the
+// servers. Passing null has no effect.
+void d_engine_registration_free(d_engine_registration *registration);
 
 // Returns -1 if token is older than other, 1 if it is newer, and 0 if they are equal.
 int32_t d_engine_token_compare(d_engine_token token, d_engine_token other);

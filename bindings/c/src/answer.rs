@@ -172,7 +172,7 @@ impl From<Reply> for Box<d_engine_answer> {
             Reply::Client(ClientReply::Update(update)) => return d_engine_answer::from_update(update),
             Reply::Client(ClientReply::Opened(opened)) => {
                 let answer = d_engine_answer { lease: opened.lease, last_run: opened.last_run, ..Default::default() };
-                return answer.at(opened.revision, Vec::new());
+                return answer.at(opened.revision, opened.kvs);
             }
             Reply::Client(ClientReply::Values(Values { header, entries })) => {
                 let kvs = entries.into_iter().map(|entry| entry.kv.unwrap_or_default()).collect();
@@ -265,6 +265,13 @@ impl From<OpenError> for Box<d_engine_answer> {
 unsafe fn read<T>(answer: *const d_engine_answer, otherwise: T, read: impl FnOnce(&d_engine_answer) -> T) -> T {
     // SAFETY: as the caller promises.
     unsafe { deref(answer) }.map_or(otherwise, read)
+}
+
+/// The error code of an answer. D_ENGINE_OK if the request succeeded, or the answer is null.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn d_engine_answer_code(answer: *const d_engine_answer) -> i32 {
+    // SAFETY: the answer was not freed.
+    unsafe { answer.as_ref() }.map_or(D_ENGINE_OK, d_engine_answer::code)
 }
 
 /// The human-readable cause, outcome and remedy of an error; empty after a success. Valid until the answer is freed.

@@ -11,7 +11,8 @@ use crate::answer::d_engine_answer;
 use crate::bytes::{d_engine_bytes, d_engine_keys};
 use crate::client::{d_engine_client, timeout};
 use crate::ffi::{deref, ffi_call, free, out_pointer};
-use crate::resource::{Resource, open};
+use crate::resource::{Resource, open, open_in};
+use crate::watches::d_engine_watch;
 
 /// A local copy of a range of keys, kept up to date. Reading it sends no request and never waits. It is thread-safe.
 #[derive(Debug)]
@@ -128,6 +129,27 @@ pub unsafe extern "C" fn d_engine_cache_wait(
         ffi_call(answer, || {
             let reach = |Handle { handle }| ClientRequest::Reach(Reach { handle, revision });
             deref(cache)?.0.get()?.ask(reach, Some(Duration::from_millis(timeout_ms)))
+        })
+    }
+}
+
+/// Follows the changes of a cache. The answer has the cache's current keys, and d_engine_watch_next then returns the
+/// later changes, with the previous values. After a compaction or a restore, and for a slow reader, the changes are
+/// the difference between two states. The watch ends with the cache. answer may be null; otherwise free it. On
+/// failure the watch is null; otherwise free it with d_engine_watch_free.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn d_engine_cache_watch(
+    cache: *const d_engine_cache,
+    watch: *mut *mut d_engine_watch,
+    answer: *mut *mut d_engine_answer,
+) -> i32 {
+    // SAFETY: the cache was not freed, and results have room.
+    unsafe {
+        ffi_call(answer, || {
+            let watch = out_pointer(watch)?;
+            let Resource { core, opened } = deref(cache)?.0.get()?;
+            let follow = ClientRequest::WatchCache(Handle { handle: opened.handle });
+            open_in(core, follow, None, watch, d_engine_watch::new)
         })
     }
 }

@@ -60,6 +60,9 @@ pub struct d_engine_client_options {
     pub user: *const c_char,
     /// The user's password. By default, it is read from the file D_ENGINE_PASSWORD_FILE or from D_ENGINE_PASSWORD.
     pub password: *const c_char,
+    /// Continue on a cluster that was restored in place of the client's own, with registrations, caches and new
+    /// requests. Locks are still lost, and watches and requests in progress still fail.
+    pub follow_restore: bool,
 }
 
 impl Default for d_engine_client_options {
@@ -82,6 +85,7 @@ impl Default for d_engine_client_options {
             only_endpoints: false,
             user: none,
             password: none,
+            follow_restore: false,
         }
     }
 }
@@ -151,7 +155,10 @@ unsafe fn read(
     };
     let consistency = consistency(given.consistency)?;
     let more = move |mut builder: ClientBuilder| {
-        builder = builder.sessions(!given.without_session).monotonic_reads(given.monotonic_reads);
+        builder = builder
+            .sessions(!given.without_session)
+            .monotonic_reads(given.monotonic_reads)
+            .follow_restore(given.follow_restore);
         if let Some(consistency) = consistency {
             builder = builder.default_consistency(consistency);
         }

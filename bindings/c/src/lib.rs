@@ -22,6 +22,7 @@ pub mod leases;
 pub mod locks;
 pub mod once;
 pub mod queue;
+pub mod registrations;
 mod resource;
 pub mod tokens;
 pub mod trace;

@@ -1,4 +1,4 @@
-//! The resources behind C handles: watches, caches and locks.
+//! The resources behind C handles: watches, caches, locks and registrations.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::ffi::deref;
 /// An open resource of a client, which ends when this is dropped.
 #[derive(Debug)]
 pub(crate) struct Resource {
-    core: Arc<ClientCore>,
+    pub(crate) core: Arc<ClientCore>,
     pub(crate) opened: Opened,
 }
 
@@ -73,10 +73,22 @@ pub(crate) unsafe fn open<T>(
 ) -> Result<Box<d_engine_answer>, Box<d_engine_answer>> {
     // SAFETY: as the caller promises.
     let core = unsafe { deref(client) }?.0.get()?;
+    open_in(core, operation, timeout, place, make)
+}
+
+/// The same with the core of a client, which may have been freed since.
+pub(crate) fn open_in<T>(
+    core: &Arc<ClientCore>,
+    operation: ClientRequest,
+    timeout: Option<Duration>,
+    place: &mut *mut T,
+    make: impl FnOnce(ForkGuard<Resource>) -> T,
+) -> Result<Box<d_engine_answer>, Box<d_engine_answer>> {
     let reply = ask(core, Request::Client(operation), timeout)?;
     *place = match &reply {
         Reply::Client(ClientReply::Opened(opened)) if opened.handle != 0 => {
-            Box::into_raw(Box::new(make(ForkGuard::new(Resource::new(core, opened.clone())))))
+            let opened = Opened { kvs: Vec::new(), ..opened.clone() };
+            Box::into_raw(Box::new(make(ForkGuard::new(Resource::new(core, opened)))))
         }
         _ => std::ptr::null_mut(),
     };

@@ -22,6 +22,12 @@ pub struct d_engine_watch {
     seen: AtomicU64,
 }
 
+impl d_engine_watch {
+    pub(crate) fn new(resource: ForkGuard<Resource>) -> Self {
+        Self { resource, seen: AtomicU64::new(0) }
+    }
+}
+
 /// Options of a watch.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, Default)]
@@ -60,8 +66,7 @@ pub unsafe extern "C" fn d_engine_watch_open(
                 keys_only: given.keys_only,
                 ..OpenWatch::default()
             };
-            let opened = |resource| d_engine_watch { resource, seen: AtomicU64::new(0) };
-            open(client, ClientRequest::Watch(create), timeout(given.timeout_ms), watch, opened)
+            open(client, ClientRequest::Watch(create), timeout(given.timeout_ms), watch, d_engine_watch::new)
         })
     }
 }

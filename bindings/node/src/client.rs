@@ -134,6 +134,13 @@ impl NativeClient {
         self.shared.core.hold_error(handle.cast_unsigned()).map(|error| error.encode_to_vec().into())
     }
 
+    /// The state of a registration, numbered as in `StateChange`. `hold_error` returns the cause of a problem.
+    #[must_use]
+    #[napi]
+    pub fn registration_state(&self, handle: i64) -> u32 {
+        self.shared.core.registration_state(handle.cast_unsigned()) as u32
+    }
+
     /// The revision up to which a watch has no undelivered changes; 0 once the watch has ended.
     #[must_use]
     #[napi]

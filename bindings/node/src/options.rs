@@ -25,6 +25,7 @@ pub struct NativeOptions {
     pub consistency: Option<String>,
     pub sessions: Option<bool>,
     pub monotonic_reads: Option<bool>,
+    pub follow_restore: Option<bool>,
     pub calls_in_flight_max: Option<u32>,
     pub bytes_in_flight_max: Option<u32>,
 }
@@ -49,6 +50,7 @@ impl NativeOptions {
                 .environment_from(environment)
                 .observer(notices)
                 .sessions(self.sessions.unwrap_or(true))
+                .follow_restore(self.follow_restore.unwrap_or_default())
                 .monotonic_reads(self.monotonic_reads.unwrap_or_default());
             builder = match self.consistency.as_deref() {
                 Some("linearizable") => builder.default_consistency(Consistency::Linearizable),

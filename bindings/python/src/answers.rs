@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use d_engine_bridge::messages::{self, ClientReply, Found, LastRun, Leader, Opened, Reply, Update, Values};
 use d_engine_bridge::{BridgeError, ClientCore, codes};
-use d_engine_client::{Error, ErrorKind, KeyValue, Leader as KnownLeader, Stats};
+use d_engine_client::{Error, ErrorKind, KeyValue, Leader as KnownLeader, RegistrationState, Stats};
 use d_engine_proto::v1::{self, answer, txn_result, watch_event::Kind};
 use prost::DecodeError;
 use pyo3::exceptions::PyException;
@@ -99,6 +99,10 @@ fn make<'py>(py: Python<'py>, reply: &Reply, handle: Option<Bound<'py, Handle>>)
         Reply::Client(ClientReply::Update(update)) => self::update(py, update),
         Reply::Client(ClientReply::Values(values)) => self::values(py, values),
         Reply::Client(ClientReply::Leader(leader)) => election_leader(py, leader),
+        Reply::Client(ClientReply::StateChange(change)) => {
+            let state = RegistrationState::ALL.iter().find(|state| **state as u32 == change.state);
+            Ok(state.map(|state| state.name()).into_pyobject(py)?)
+        }
         Reply::Client(ClientReply::Done(_) | ClientReply::Noticed(_)) => Ok(py.None().into_bound(py)),
     }
 }

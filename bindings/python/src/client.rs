@@ -29,12 +29,12 @@ struct Inner {
     namespace: Bytes,
 }
 
-/// Options that the bridge does not have: consistency, sessions, monotonic reads, calls and bytes in flight. A tuple,
-/// as its errors are those of its items.
-type ExtraOptions = (Option<String>, bool, bool, Option<Number>, Option<Number>);
+/// Options that the bridge does not have: consistency, sessions, monotonic reads, calls and bytes in flight, and
+/// whether to follow a restore. A tuple, as its errors are those of its items.
+type ExtraOptions = (Option<String>, bool, bool, Option<Number>, Option<Number>, bool);
 
 fn checked(more: ExtraOptions) -> PyResult<impl FnOnce(ClientBuilder) -> ClientBuilder> {
-    let (consistency, sessions, monotonic_reads, calls_max, bytes_max) = more;
+    let (consistency, sessions, monotonic_reads, calls_max, bytes_max, follow_restore) = more;
     let consistency = match consistency.as_deref().map(requests::consistency).transpose()? {
         Some(v1::Consistency::Linearizable) => Some(Consistency::Linearizable),
         Some(v1::Consistency::Lease) => Some(Consistency::Lease),
@@ -45,7 +45,7 @@ fn checked(more: ExtraOptions) -> PyResult<impl FnOnce(ClientBuilder) -> ClientB
     let [calls_max, bytes_max] =
         [calls_max, bytes_max].map(|limit| limit.map(|Number(limit)| u32::try_from(limit).unwrap_or(u32::MAX)));
     Ok(move |mut builder: ClientBuilder| {
-        builder = builder.sessions(sessions).monotonic_reads(monotonic_reads);
+        builder = builder.sessions(sessions).monotonic_reads(monotonic_reads).follow_restore(follow_restore);
         if let Some(consistency) = consistency {
             builder = builder.default_consistency(consistency);
         }

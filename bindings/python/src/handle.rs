@@ -1,9 +1,9 @@
-//! Handles of open resources: a watch, a lease that is kept alive, a lock, a leadership, a cache.
+//! Handles of open resources: a watch, a lease that is kept alive, a lock, a leadership, a cache, a registration.
 
 use std::sync::Arc;
 
 use d_engine_bridge::{ClientCore, ForkGuard, codes, enter};
-use d_engine_client::{Cache, CacheState, HoldState, LossReason};
+use d_engine_client::{Cache, CacheState, HoldState, LossReason, RegistrationState};
 use pyo3::prelude::*;
 use pyo3::types::PyList;
 
@@ -53,6 +53,11 @@ impl Handle {
     /// The error of a lease, a lock or a leadership that is lost. `None` in a forked child: its parent has lost nothing.
     fn hold_error(&self) -> Option<PyErr> {
         self.core.get().ok()?.hold_error(self.number).as_ref().map(answers::operation_error)
+    }
+
+    /// The name of a registration's state. `hold_error` returns the cause of a problem.
+    fn registration_state(&self) -> &'static str {
+        self.core.get().map_or(RegistrationState::Closed, |core| core.registration_state(self.number)).name()
     }
 
     /// Ends the resource now.

@@ -37,6 +37,9 @@ fn try_forward(py: Python<'_>, notices: &Notices) -> PyResult<()> {
                 let text = "lease %d was lost: its holder's loss_reason says why";
                 logger.call_method1(py, "warning", (text, noticed.lease))?;
             }
+            NoticeKind::Registration => {
+                logger.call_method1(py, "warning", ("%s", &noticed.text))?;
+            }
             NoticeKind::Other => {}
         }
     }

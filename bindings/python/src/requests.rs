@@ -2,9 +2,9 @@
 
 use d_engine_bridge::Request as BridgeRequest;
 use d_engine_bridge::messages::{
-    Claim, ClaimRun, ClientRequest, FinishRun, Handle as HandleId, OpenWatch, Proclaim, Reach,
+    Claim, ClaimRun, ClientRequest, FinishRun, Handle as HandleId, NextState, OpenWatch, Proclaim, Reach, Register,
 };
-use d_engine_client::KeyRange;
+use d_engine_client::{KeyRange, RegistrationState};
 use d_engine_proto::v1::{
     self,
     compare::{Relation, Target},
@@ -490,6 +490,34 @@ fn proclaim(leadership: &Handle, value: Data) -> PyResult<Request> {
     Ok(ClientRequest::Proclaim(Proclaim { handle: leadership.number()?, value: value.0 }).into())
 }
 
+#[pyfunction]
+fn watch_cache(cache: &Handle) -> PyResult<Request> {
+    Ok(ClientRequest::WatchCache(HandleId { handle: cache.number()? }).into())
+}
+
+#[pyfunction]
+fn register(key: Data, value: Data, ttl: Option<Seconds>) -> Request {
+    let ttl_ms = ttl.map_or(0, |ttl| ttl.as_millis());
+    ClientRequest::Register(Register { key: key.0, value: value.0, ttl_ms }).into()
+}
+
+#[pyfunction]
+fn wait_registered(registration: &Handle) -> PyResult<Request> {
+    Ok(ClientRequest::WaitRegistered(HandleId { handle: registration.number()? }).into())
+}
+
+#[pyfunction]
+fn next_state(registration: &Handle, known: Option<&str>) -> PyResult<Request> {
+    let number = |name: &str| {
+        let state = RegistrationState::ALL.iter().find(|state| state.name() == name);
+        state
+            .map(|state| *state as u32)
+            .ok_or_else(|| PyValueError::new_err(format!("a registration has no state {name:?}")))
+    };
+    let known = known.map_or(Ok(0), number)?;
+    Ok(ClientRequest::NextState(NextState { handle: registration.number()?, known }).into())
+}
+
 pub(crate) fn add(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<Request>()?;
     module.add_class::<Condition>()?;
@@ -527,6 +555,10 @@ pub(crate) fn add(module: &Bound<'_, PyModule>) -> PyResult<()> {
         wrap_pyfunction!(reach, module)?,
         wrap_pyfunction!(release, module)?,
         wrap_pyfunction!(proclaim, module)?,
+        wrap_pyfunction!(watch_cache, module)?,
+        wrap_pyfunction!(register, module)?,
+        wrap_pyfunction!(wait_registered, module)?,
+        wrap_pyfunction!(next_state, module)?,
     ] {
         module.add_function(function)?;
     }

@@ -32,12 +32,13 @@ export const NodeRole = {
   learner: 4,
 } as const;
 
-export type NoticeKind = "other" | "leader" | "watchResumed" | "leaseLost";
+export type NoticeKind = "other" | "leader" | "watchResumed" | "leaseLost" | "registration";
 export const NoticeKind = {
   other: 0,
   leader: 1,
   watchResumed: 2,
   leaseLost: 3,
+  registration: 4,
 } as const;
 
 export type Outcome = "notApplied" | "applied" | "unknown";
@@ -898,6 +899,16 @@ export function readMembersResponse(r: Reader, end: number): MembersResponse {
   return m;
 }
 
+export interface NextState {
+  readonly handle?: number | undefined;
+  readonly known?: number | undefined;
+}
+
+export function writeNextState(w: Writer, m: NextState): void {
+  if (m.handle !== undefined) w.number(1, m.handle, "handle");
+  if (m.known !== undefined) w.number(2, m.known, "known");
+}
+
 /** A client event that is not tied to a request. */
 export interface Noticed {
   /** What happened. */
@@ -910,6 +921,8 @@ export interface Noticed {
   term: bigint;
   /** The lease that was lost. */
   lease: bigint;
+  /** What happened to a registration, as a sentence for the log. */
+  text: string;
 }
 
 export function readNoticed(r: Reader, end: number): Noticed {
@@ -919,6 +932,7 @@ export function readNoticed(r: Reader, end: number): Noticed {
     address: "",
     term: 0n,
     lease: 0n,
+    text: "",
   };
   while (r.at < end) {
     switch (r.tag()) {
@@ -927,6 +941,7 @@ export function readNoticed(r: Reader, end: number): Noticed {
       case 26: m.address = r.text(); break;
       case 32: m.term = r.bigint(); break;
       case 40: m.lease = r.bigint(); break;
+      case 50: m.text = r.text(); break;
       default: r.skip();
     }
   }
@@ -1050,6 +1065,9 @@ export const requests = {
   watchCache: (w: Writer, m: Handle): void => w.message(118, m, writeHandle),
   once: (w: Writer, m: ClaimRun): void => w.message(119, m, writeClaimRun),
   finish: (w: Writer, m: FinishRun): void => w.message(120, m, writeFinishRun),
+  register: (w: Writer, m: Register): void => w.message(121, m, writeRegister),
+  waitRegistered: (w: Writer, m: Handle): void => w.message(122, m, writeHandle),
+  nextState: (w: Writer, m: NextState): void => w.message(123, m, writeNextState),
 };
 
 /** The error of an operation, equivalent to the status of a unary request. */
@@ -1208,6 +1226,18 @@ export function writeReadOptions(w: Writer, m: ReadOptions): void {
   if (m.revision !== undefined) w.number(3, m.revision, "revision");
 }
 
+export interface Register {
+  readonly key: Bytes;
+  readonly value: Bytes;
+  readonly ttlMs?: number | undefined;
+}
+
+export function writeRegister(w: Writer, m: Register): void {
+  w.bytes(1, m.key, "key");
+  w.bytes(2, m.value, "value");
+  if (m.ttlMs !== undefined) w.number(3, m.ttlMs, "ttlMs");
+}
+
 /** The header of every response: the responding node, its cluster and the revision. */
 export interface ResponseHeader {
   /** The cluster id. A client rejects a response in which it has changed. */
@@ -1237,6 +1267,25 @@ export function readResponseHeader(r: Reader, end: number): ResponseHeader {
       case 24: m.revision = r.bigint(); break;
       case 32: m.nodeId = r.number(); break;
       case 40: m.term = r.bigint(); break;
+      default: r.skip();
+    }
+  }
+  return m;
+}
+
+/** The state of a registration. */
+export interface StateChange {
+  /** 1 is registered, 2 pending, 3 superseded, 4 failed and 5 closed. */
+  state: number;
+}
+
+export function readStateChange(r: Reader, end: number): StateChange {
+  const m: StateChange = {
+    state: 0,
+  };
+  while (r.at < end) {
+    switch (r.tag()) {
+      case 8: m.state = r.number(); break;
       default: r.skip();
     }
   }

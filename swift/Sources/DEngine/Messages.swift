@@ -29,6 +29,7 @@ enum AnswerField: Int {
     case done = 103
     case noticed = 104
     case values = 105
+    case stateChange = 106
 }
 
 /// The fields of `Answers`.
@@ -574,12 +575,20 @@ struct MembersResponseMessage {
     }
 }
 
+extension Writer {
+    mutating func nextState(handle: UInt64, known: UInt64) {
+        number(1, handle)
+        number(2, known)
+    }
+}
+
 struct NoticedMessage {
     private(set) var kind = 0 as UInt64
     private(set) var node = 0 as UInt64
     private(set) var address = ""
     private(set) var term = 0 as UInt64
     private(set) var lease = 0 as UInt64
+    private(set) var text = ""
 
     init(_ bytes: UnsafeRawBufferPointer) throws(DEngineError) {
         var fields = Fields(bytes)
@@ -590,6 +599,7 @@ struct NoticedMessage {
             case 3: address = field.text
             case 4: term = field.number
             case 5: lease = field.number
+            case 6: text = field.text
             default: break
             }
         }
@@ -682,6 +692,9 @@ enum OperationField: Int {
     case watchCache = 118
     case once = 119
     case finish = 120
+    case register = 121
+    case waitRegistered = 122
+    case nextState = 123
 }
 
 struct OperationErrorMessage {
@@ -788,6 +801,14 @@ extension Writer {
     }
 }
 
+extension Writer {
+    mutating func register(key: Data, value: Data, ttlMs: UInt64) {
+        data(1, key)
+        data(2, value)
+        number(3, ttlMs)
+    }
+}
+
 struct ResponseHeaderMessage {
     private(set) var clusterId = 0 as UInt64
     private(set) var epoch = 0 as UInt64
@@ -804,6 +825,20 @@ struct ResponseHeaderMessage {
             case 3: revision = field.number
             case 4: nodeId = field.number
             case 5: term = field.number
+            default: break
+            }
+        }
+    }
+}
+
+struct StateChangeMessage {
+    private(set) var state = 0 as UInt64
+
+    init(_ bytes: UnsafeRawBufferPointer) throws(DEngineError) {
+        var fields = Fields(bytes)
+        while let field = try fields.next() {
+            switch field.id {
+            case 1: state = field.number
             default: break
             }
         }
@@ -990,6 +1025,7 @@ enum NoticeKindValue: UInt64 {
     case leader = 1
     case watchResumed = 2
     case leaseLost = 3
+    case registration = 4
 }
 
 /// The values of `Outcome`.

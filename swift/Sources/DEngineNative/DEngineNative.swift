@@ -696,6 +696,11 @@ public protocol NativeClientProtocol: AnyObject, Sendable {
     func refuseAnswer(text: String) 
     
     /**
+     * The state of a registration, numbered as in `StateChange`. `hold_error` returns the cause of a problem.
+     */
+    func registrationState(handle: UInt64)  -> UInt32
+    
+    /**
      * What the client did since it was made.
      */
     func stats() throws  -> NativeStats
@@ -916,6 +921,19 @@ open func refuseAnswer(text: String)  {try! rustCall() {
 }
     
     /**
+     * The state of a registration, numbered as in `StateChange`. `hold_error` returns the cause of a problem.
+     */
+open func registrationState(handle: UInt64) -> UInt32  {
+    return try!  FfiConverterUInt32.lift(try! rustCall() {
+        uniffiCallStatus in
+    uniffi_d_engine_uniffi_fn_method_nativeclient_registration_state(
+            self.uniffiCloneHandle(),
+        FfiConverterUInt64.lower(handle),uniffiCallStatus
+    )
+})
+}
+    
+    /**
      * What the client did since it was made.
      */
 open func stats()throws  -> NativeStats  {
@@ -1054,6 +1072,10 @@ public struct NativeOptions: Equatable, Hashable {
      * Limit of the bytes of their requests, beyond which further calls wait; 0: 64 MiB.
      */
     public let bytesInFlightMax: UInt32
+    /**
+     * Whether the client continues on a cluster that was restored in place of its own.
+     */
+    public let followRestore: Bool
 
     // Default memberwise initializers are never public by default, so we
     // declare one manually.
@@ -1102,7 +1124,10 @@ public struct NativeOptions: Equatable, Hashable {
          */callsInFlightMax: UInt32 = UInt32(0), 
         /**
          * Limit of the bytes of their requests, beyond which further calls wait; 0: 64 MiB.
-         */bytesInFlightMax: UInt32 = UInt32(0)) {
+         */bytesInFlightMax: UInt32 = UInt32(0), 
+        /**
+         * Whether the client continues on a cluster that was restored in place of its own.
+         */followRestore: Bool = false) {
         self.endpoints = endpoints
         self.onlyEndpoints = onlyEndpoints
         self.callTimeoutMs = callTimeoutMs
@@ -1118,6 +1143,7 @@ public struct NativeOptions: Equatable, Hashable {
         self.monotonicReads = monotonicReads
         self.callsInFlightMax = callsInFlightMax
         self.bytesInFlightMax = bytesInFlightMax
+        self.followRestore = followRestore
     }
 
     
@@ -1150,7 +1176,8 @@ public struct FfiConverterTypeNativeOptions: FfiConverterRustBuffer {
                 sessions: FfiConverterBool.read(from: &buf), 
                 monotonicReads: FfiConverterBool.read(from: &buf), 
                 callsInFlightMax: FfiConverterUInt32.read(from: &buf), 
-                bytesInFlightMax: FfiConverterUInt32.read(from: &buf)
+                bytesInFlightMax: FfiConverterUInt32.read(from: &buf), 
+                followRestore: FfiConverterBool.read(from: &buf)
         )
     }
 
@@ -1170,6 +1197,7 @@ public struct FfiConverterTypeNativeOptions: FfiConverterRustBuffer {
         FfiConverterBool.write(value.monotonicReads, into: &buf)
         FfiConverterUInt32.write(value.callsInFlightMax, into: &buf)
         FfiConverterUInt32.write(value.bytesInFlightMax, into: &buf)
+        FfiConverterBool.write(value.followRestore, into: &buf)
     }
 }
 

@@ -33,7 +33,7 @@ pub struct Operation {
     /// A request that only a client serves, most of them for resources behind handles.
     #[prost(
         oneof = "operation::ClientRequest",
-        tags = "100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 112, 113, 114, 115, 116, 117, 118, 119, 120"
+        tags = "100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 112, 113, 114, 115, 116, 117, 118, 119, 120, 121, 122, 123"
     )]
     pub client_request: ::core::option::Option<operation::ClientRequest>,
 }
@@ -60,11 +60,12 @@ pub mod operation {
         /// Waits until a lease, a lock or a leadership is lost. The response is `Done`.
         #[prost(message, tag = "105")]
         Lost(super::Handle),
-        /// Changes the value that a leader has published. The response is `Done`.
+        /// Changes the value that a leader has published, or that of a registration. The response is `Done`.
         #[prost(message, tag = "106")]
         Proclaim(super::Proclaim),
         /// Releases a lease, a lock or a leadership, and waits until other clients can acquire it. The response is `Done`.
         /// Even after an error it is no longer held: then release it again, or forget its handle.
+        /// It also closes a registration, and waits until its key is deleted.
         #[prost(message, tag = "107")]
         Release(super::Handle),
         /// Forgets a handle, which ends its resource, without waiting for the servers. The response is `Done`.
@@ -98,8 +99,8 @@ pub mod operation {
         /// Reads several keys, as the protocol's `GetMany`. The response is `Values`.
         #[prost(message, tag = "117")]
         GetValues(::d_engine_proto::v1::GetManyRequest),
-        /// Follows a cache. The response is `Opened`, with the cache's keys. `NextUpdate` then returns one change at a time,
-        /// and fails with `Closed` once the cache has ended.
+        /// Follows a cache. The response is `Opened`, with the cache's keys. `NextUpdate` then returns complete revisions,
+        /// and fails with the error that has ended the cache, or with `Closed`.
         #[prost(message, tag = "118")]
         WatchCache(super::Handle),
         /// Claims one scheduled time of a job. The response is `Opened`. The winner's handle is also that of a lock.
@@ -108,6 +109,15 @@ pub mod operation {
         /// Records the result of a run, and then releases it as `release` does. The response is `Done`.
         #[prost(message, tag = "120")]
         Finish(super::FinishRun),
+        /// Keeps a key present. The response is `Opened`, once the key is written. By default, it has no timeout.
+        #[prost(message, tag = "121")]
+        Register(super::Register),
+        /// Waits until the key of a registration exists with its latest value. The response is `Done`.
+        #[prost(message, tag = "122")]
+        WaitRegistered(super::Handle),
+        /// Waits until a registration has another state, or is closed. The response is `StateChange`.
+        #[prost(message, tag = "123")]
+        NextState(super::NextState),
     }
 }
 /// The watch to be opened: the fields of the protocol's `WatchCreate`, and what only a client knows.
@@ -258,10 +268,40 @@ pub struct LastRun {
     #[prost(string, tag = "11")]
     pub warning: ::prost::alloc::string::String,
 }
-/// A new value of a leader.
+/// A key to keep present.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Register {
+    /// The key.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// Its value.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub value: ::prost::bytes::Bytes,
+    /// The TTL after which the key is deleted if this process dies. 0 means the client's default.
+    #[prost(uint64, tag = "3")]
+    pub ttl_ms: u64,
+}
+/// A wait for the next state of a registration.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NextState {
+    /// The registration.
+    #[prost(uint64, tag = "1")]
+    pub handle: u64,
+    /// The state that the host knows, as in `StateChange`. 0 means none.
+    #[prost(uint32, tag = "2")]
+    pub known: u32,
+}
+/// The state of a registration.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StateChange {
+    /// 1 is registered, 2 pending, 3 superseded, 4 failed and 5 closed.
+    #[prost(uint32, tag = "1")]
+    pub state: u32,
+}
+/// A new value of a leader or of a registration.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Proclaim {
-    /// The leadership.
+    /// The leadership or the registration.
     #[prost(uint64, tag = "1")]
     pub handle: u64,
     /// The new value.
@@ -288,7 +328,7 @@ pub struct Answer {
     #[prost(uint64, tag = "1")]
     pub id: u64,
     /// The reply to a client request.
-    #[prost(oneof = "answer::ClientReply", tags = "100, 101, 102, 103, 104, 105")]
+    #[prost(oneof = "answer::ClientReply", tags = "100, 101, 102, 103, 104, 105, 106")]
     pub client_reply: ::core::option::Option<answer::ClientReply>,
 }
 /// Nested message and enum types in `Answer`.
@@ -314,6 +354,9 @@ pub mod answer {
         /// Several keys.
         #[prost(message, tag = "105")]
         Values(super::Values),
+        /// The state of a registration.
+        #[prost(message, tag = "106")]
+        StateChange(super::StateChange),
     }
 }
 /// A resource that was opened.
@@ -409,6 +452,9 @@ pub struct Noticed {
     /// The lease that was lost.
     #[prost(uint64, tag = "5")]
     pub lease: u64,
+    /// What happened to a registration, as a sentence for the log.
+    #[prost(string, tag = "6")]
+    pub text: ::prost::alloc::string::String,
 }
 /// An empty message.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -425,6 +471,8 @@ pub enum NoticeKind {
     WatchResumed = 2,
     /// A lease that was kept alive is lost, and its keys with it.
     LeaseLost = 3,
+    /// A registration was superseded, or has failed.
+    Registration = 4,
 }
 impl NoticeKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -437,6 +485,7 @@ impl NoticeKind {
             Self::Leader => "NOTICE_KIND_LEADER",
             Self::WatchResumed => "NOTICE_KIND_WATCH_RESUMED",
             Self::LeaseLost => "NOTICE_KIND_LEASE_LOST",
+            Self::Registration => "NOTICE_KIND_REGISTRATION",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -446,6 +495,7 @@ impl NoticeKind {
             "NOTICE_KIND_LEADER" => Some(Self::Leader),
             "NOTICE_KIND_WATCH_RESUMED" => Some(Self::WatchResumed),
             "NOTICE_KIND_LEASE_LOST" => Some(Self::LeaseLost),
+            "NOTICE_KIND_REGISTRATION" => Some(Self::Registration),
             _ => None,
         }
     }

@@ -33,6 +33,7 @@ internal object AnswerField {
     const val DONE = 103
     const val NOTICED = 104
     const val VALUES = 105
+    const val STATE_CHANGE = 106
 }
 
 /** The fields of `Answers`. */
@@ -645,6 +646,14 @@ internal class MembersResponseMessage(reader: Reader) {
     }
 }
 
+internal fun Writer.nextState(
+    handle: Long,
+    known: Long,
+) {
+    number(1, handle)
+    number(2, known)
+}
+
 internal class NoticedMessage(reader: Reader) {
     var kind = 0L
         private set
@@ -656,6 +665,8 @@ internal class NoticedMessage(reader: Reader) {
         private set
     var lease = 0L
         private set
+    var text = ""
+        private set
 
     init {
         while (reader.next()) {
@@ -665,6 +676,7 @@ internal class NoticedMessage(reader: Reader) {
                 3 -> address = reader.text()
                 4 -> term = reader.number
                 5 -> lease = reader.number
+                6 -> text = reader.text()
             }
         }
     }
@@ -768,6 +780,9 @@ internal object OperationField {
     const val WATCH_CACHE = 118
     const val ONCE = 119
     const val FINISH = 120
+    const val REGISTER = 121
+    const val WAIT_REGISTERED = 122
+    const val NEXT_STATE = 123
 }
 
 internal class OperationErrorMessage(reader: Reader) {
@@ -890,6 +905,16 @@ internal fun Writer.readOptions(
     number(3, revision)
 }
 
+internal fun Writer.register(
+    key: ByteArray,
+    value: ByteArray,
+    ttlMs: Long,
+) {
+    bytes(1, key)
+    bytes(2, value)
+    number(3, ttlMs)
+}
+
 internal class ResponseHeaderMessage(reader: Reader) {
     var clusterId = 0L
         private set
@@ -910,6 +935,19 @@ internal class ResponseHeaderMessage(reader: Reader) {
                 3 -> revision = reader.number
                 4 -> nodeId = reader.number
                 5 -> term = reader.number
+            }
+        }
+    }
+}
+
+internal class StateChangeMessage(reader: Reader) {
+    var state = 0L
+        private set
+
+    init {
+        while (reader.next()) {
+            when (reader.field) {
+                1 -> state = reader.number
             }
         }
     }
@@ -1134,6 +1172,7 @@ internal enum class NoticeKindValue(val number: Long) {
     LEADER(1),
     WATCH_RESUMED(2),
     LEASE_LOST(3),
+    REGISTRATION(4),
     ;
 
     companion object {

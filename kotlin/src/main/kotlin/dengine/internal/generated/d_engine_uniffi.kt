@@ -767,6 +767,8 @@ internal object IntegrityCheckingUniffiLib {
     ): Int
     external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_refuse_answer(
     ): Int
+    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_registration_state(
+    ): Int
     external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_stats(
     ): Int
     external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_submit(
@@ -820,6 +822,8 @@ internal object UniffiLib {
     ): Byte
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_refuse_answer(`ptr`: Long,`text`: RustBuffer.ByValue,uniffi_out_err: Pointer,
     ): Unit
+    external fun uniffi_d_engine_uniffi_fn_method_nativeclient_registration_state(`ptr`: Long,`handle`: Long,uniffi_out_err: Pointer,
+    ): Int
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_stats(`ptr`: Long,uniffi_out_err: Pointer,
     ): RustBuffer.ByValue
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_submit(`ptr`: Long,`operations`: ForeignBytes.ByValue,uniffi_out_err: Pointer,
@@ -1424,6 +1428,11 @@ internal interface NativeClientInterface {
     fun `refuseAnswer`(`text`: kotlin.String)
 
     /**
+     * The state of a registration, numbered as in `StateChange`. `hold_error` returns the cause of a problem.
+     */
+    fun `registrationState`(`handle`: kotlin.ULong): kotlin.UInt
+
+    /**
      * What the client did since it was made.
      */
     fun `stats`(): NativeStats
@@ -1738,6 +1747,23 @@ internal open class NativeClient: Disposable, AutoCloseable, NativeClientInterfa
 
 
     /**
+     * The state of a registration, numbered as in `StateChange`. `hold_error` returns the cause of a problem.
+     */override fun `registrationState`(`handle`: kotlin.ULong): kotlin.UInt {
+            return FfiConverterUInt.lift(
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_d_engine_uniffi_fn_method_nativeclient_registration_state(
+        it,
+
+        FfiConverterULong.lower(`handle`),_status)
+}
+    }
+    )
+    }
+
+
+
+    /**
      * What the client did since it was made.
      */
     @Throws(NativeException::class)override fun `stats`(): NativeStats {
@@ -1889,6 +1915,11 @@ internal data class NativeOptions (
      * Limit of the bytes of their requests, beyond which further calls wait; 0: 64 MiB.
      */
     val `bytesInFlightMax`: kotlin.UInt = 0U
+    ,
+    /**
+     * Whether the client continues on a cluster that was restored in place of its own.
+     */
+    val `followRestore`: kotlin.Boolean = false
 
 ){
 
@@ -1920,6 +1951,7 @@ internal object FfiConverterTypeNativeOptions: FfiConverterRustBuffer<NativeOpti
             FfiConverterBoolean.read(buf),
             FfiConverterUInt.read(buf),
             FfiConverterUInt.read(buf),
+            FfiConverterBoolean.read(buf),
         )
     }
 
@@ -1938,7 +1970,8 @@ internal object FfiConverterTypeNativeOptions: FfiConverterRustBuffer<NativeOpti
             FfiConverterBoolean.allocationSize(value.`sessions`) +
             FfiConverterBoolean.allocationSize(value.`monotonicReads`) +
             FfiConverterUInt.allocationSize(value.`callsInFlightMax`) +
-            FfiConverterUInt.allocationSize(value.`bytesInFlightMax`)
+            FfiConverterUInt.allocationSize(value.`bytesInFlightMax`) +
+            FfiConverterBoolean.allocationSize(value.`followRestore`)
     )
 
     override fun write(value: NativeOptions, buf: ByteBuffer) {
@@ -1957,6 +1990,7 @@ internal object FfiConverterTypeNativeOptions: FfiConverterRustBuffer<NativeOpti
             FfiConverterBoolean.write(value.`monotonicReads`, buf)
             FfiConverterUInt.write(value.`callsInFlightMax`, buf)
             FfiConverterUInt.write(value.`bytesInFlightMax`, buf)
+            FfiConverterBoolean.write(value.`followRestore`, buf)
     }
 }
 
