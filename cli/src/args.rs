@@ -30,6 +30,7 @@ use crate::manual::ManualCommand;
 use crate::member::MemberCommand;
 use crate::once::{JobsArgs, OnceArgs};
 use crate::password;
+use crate::register::RegisterArgs;
 use crate::server::ServerArgs;
 use crate::snapshot::SnapshotCommand;
 use crate::watch::WatchArgs;
@@ -75,6 +76,8 @@ pub(crate) enum Command {
     Lock(LockArgs),
     /// Campaign in a leader election and stay leader while a command runs, or until Ctrl-C
     Elect(ElectArgs),
+    /// Keep a key present for service discovery while a command runs, or until Ctrl-C
+    Register(RegisterArgs),
     /// Run a scheduled command on only one of the machines that start it
     Once(OnceArgs),
     /// List scheduled jobs with their last runs

@@ -25,7 +25,7 @@ Exit codes:
   5  the command failed, and the failed request was not applied
   6  the server could not start, or stopped after a fatal error
   7  the lock or the leadership was lost
-`lock`, `elect` and `once` exit with the code of the command that they run; see their help.";
+`lock`, `elect`, `once` and `register` exit with the code of the command that they run; see their help.";
 
 /// A hint that names the variable with the endpoints that do not answer: it may be left over from another cluster.
 pub(crate) fn endpoint_hint(endpoints: &[&str]) -> String {

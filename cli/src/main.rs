@@ -29,6 +29,7 @@ mod once;
 mod otlp;
 mod output;
 mod password;
+mod register;
 mod server;
 mod settings;
 mod signals;
@@ -113,6 +114,7 @@ fn run(command: Command, args: &ClientArgs) -> Result<ExitCode, Failure> {
         Command::Lease(command) => block_on(lease::run(command, args)),
         Command::Lock(lock) => return block_on(lock::lock(lock, args)),
         Command::Elect(elect) => return block_on(lock::elect(elect, args)),
+        Command::Register(register) => return block_on(register::run(register, args)),
         Command::Once(once) => return block_on(once::once(once, args)),
         Command::Jobs(jobs) => block_on(once::jobs(jobs, args)),
         Command::Supervise(work) => return block_on(async { Ok(supervisor::run(work).await?) }),

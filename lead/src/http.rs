@@ -1,19 +1,11 @@
-//! HTTP for load balancers and monitoring: a server, and a client that probes a URL.
+//! An HTTP server for load balancers and monitoring.
 
 use std::collections::VecDeque;
-use std::error::Error;
-use std::io;
 use std::time::Duration;
 
 use axum::Router;
-use axum::body::Body;
-use axum::http::{StatusCode, Uri, uri};
-use d_engine_common::net::Resolver;
-use d_engine_common::text;
 use hyper::server::conn::http1;
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
@@ -53,60 +45,6 @@ pub(crate) async fn serve(listener: TcpListener, router: Router) {
     }
 }
 
-/// Probes one URL, each time over a new connection: an old one may still lead to a server that was replaced.
-#[derive(Clone, Debug)]
-pub(crate) struct HttpProbe {
-    client: Client<HttpConnector<Resolver>, Body>,
-    url: Uri,
-}
-
-/// Why a probe got no response.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ProbeError {
-    #[error("the request timed out after {0:?}")]
-    TimedOut(Duration),
-    #[error("{}", crate::with_causes(.0))]
-    Failed(hyper_util::client::legacy::Error),
-}
-
-impl HttpProbe {
-    pub(crate) fn new(url: Uri) -> Self {
-        let connector = HttpConnector::new_with_resolver(Resolver);
-        Self { client: Client::builder(TokioExecutor::new()).pool_max_idle_per_host(0).build(connector), url }
-    }
-
-    /// The status of the answer, or why there is none.
-    pub(crate) async fn ask(&self, patience: Duration) -> Result<StatusCode, ProbeError> {
-        match tokio::time::timeout(patience, self.client.get(self.url.clone())).await {
-            Ok(Ok(answer)) => Ok(answer.status()),
-            Ok(Err(error)) => Err(ProbeError::Failed(error)),
-            Err(_) => Err(ProbeError::TimedOut(patience)),
-        }
-    }
-
-    /// Whether the replica claims to be active, or `None` if it is unreachable. A refused connection is a denial: the
-    /// machine is reachable, and its agent may have demoted the application and exited between two probes.
-    pub(crate) async fn is_active(&self, patience: Duration) -> Option<bool> {
-        match self.ask(patience).await {
-            Ok(status) => Some(status.is_success()),
-            Err(ProbeError::Failed(error)) => std::iter::successors(error.source(), |&cause| cause.source())
-                .filter_map(|cause| cause.downcast_ref::<io::Error>())
-                .any(|cause| cause.kind() == io::ErrorKind::ConnectionRefused)
-                .then_some(false),
-            Err(ProbeError::TimedOut(_)) => None,
-        }
-    }
-}
-
-/// Parses a URL of plain HTTP.
-pub(crate) fn url(typed: &str) -> Result<Uri, String> {
-    let url: Uri = text::trim(typed).parse().map_err(|error: uri::InvalidUri| error.to_string())?;
-    match (url.scheme_str(), url.authority()) {
-        (Some("http"), Some(_)) => Ok(url),
-        _ => Err("expected a plain HTTP URL such as http://127.0.0.1:8080/health; HTTPS is not supported".to_owned()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -129,15 +67,6 @@ mod tests {
             let mut response = String::new();
             stream.read_to_string(&mut response).await.unwrap();
             assert!(response.contains("connection: close"), "{response}");
-        }
-    }
-
-    #[test]
-    fn only_plain_http_is_taken() {
-        assert_eq!(url(" http://127.0.0.1:80/health?a=b\n").unwrap().path(), "/health");
-        assert!(url("http://[::1]:80").is_ok());
-        for typed in ["", "/health", "127.0.0.1:80", "https://127.0.0.1/", "tcp://127.0.0.1:80", "http://a b/"] {
-            assert!(url(typed).is_err(), "{typed:?}");
         }
     }
 }

@@ -5,7 +5,6 @@
 
 mod agent;
 mod client;
-mod command;
 mod controller;
 mod decision;
 mod election;
@@ -21,9 +20,10 @@ use std::io::IsTerminal;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use d_engine_cli_common::arguments::not_blank;
+use d_engine_cli_common::causes::with_causes;
 use d_engine_cli_common::supervisor::{self, SuperviseArgs};
 use d_engine_common::program_log::{self, LastLines};
-use d_engine_common::text;
 use tokio::runtime::{Builder, Runtime};
 use tracing_subscriber::EnvFilter;
 
@@ -51,6 +51,9 @@ enum Command {
     #[command(hide = true)]
     Supervise(SuperviseArgs),
 }
+
+/// The name under which the supervisors of hooks and health checks run.
+const BINARY: &str = "d-engine-lead";
 
 /// The error that ended a subcommand, with its causes.
 type Failure = Box<dyn Error + Send + Sync>;
@@ -81,11 +84,6 @@ fn supervise(arguments: SuperviseArgs) -> Result<ExitCode, Failure> {
     Ok(Builder::new_current_thread().enable_all().build()?.block_on(supervisor::run(arguments))?)
 }
 
-/// Parses an argument that means nothing if it is empty, as after an unset shell variable.
-fn not_blank(typed: &str) -> Result<String, &'static str> {
-    if text::trim(typed).is_empty() { Err("the value must not be empty") } else { Ok(typed.to_owned()) }
-}
-
 /// Logs to standard error what `D_ENGINE_LOG` asks for, or else `info`.
 fn start_logging() -> LastLines {
     // At `info`, the Kubernetes library puts a span with the Service before each line.
@@ -95,18 +93,4 @@ fn start_logging() -> LastLines {
     program_log::report_panics(&lines);
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(lines).with_ansi(terminal).init();
     last_lines
-}
-
-/// An error and its causes in one line; a cause that the line contains already is left out.
-fn with_causes(error: &dyn Error) -> String {
-    let mut line = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        let text = error.to_string();
-        if !line.contains(&text) {
-            line = format!("{line}: {text}");
-        }
-        cause = error.source();
-    }
-    line
 }

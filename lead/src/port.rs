@@ -1,7 +1,7 @@
 //! Ports: how they are written, and listened on.
 
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV6};
 use std::time::Duration;
 
 use d_engine_common::text;
@@ -38,25 +38,6 @@ async fn bind_all(all: SocketAddrV6) -> io::Result<TcpListener> {
     socket.listen(WAITING_MAX)
 }
 
-/// Parses `HOST:PORT`, an address to connect to.
-pub(crate) fn address(typed: &str) -> Result<String, String> {
-    let address = text::trim(typed);
-    let port = match address.parse::<SocketAddr>() {
-        Ok(address) => Some(address.port()),
-        Err(_) => address.rsplit_once(':').filter(|(host, _)| is_host(host)).and_then(|(_, port)| port.parse().ok()),
-    };
-    match port {
-        Some(1..) => Ok(address.to_owned()),
-        _ => Err(format!("`{address}` is not HOST:PORT, such as 10.0.0.1:8080 or [::1]:8080")),
-    }
-}
-
-/// Whether the text is an IP address, or can be a host name.
-pub(crate) fn is_host(text: &str) -> bool {
-    let is_name = text.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
-    text.parse::<IpAddr>().is_ok() || (is_name && text.contains(|c: char| c.is_ascii_alphabetic()))
-}
-
 /// host:port, with brackets around an IPv6 address.
 pub(crate) fn join(host: &str, port: i32) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
@@ -82,17 +63,6 @@ mod tests {
     use std::net::Ipv6Addr;
 
     use super::*;
-
-    #[test]
-    fn an_address_has_a_host_and_a_port() {
-        for typed in [" 10.0.0.1:80\n", "[::1]:80", "db_1.example.org.:65535"] {
-            assert_eq!(address(typed).as_deref(), Ok(typed.trim()));
-        }
-        for typed in ["", "5432", ":80", "a", "a:", "a:0", "a:65536", "a b:80", "10.0.0.256:80", "http://a:80", "[::1]"]
-        {
-            assert!(address(typed).is_err(), "{typed:?}");
-        }
-    }
 
     #[tokio::test]
     async fn all_addresses_are_those_of_both_families() {

@@ -1,13 +1,17 @@
 //! What the command line shares with the console: how they learn the state of a cluster, and the words and notations in
-//! which both show it. With `d-engine-lead`, it shares [`credentials`], [`signals`] and the [`supervisor`].
-//! With the fuzz targets, it shares the parsers in [`kv_file`].
+//! which both show it. With `d-engine-lead`, it shares [`credentials`], [`signals`], [`health`] checks and the
+//! [`supervisor`]. With the fuzz targets, it shares the parsers in [`kv_file`].
 
+pub mod arguments;
+pub mod causes;
 pub mod credentials;
 pub mod encoding;
+pub mod health;
 pub mod history;
 pub mod kv_file;
 pub mod members;
 pub mod request_size;
+pub mod shell_command;
 pub mod signals;
 pub mod supervisor;
 pub mod units;

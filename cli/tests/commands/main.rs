@@ -13,6 +13,7 @@ mod locks;
 mod manual;
 mod once;
 mod process;
+mod register;
 mod semaphores;
 mod shell;
 mod top;

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use d_engine_cli_common::shell_command::{GRACE, ShellCommand};
 use d_engine_client::FencingToken;
 
-use crate::command::{GRACE, ShellCommand};
+use crate::BINARY;
 
 /// How long a demotion waits for the processes of a stopped promotion.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -22,7 +23,8 @@ pub(super) struct Hook {
 
 impl Hook {
     pub(super) fn new(command: Option<String>, timeout: Duration, election: &str) -> Self {
-        let [promotion, demotion] = [command.clone(), command].map(|text| Some(ShellCommand::new(text?, GRACE)));
+        let [promotion, demotion] =
+            [command.clone(), command].map(|text| Some(ShellCommand::new(BINARY, text?, GRACE)));
         Self { promotion, demotion, timeout, election: election.to_owned(), token: String::new() }
     }
 

@@ -13,7 +13,6 @@
 //! another replica can be elected, unless the agent itself is suspended. An agent that is asked to end does so once the
 //! application knows that it stands by.
 
-mod health;
 mod hook;
 mod publication;
 mod routes;
@@ -23,13 +22,14 @@ use std::time::Duration;
 
 use axum::http::Uri;
 use clap::Args;
+use d_engine_cli_common::health::{self, CheckArguments, Health, PaceArguments};
+use d_engine_cli_common::{arguments, shell_command};
 use d_engine_client::{CancellationToken, Election, Error, ErrorKind, HoldState, Leadership, LossReason, Op, Txn};
 use d_engine_common::text::{self, parse_duration};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::{Failure, client, command, http, not_blank, port, signals};
-use health::{CheckArguments, Health, PaceArguments};
+use crate::{BINARY, Failure, client, http, not_blank, port, signals};
 use hook::Hook;
 use publication::Publication;
 use routes::{AppState, ReplicaState};
@@ -43,9 +43,10 @@ const COURTESY: Duration = Duration::from_secs(1);
 const RESIGNATION: Duration = Duration::from_secs(5);
 /// With less, the third that is left of it would not be enough to end one hook and start another.
 const TTL_MIN: Duration = Duration::from_secs(1);
-const _: () = assert!(command::GRACE.as_millis() < TTL_MIN.as_millis() / 4);
+const _: () = assert!(shell_command::GRACE.as_millis() < TTL_MIN.as_millis() / 4);
 
 #[derive(Debug, Args)]
+#[command(mut_group(health::CHECK_GROUP, |check| check.required(true)))]
 pub(crate) struct Arguments {
     /// Name of the election; its keys in the store begin with ELECTION/
     #[arg(value_parser = not_blank)]
@@ -80,7 +81,7 @@ pub(crate) struct Arguments {
 fn address(typed: &str) -> Result<String, String> {
     let address = text::trim(typed);
     let is_url = address.parse::<Uri>().is_ok_and(|url| url.scheme().is_some());
-    if is_url || port::is_host(address) { Ok(address.to_owned()) } else { port::address(address) }
+    if is_url || arguments::is_host(address) { Ok(address.to_owned()) } else { arguments::address(address) }
 }
 
 fn ttl(typed: &str) -> Result<Duration, String> {
@@ -99,7 +100,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), Failure> {
     let client = arguments.cluster.client()?;
     let listener = port::bind(&arguments.listen).await?;
     let (replica_state, replica_state_rx) = watch::channel(ReplicaState::default());
-    let health = health::follow(arguments.check, arguments.pace);
+    let health = health::follow(BINARY, arguments.check, arguments.pace);
     tokio::spawn(http::serve(listener, AppState { replica_state: replica_state_rx, health: health.clone() }.router()));
     let mut agent = Agent {
         election: client.election(arguments.election.as_bytes().to_vec()).ttl(arguments.ttl).through_outages(),

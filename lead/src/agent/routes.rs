@@ -14,11 +14,10 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, on};
 use axum::{Json, Router};
+use d_engine_cli_common::health::Health;
 use d_engine_client::Leadership;
 use serde::Serialize;
 use tokio::sync::watch;
-
-use super::health::Health;
 
 /// The answer of both roles while the hook runs, or is repeated because it failed.
 const CHANGING: &str = "the replica's role is changing, and the application may not know yet";

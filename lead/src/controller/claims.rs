@@ -9,6 +9,7 @@ use std::io::ErrorKind;
 use std::pin::pin;
 use std::time::Duration;
 
+use d_engine_cli_common::health::HttpProbe;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use k8s_openapi::api::coordination::v1::Lease;
@@ -27,7 +28,6 @@ use super::pods;
 use super::settings::{LeaderSource, Probe};
 use crate::decision::Claims;
 use crate::election::{self, Elected};
-use crate::http::HttpProbe;
 use crate::port;
 
 /// How often replicas are probed between two reconciliations, and how long each may take.

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use axum::http::Uri;
+use d_engine_cli_common::arguments::{self, url};
+use d_engine_cli_common::health::HttpProbe;
 use d_engine_client::Client;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::election::{self, Elected};
-use crate::http::{HttpProbe, url};
-use crate::port;
 
 /// Pause between two probes of a replica.
 const PACE: Duration = Duration::from_millis(100);
@@ -47,7 +47,7 @@ pub(super) fn by_election(client: &Client, name: &str) -> watch::Receiver<Route>
                 Elected::Unknown => {}
                 Elected::Nobody => Route::lead_to(&routes, None),
                 Elected::Active { value, .. } => {
-                    if let Err(problem) = port::address(&value) {
+                    if let Err(problem) = arguments::address(&value) {
                         tracing::warn!(problem, "the election's value is not an address that the proxy can connect to");
                     }
                     Route::lead_to(&routes, Some(value));
@@ -69,7 +69,7 @@ pub(super) struct Replica {
 pub(super) fn replica(typed: &str) -> Result<Replica, String> {
     let (address, probe) =
         typed.split_once('=').ok_or("expected HOST:PORT=URL, where URL is the replica's /primary endpoint")?;
-    Ok(Replica { address: port::address(address)?, probe: url(probe)? })
+    Ok(Replica { address: arguments::address(address)?, probe: url(probe)? })
 }
 
 /// The last answer of a replica to the question whether it is the active one.

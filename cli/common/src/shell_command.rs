@@ -6,18 +6,20 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, ExitStatus};
 use std::time::Duration;
 
-use d_engine_cli_common::supervisor::{self, deadline};
 use rustix::process::{Pid, kill_process_group};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use crate::supervisor::{self, deadline};
+
 /// The longest time between SIGTERM and SIGKILL.
-pub(crate) const GRACE: Duration = Duration::from_millis(200);
+pub const GRACE: Duration = Duration::from_millis(200);
 
 /// Runs one command again and again, but never twice at once.
 ///
 /// If a run ends by itself, what it has left in the background goes on. A run is stopped when this process ends.
 #[derive(Debug)]
-pub(crate) struct ShellCommand {
+pub struct ShellCommand {
+    binary: &'static str,
     text: String,
     grace: Duration,
     /// The last run, until its supervisor is reaped.
@@ -33,7 +35,8 @@ struct Run {
 
 /// Why a run did not succeed. The message continues a sentence that names the command.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum RunError {
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum RunError {
     #[error("failed with {0}")]
     Failed(ExitStatus),
     #[error("timed out after {0:?}")]
@@ -49,8 +52,9 @@ pub(crate) enum RunError {
 }
 
 impl ShellCommand {
-    pub(crate) fn new(text: String, grace: Duration) -> Self {
-        Self { text, grace, running: None }
+    /// A command whose supervisor is this process's binary, which is called `binary`.
+    pub fn new(binary: &'static str, text: String, grace: Duration) -> Self {
+        Self { binary, text, grace, running: None }
     }
 
     /// Stops the previous run, then runs the command by `sh -c` with these additional environment variables, all
@@ -58,7 +62,10 @@ impl ShellCommand {
     ///
     /// `remaining` is the time for which the command may certainly run. The supervisor enforces its latest value even
     /// while this process is paused.
-    pub(crate) async fn run(
+    ///
+    /// # Errors
+    /// Unless the command exits with 0 in time.
+    pub async fn run(
         &mut self,
         variables: &[(&str, &str)],
         timeout: Duration,
@@ -87,7 +94,7 @@ impl ShellCommand {
     }
 
     /// Stops the last run. Returns whether all its processes have exited within `timeout`.
-    pub(crate) async fn stop_within(&mut self, timeout: Duration) -> bool {
+    pub async fn stop_within(&mut self, timeout: Duration) -> bool {
         self.stop();
         matches!(tokio::time::timeout(timeout, self.ended()).await, Ok(Ok(_)))
     }
@@ -96,7 +103,7 @@ impl ShellCommand {
         // Before there is a child, so that none of its changes is missed.
         let changes = signal(SignalKind::child())?;
         let (deadline, channel) = deadline::Sender::open(File::open("/dev/null")?, remaining)?;
-        let mut command = supervisor::command("d-engine-lead", self.grace, &["sh", "-c", &self.text])?;
+        let mut command = supervisor::command(self.binary, self.grace, &["sh", "-c", &self.text])?;
         // In a process group of its own, Ctrl-C does not interrupt a demotion.
         let supervisor = command.envs(variables.iter().copied()).stdin(channel).process_group(0).spawn()?;
         self.running = Some(Run { supervisor, changes, is_stopped: false });
@@ -139,7 +146,7 @@ mod tests {
     #[tokio::test]
     async fn no_run_starts_beside_one_that_does_not_exit() {
         let changes = signal(SignalKind::child()).unwrap();
-        let mut command = ShellCommand::new("true".to_owned(), GRACE);
+        let mut command = ShellCommand::new("test", "true".to_owned(), GRACE);
         // Like a process that is stuck in a system call, until its input is closed.
         let stuck = Command::new("cat").stdin(Stdio::piped()).spawn();
         command.running = Some(Run { supervisor: stuck.unwrap(), changes, is_stopped: true });

@@ -1,30 +1,35 @@
-//! Whether the application beside the agent can work, according to a check that is repeated while the agent runs.
+//! Health checks of an application, for `d-engine register` and `d-engine-lead agent`.
+
+mod probe;
 
 use std::time::Duration;
 
-use axum::http::Uri;
 use clap::Args;
 use d_engine_common::net;
 use d_engine_common::text::parse_duration;
+use http::Uri;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use crate::command::{GRACE, ShellCommand};
-use crate::http::{HttpProbe, url};
-use crate::{not_blank, port};
+use crate::arguments::{address, not_blank, url};
+use crate::shell_command::{GRACE, ShellCommand};
+pub use probe::HttpProbe;
+
+/// The ID of the group of [`CheckArguments`], for a command that requires a check.
+pub const CHECK_GROUP: &str = "check";
 
 /// Whether the application can work, or why it cannot.
-pub(super) type Health = Result<(), String>;
+pub type Health = Result<(), String>;
 
-/// The check. One kind is needed.
+/// The check, of at most one kind.
 #[derive(Debug, Args)]
-#[group(required = true, multiple = false)]
-pub(super) struct CheckArguments {
+#[group(id = CHECK_GROUP, multiple = false)]
+pub struct CheckArguments {
     /// Health check: a GET request to this URL must return 2xx
     #[arg(long, value_name = "URL", value_parser = url)]
     check_http: Option<Uri>,
     /// Health check: this address must accept TCP connections
-    #[arg(long, value_name = "HOST:PORT", value_parser = port::address)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     check_tcp: Option<String>,
     /// Health check: this shell command must exit with 0
     #[arg(long, value_name = "COMMAND", value_parser = not_blank)]
@@ -33,12 +38,13 @@ pub(super) struct CheckArguments {
 
 /// How often the check runs, and how many failures count.
 #[derive(Debug, Args)]
-pub(super) struct PaceArguments {
+pub struct PaceArguments {
     /// Interval between health checks, and the timeout of each check
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "500ms")]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "500ms", requires = CHECK_GROUP)]
     check_interval: Duration,
     /// Number of consecutive failed checks after which the application is unhealthy
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..), default_value = "3")]
+    #[arg(requires = CHECK_GROUP)]
     check_failures: u32,
 }
 
@@ -67,18 +73,22 @@ impl Check {
     }
 }
 
-/// Repeats the check until the receiver is dropped. Must be called within a runtime.
-pub(super) fn follow(check: CheckArguments, pace: PaceArguments) -> watch::Receiver<Health> {
-    let (tx, rx) = watch::channel(Err("no health check has completed yet".to_owned()));
-    let mut check = match check {
-        CheckArguments { check_http: Some(url), .. } => Check::Http(Box::new(HttpProbe::new(url))),
-        CheckArguments { check_tcp: Some(address), .. } => Check::Tcp(address),
+/// Repeats the check until the receiver is dropped. Without a check, the application is always healthy. `binary` is as
+/// for [`ShellCommand::new`]. Must be called within a runtime.
+pub fn follow(binary: &'static str, check: CheckArguments, pace: PaceArguments) -> watch::Receiver<Health> {
+    let check = match check {
+        CheckArguments { check_http: Some(url), .. } => Some(Check::Http(Box::new(HttpProbe::new(url)))),
+        CheckArguments { check_tcp: Some(address), .. } => Some(Check::Tcp(address)),
         CheckArguments { check_command, .. } => {
             // The grace period of a check that timed out is taken from the time of the next one.
-            Check::Command(ShellCommand::new(check_command.unwrap_or_default(), GRACE.min(pace.check_interval / 4)))
+            check_command
+                .map(|text| Check::Command(ShellCommand::new(binary, text, GRACE.min(pace.check_interval / 4))))
         }
     };
+    let at_first = if check.is_some() { Err("no health check has completed yet".to_owned()) } else { Ok(()) };
+    let (tx, rx) = watch::channel(at_first);
     tokio::spawn(async move {
+        let Some(mut check) = check else { return tx.closed().await };
         tokio::select! {
             () = tx.closed() => {}
             () = keep_checking(&mut check, &pace, &tx) => {}
@@ -96,7 +106,7 @@ async fn keep_checking(check: &mut Check, pace: &PaceArguments, tx: &watch::Send
         if let Err(problem) = &health
             && failures == pace.check_failures
         {
-            tracing::warn!("the application is unhealthy, and the replica does not campaign: {problem}");
+            tracing::warn!("the application is unhealthy: {problem}");
         }
         if health.is_ok() || failures >= pace.check_failures {
             tx.send_if_modified(|last| std::mem::replace(last, health.clone()) != health);
