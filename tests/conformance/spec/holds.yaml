@@ -127,6 +127,7 @@ scenarios:
   - *permit
   - *leadership
   - *lease
+  - back_up: {}
   - restore: {}
   - {lost: {handle: $it}, for: *all}
   - {state: {handle: $it}, for: *all, gives: {state: cluster_restored, held: false}}

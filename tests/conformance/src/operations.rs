@@ -34,6 +34,13 @@ const OPERATIONS: &[Operation] = &[
     ("lost", &["handle"], false),
     ("state", &["handle"], false),
     ("token", &["text", "other"], false),
+    ("register", &["key", "value", "ttl_ms"], false),
+    ("update", &["handle", "value"], false),
+    ("wait_registered", &["handle"], false),
+    ("registration_state", &["handle", "until"], false),
+    ("cache", &["start", "end"], false),
+    ("cached", &["handle"], false),
+    ("watch_cache", &["handle"], false),
     ("release", &["handle"], false),
 ];
 

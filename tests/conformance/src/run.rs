@@ -1,8 +1,10 @@
 //! Runs one scenario with one driver, and checks its answers.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::time::{Duration, Instant};
 
-use d_engine_client::KeyValue;
+use d_engine_client::{KeyRange, KeyValue};
+use d_engine_tests::wait;
 use serde_json::{Map, Value, json};
 use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
@@ -42,6 +44,8 @@ struct Run<'a> {
     /// The prefix of all keys and names of the scenario.
     prefix: String,
     kept: Kept,
+    /// What the changes of the cache have added up to so far.
+    replayed: BTreeMap<String, String>,
     begun: HashMap<String, Pending>,
     /// The clients that are open.
     opened: BTreeSet<String>,
@@ -149,7 +153,18 @@ impl<'a> Run<'a> {
     fn start(drivers: &Drivers, hold: Hold<'a>, prefix: String) -> Result<Self, String> {
         let driver = drivers.take()?;
         let (kept, begun, opened) = (Kept::new(), HashMap::new(), BTreeSet::new());
-        Ok(Self { driver, hold, prefix, kept, begun, opened, spent: false, forked: false, ended: false })
+        Ok(Self {
+            driver,
+            hold,
+            prefix,
+            kept,
+            replayed: BTreeMap::new(),
+            begun,
+            opened,
+            spent: false,
+            forked: false,
+            ended: false,
+        })
     }
 
     /// Closes every client, because a request still in flight must not arrive after the keys were read. Then passes the
@@ -196,6 +211,7 @@ impl<'a> Run<'a> {
                 self.driver.say("cancel", &step.client, 0, &json!({ "id": id }))?.answer().await?
             }
             Act::Events(name) => self.events(name, &step.client, gives.as_ref()).await?,
+            Act::Converges(keys) => return self.converges(keys, &step.client).await,
             Act::Open(open) => self.open(open).await?,
             Act::Close(ms) => self.driver.say("close", &step.client, 0, &json!({ "within_ms": ms }))?.answer().await?,
             Act::Idle(ms) => self.driver.say("idle", &step.client, 0, &json!({ "ms": ms }))?.answer().await?,
@@ -261,6 +277,49 @@ impl<'a> Run<'a> {
         }
     }
 
+    async fn converges(&mut self, expected: &BTreeMap<String, String>, client: &str) -> Result<(), String> {
+        let (changes, cache) = (json!({ "handle": "$changes.handle" }), json!({ "handle": "$cache.handle" }));
+        let (changes, cache) = (resolve(&changes, &self.kept)?, resolve(&cache, &self.kept)?);
+        let pair = |kv: &Value| {
+            <(_, _)>::from(["key", "value"].map(|field| kv[field].as_str().unwrap_or_default().to_owned()))
+        };
+        let begun = Instant::now();
+        while begun.elapsed() < wait::PATIENCE {
+            // A cache that differs from its changes so far has more of them.
+            if self.replayed == *expected {
+                let cached = self.driver.say("cached", client, 0, &cache)?.answer().await?;
+                judged(&cached, None)?;
+                if self.above(cached)["kvs"].as_array().into_iter().flatten().map(pair).eq(expected.clone()) {
+                    return Ok(());
+                }
+            }
+            let update = self.driver.say("next", client, 0, &changes)?.answer().await;
+            let update =
+                self.above(update.map_err(|error| format!("{error}; the changes add up to {:?}", self.replayed))?);
+            judged(&update, None)?;
+            for event in update["events"].as_array().into_iter().flatten() {
+                let (key, value) = pair(&event["kv"]);
+                if event["kind"] == "put" {
+                    self.replayed.insert(key, value);
+                } else if self.replayed.remove(&key).is_none() {
+                    return Err(format!("the cache reports the deletion of {key}, which it did not have"));
+                }
+            }
+        }
+        Err(format!("the changes of the cache add up to {:?}", self.replayed))
+    }
+
+    async fn stored(&self, expected: &BTreeMap<String, String>) -> Result<(), String> {
+        let (client, begun) = (self.hold.get().unproxied_client()?, Instant::now());
+        loop {
+            let found = client.range(KeyRange::prefix(&self.prefix)).all().await.map_err(|error| error.to_string())?;
+            match is_at_end(&json!(expected), &found, &self.prefix) {
+                Err(_) if begun.elapsed() < wait::PATIENCE => wait::pass(Duration::from_millis(100)).await,
+                result => return result,
+            }
+        }
+    }
+
     async fn on_stage(&mut self, act: &Act) -> Result<(), String> {
         let prefix = self.prefix.clone();
         match act {
@@ -278,6 +337,8 @@ impl<'a> Run<'a> {
             Act::KillLeader(_) => self.hold.alone()?.kill_leader().await,
             Act::StartAll(_) => self.hold.alone()?.start_all().await,
             Act::Deny(_) => self.hold.alone()?.deny().await?,
+            Act::Stored(keys) => self.stored(keys).await?,
+            Act::BackUp(_) => self.hold.alone()?.back_up().await?,
             Act::Restore(_) => self.hold.alone()?.restore().await?,
             Act::Compact(revision) => {
                 let revision = resolve(revision, &self.kept)?;

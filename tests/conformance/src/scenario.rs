@@ -13,7 +13,7 @@ use crate::operations;
 pub const SCHEMA: u32 = 1;
 
 /// The families, in the order of the report. Each is a file in `spec/`.
-pub const FAMILIES: [&str; 18] = [
+pub const FAMILIES: [&str; 19] = [
     "edge_values",
     "kv",
     "consistency",
@@ -26,6 +26,7 @@ pub const FAMILIES: [&str; 18] = [
     "semaphore",
     "once",
     "holds",
+    "registration",
     "trace",
     "deadlines",
     "errors",
@@ -96,6 +97,9 @@ pub enum Act {
     Cancel(String),
     /// Reads from a watch until the expected number of events has arrived.
     Events(String),
+    /// Waits until the events of the watch that is kept as `changes` add up to exactly these keys and values, and the
+    /// cache that is kept as `cache` has them too.
+    Converges(BTreeMap<String, String>),
     /// Opens a client. The client `main` is opened automatically, unless this is the first step.
     Open(Open),
     /// Closes a client, which gives its calls this many milliseconds to end.
@@ -123,10 +127,14 @@ pub enum Act {
     StartAll(Nothing),
     /// Takes all permissions from the user of the drivers, on a cluster with users.
     Deny(Nothing),
-    /// Replaces a cluster with users by one that is restored from its backup, at the same address.
+    /// Saves a backup of a cluster with users.
+    BackUp(Nothing),
+    /// Replaces a cluster with users by one that is restored from that backup, at the same address.
     Restore(Nothing),
     /// Writes keys without the driver.
     Write(BTreeMap<String, String>),
+    /// Waits until the cluster has exactly these keys and values, without the driver.
+    Stored(BTreeMap<String, String>),
     /// Compacts the history before this revision.
     Compact(Value),
     /// Expects this many calls of each method at the nodes since the scenario began. `2+` means two or more.
@@ -176,6 +184,8 @@ pub struct Open {
     pub only_endpoints: bool,
     /// Whether it writes without a session.
     pub without_session: bool,
+    /// Whether it continues on a restored cluster.
+    pub follow_restore: bool,
     /// Its TLS options: `none`, `trusts`, `shows` for a certificate too, `shows_another` for one of an unknown
     /// authority, or `guest` for a valid certificate that has no permission for the scenario's keys.
     pub tls: String,
@@ -229,6 +239,7 @@ impl Act {
                 | Self::KillLeader(_)
                 | Self::StartAll(_)
                 | Self::Deny(_)
+                | Self::BackUp(_)
                 | Self::Restore(_)
                 | Self::Compact(_)
                 | Self::Arrived(_)

@@ -112,6 +112,9 @@ impl Stage {
         if open.only_endpoints {
             with["only_endpoints"] = true.into();
         }
+        if open.follow_restore {
+            with["follow_restore"] = true.into();
+        }
         if open.without_session {
             with["without_session"] = true.into();
         }
@@ -252,7 +255,11 @@ impl Stage {
         users::deny(&self.client).await
     }
 
-    /// Restores the cluster from a new backup.
+    pub(crate) async fn back_up(&self) -> Result<(), String> {
+        users::back_up(&self.cluster).await
+    }
+
+    /// Restores the cluster from its backup.
     ///
     /// # Errors
     /// The output of the command that failed.
@@ -268,13 +275,18 @@ impl Stage {
     /// That of the client.
     pub async fn write(&self, keys: Vec<(Vec<u8>, Vec<u8>)>) -> Result<(), String> {
         // A client, because the leader may change between two keys.
-        let addresses: Vec<String> = self.cluster.nodes().iter().map(|node| node.address.to_string()).collect();
-        let client = Client::builder().endpoints(addresses).only_endpoints(true).call_timeout(wait::PATIENCE);
-        let client = client.build().map_err(|error| error.to_string())?;
+        let client = self.unproxied_client()?;
         for (key, value) in keys {
             client.put(key, value).await.map_err(|error| error.to_string())?;
         }
         Ok(())
+    }
+
+    /// A client that reaches the nodes even while the drivers cannot.
+    pub(crate) fn unproxied_client(&self) -> Result<Client, String> {
+        let addresses: Vec<String> = self.cluster.nodes().iter().map(|node| node.address.to_string()).collect();
+        let client = Client::builder().endpoints(addresses).only_endpoints(true).call_timeout(wait::PATIENCE);
+        client.default_consistency(Consistency::Linearizable).build().map_err(|error| error.to_string())
     }
 
     /// Compacts the history before a revision, on every node.

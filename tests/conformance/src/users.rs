@@ -33,11 +33,21 @@ pub(crate) async fn permit(client: &Client) -> Result<(), String> {
     change(client, Change::GiveRole(role_of(DRIVER))).await
 }
 
-/// Saves a backup, and starts the node from it.
+/// Saves a backup in place of the last one.
+pub(crate) async fn back_up(cluster: &Cluster) -> Result<(), String> {
+    let (backup, address) = (backup_of(cluster), cluster.addresses().join(","));
+    let _ = std::fs::remove_file(&backup);
+    run(&["--endpoints", &address, "--timeout", "60s", "snapshot", "save", &backup]).await
+}
+
+fn backup_of(cluster: &Cluster) -> String {
+    cluster.directory().join("backup").display().to_string()
+}
+
+/// Starts the node from its backup.
 pub(crate) async fn restore(cluster: &mut Cluster) -> Result<(), String> {
-    let backup = cluster.directory().join("backup").display().to_string();
+    let backup = backup_of(cluster);
     let (address, data) = (cluster.addresses().join(","), cluster.node(1).data().display().to_string());
-    run(&["--endpoints", &address, "--timeout", "60s", "snapshot", "save", &backup]).await?;
     cluster.node_mut(1).kill();
     cluster.node(1).lose_data();
     run(&["snapshot", "restore", &backup, "--data-dir", &data, "--node-id", "1", "--address", &address]).await?;

@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use d_engine_client::{
-    Client, Error, FencingToken, JobRun, Leadership, LeaseId, LeaseKeeper, LockGuard, OnceResult, Outcome, Revision,
-    TxnResponse, TxnResult, WatchEvent, WatchStream, WatchUpdate,
+    Cache, CacheChange, CacheChanges, Client, Error, FencingToken, JobRun, Leadership, LeaseId, LeaseKeeper, LockGuard,
+    OnceResult, Outcome, Registration, RegistrationState, Revision, TxnResponse, TxnResult, WatchEvent, WatchStream,
+    WatchUpdate,
 };
 use d_engine_conformance::text::encode;
 use serde_json::{Value, json};
@@ -22,6 +23,9 @@ pub(crate) enum Resource {
     Lock(Arc<LockGuard>),
     Run(Arc<JobRun>),
     Leadership(Arc<Leadership>),
+    Registration(Arc<Registration>),
+    Cache(Cache),
+    Changes(Cache, Arc<Turn<CacheChanges>>),
 }
 
 /// Awaits a call, or what a method makes of it, within a timeout if one is given.
@@ -217,6 +221,16 @@ pub(crate) async fn call(
                 Some(update) => self::update(driver, &update?),
                 None => json!({ "malformed": "the watch had ended" }),
             },
+            Resource::Changes(cache, changes) => match changes.lock().await.next_batch().await {
+                Some(batch) => update(
+                    driver,
+                    &WatchUpdate {
+                        revision: cache.revision(),
+                        events: batch.into_iter().map(event).collect::<Vec<_>>().into(),
+                    },
+                ),
+                None => cache.try_view().map(|_| json!({ "malformed": "the cache ended without an error" }))?,
+            },
             _ => json!({ "malformed": "it is no watch" }),
         },
         Call::Lost(of) => {
@@ -225,7 +239,7 @@ pub(crate) async fn call(
                 Resource::Lock(lock) => lock.lost().await,
                 Resource::Run(run) => run.lost().await,
                 Resource::Leadership(leads) => leads.lost().await,
-                Resource::Watch(_) => {}
+                _ => {}
             }
             json!({})
         }
@@ -234,7 +248,40 @@ pub(crate) async fn call(
             Resource::Lock(lock) => json!({ "state": lock.hold_state().name(), "held": lock.is_held() }),
             Resource::Run(run) => json!({ "state": run.hold_state().name(), "held": run.is_held() }),
             Resource::Leadership(leads) => json!({ "state": leads.hold_state().name(), "held": leads.is_leader() }),
-            Resource::Watch(_) => json!({ "malformed": "it is a watch" }),
+            _ => json!({ "malformed": "it cannot be held" }),
+        },
+        Call::Register { key, value, ttl_ms } => {
+            let mut register = client.register(key.0, value.0);
+            if let Some(ttl_ms) = ttl_ms {
+                register = register.ttl(Duration::from_millis(ttl_ms));
+            }
+            json!({ "handle": driver.keep(Resource::Registration(Arc::new(timed!(register, timeout)?))) })
+        }
+        Call::Update(update) => match driver.resource(update.handle) {
+            Resource::Registration(registration) => registration.update(update.value.0).map(|()| json!({}))?,
+            _ => json!({ "malformed": "it is no registration" }),
+        },
+        Call::WaitRegistered(of) => match driver.resource(of.handle) {
+            Resource::Registration(registration) => registration.wait_registered().await.map(|()| json!({}))?,
+            _ => json!({ "malformed": "it is no registration" }),
+        },
+        Call::RegistrationState { handle, until } => match driver.resource(handle) {
+            Resource::Registration(registration) => registration_state(&registration, until.as_deref()).await,
+            _ => json!({ "malformed": "it is no registration" }),
+        },
+        Call::Cache(range) => {
+            json!({ "handle": driver.keep(Resource::Cache(timed!(client.cache(range.keys()), timeout)?)) })
+        }
+        Call::Cached(of) => match driver.resource(of.handle) {
+            Resource::Cache(cache) => json!({ "kvs": cache.try_view()?.iter().map(key_value).collect::<Vec<_>>() }),
+            _ => json!({ "malformed": "it is no cache" }),
+        },
+        Call::WatchCache(of) => match driver.resource(of.handle) {
+            Resource::Cache(cache) => {
+                let changes = Arc::new(Turn::new(cache.changes()));
+                json!({ "handle": driver.keep(Resource::Changes(cache, changes)) })
+            }
+            _ => json!({ "malformed": "it is no cache" }),
         },
         Call::Token { text, other } => match (text.parse::<FencingToken>(), other.parse()) {
             (Ok(token), Ok(other)) => {
@@ -249,7 +296,8 @@ pub(crate) async fn call(
                 Resource::Lock(lock) => lock.release_within(budget).await,
                 Resource::Run(run) => run.release_within(budget).await,
                 Resource::Leadership(leads) => leads.resign_within(budget).await,
-                Resource::Watch(_) => Ok(()),
+                Resource::Registration(registration) => registration.close_within(budget).await,
+                _ => Ok(()),
             };
             if driver.flaw != Flaw::HidesALoss {
                 released?;
@@ -314,6 +362,21 @@ async fn once(driver: &Driver, client: &Client, timeout: Option<Duration>, claim
         "status": last.status.name(),
         "error": last.error,
     } }))
+}
+
+async fn registration_state(registration: &Registration, until: Option<&str>) -> Value {
+    let mut state = registration.state();
+    while until.is_some_and(|until| until != state.name()) && state != RegistrationState::Closed {
+        state = registration.next_state(state).await;
+    }
+    json!({ "state": state.name(), "code": registration.error().map_or(0, |error| error.kind().number()) })
+}
+
+fn event(CacheChange { key, before: previous, after, revision, .. }: CacheChange) -> WatchEvent {
+    match after {
+        Some(kv) => WatchEvent::Put { kv, previous },
+        None => WatchEvent::Delete { key, revision, previous },
+    }
 }
 
 fn held(handle: u64, token: FencingToken, lease: LeaseId) -> Value {

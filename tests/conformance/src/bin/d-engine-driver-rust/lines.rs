@@ -72,6 +72,13 @@ pub(crate) enum Call {
     State(Handle),
     Token { text: String, other: String },
     Release(Handle),
+    Register { key: Text, value: Text, ttl_ms: Option<u64> },
+    Update(Proclaim),
+    WaitRegistered(Handle),
+    RegistrationState { handle: u64, until: Option<String> },
+    Cache(Watch),
+    Cached(Handle),
+    WatchCache(Handle),
 }
 
 #[derive(Deserialize)]
@@ -83,6 +90,8 @@ pub(crate) struct Open {
     only_endpoints: bool,
     #[serde(default)]
     without_session: bool,
+    #[serde(default)]
+    follow_restore: bool,
     tls: Option<Tls>,
     user: Option<String>,
     password: Option<String>,
@@ -101,7 +110,7 @@ struct Tls {
 impl Open {
     /// Builds the client. The driver's first embedded client starts the `engine`, which later ones share.
     pub(crate) async fn build(self, engine: &OnceCell<EmbeddedEngine>) -> Result<Client, Error> {
-        let mut client = Client::builder().sessions(!self.without_session);
+        let mut client = Client::builder().sessions(!self.without_session).follow_restore(self.follow_restore);
         client = client.call_timeout(Duration::from_millis(self.call_timeout_ms));
         if let Some(config) = self.engine {
             return engine.get_or_init(|| join(config)).await.connect_with(client).await;
