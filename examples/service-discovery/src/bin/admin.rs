@@ -1,14 +1,13 @@
 //! Registers an instance of a service, and removes it again.
 //!
-//! With a time to live, the registration is attached to a lease that this program keeps alive: it ends with the
-//! program, even if that is killed.
+//! With a TTL, the key is present for as long as this process runs, and comes back after an outage or a restore.
 
 use std::error::Error;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
-use d_engine_client::{Client, ErrorKind, LeaseKeeper};
+use d_engine_client::{Client, RegistrationState};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Registers instances of services
@@ -75,61 +74,35 @@ async fn main() -> ExitCode {
 }
 
 async fn run(cli: Cli) -> Result<(), Box<dyn Error>> {
-    let connect = || Client::builder().endpoints(&cli.endpoints).build();
+    let client = Client::builder().endpoints(&cli.endpoints).follow_restore(true).build()?;
     match cli.command {
         Command::Register { instance, endpoint, ttl: None } => {
-            connect()?.put(instance.key(), &endpoint).await?;
+            client.put(instance.key(), &endpoint).await?;
             println!("registered {} = {endpoint}", instance.key());
         }
         Command::Register { instance, endpoint, ttl: Some(ttl) } => {
-            stay_registered(connect, &instance.key(), &endpoint, ttl).await?;
+            let stay_registered = async {
+                let registration = client.register(instance.key(), &endpoint).ttl(ttl).await?;
+                println!("registered {} = {endpoint}, for as long as this process runs", instance.key());
+                let mut state = RegistrationState::Registered;
+                while state != RegistrationState::Closed {
+                    state = registration.next_state(state).await;
+                    eprintln!("admin: {}", registration.error().map_or(state.to_string(), |error| error.to_string()));
+                }
+                Ok::<(), d_engine_client::Error>(())
+            };
+            tokio::select! {
+                rejected = stay_registered => rejected?,
+                asked = asked_to_end() => asked?,
+            }
+            // Waits until the key is deleted.
+            client.close_within(Duration::from_secs(5)).await;
             println!("unregistered {}", instance.key());
         }
         Command::Unregister { instance } => {
-            let deleted = connect()?.delete(instance.key()).await?.deleted;
+            let deleted = client.delete(instance.key()).await?.deleted;
             println!("{} {}", if deleted { "unregistered" } else { "was not registered:" }, instance.key());
         }
-    }
-    Ok(())
-}
-
-/// Keeps the key until the program is asked to end, and removes it then. If the lease is lost meanwhile, registers
-/// again.
-async fn stay_registered(
-    connect: impl Fn() -> Result<Client, d_engine_client::Error>,
-    key: &str,
-    endpoint: &str,
-    ttl: Duration,
-) -> Result<(), Box<dyn Error>> {
-    let mut client = connect()?;
-    let mut lease = None;
-    let registration = async {
-        loop {
-            let attempt = async {
-                let lease = lease.insert(client.keep_lease(ttl).await?);
-                client.put(key, endpoint).lease(lease.id()).await?;
-                println!("registered {key} = {endpoint}, for as long as this process runs");
-                lease.lost().await;
-                lease.check()
-            };
-            let Err(error) = attempt.await else { continue };
-            match error.kind() {
-                ErrorKind::InvalidArgument => return Err::<(), _>(error),
-                // A client belongs to one cluster. After a restore, start over with a new client.
-                ErrorKind::WrongCluster => client = connect()?,
-                _ => {}
-            }
-            eprintln!("admin: not registered: {error}");
-            tokio::time::sleep(Duration::from_secs(1)).await;
-        }
-    };
-    tokio::select! {
-        failed = registration => failed?,
-        asked = asked_to_end() => asked?,
-    }
-    // Ends only this registration, even if the answer to its put is still missing, and never a later one.
-    if let Some(lease) = lease.filter(LeaseKeeper::is_alive) {
-        lease.revoke().await?;
     }
     Ok(())
 }

@@ -6,10 +6,9 @@
 use std::error::Error;
 use std::io::Write;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::{ArgGroup, Parser};
-use d_engine_client::{Cache, CacheView, Client, ErrorKind, KeyRange};
+use d_engine_client::{Client, KeyRange};
 
 /// Shows all registered instances, and every change
 #[derive(Debug, Parser)]
@@ -43,42 +42,22 @@ async fn run(cli: Cli) -> Result<(), Box<dyn Error>> {
         (Some(key), _) => KeyRange::key(key),
         (None, prefix) => KeyRange::prefix(prefix.unwrap_or_default()),
     };
-    let connect = || Client::builder().endpoints(&cli.endpoints).build();
-    let mut client = connect()?;
-    let mut known = None;
-    loop {
-        let error = match client.cache(range.clone()).await {
-            Ok(cache) => {
-                show(&cache, known.as_ref()).await?;
-                known = Some(cache.view());
-                cache.error().ok_or("the watch ended")?
-            }
-            Err(error) => error,
-        };
-        match error.kind() {
-            ErrorKind::InvalidArgument => return Err(error.into()),
-            // A client belongs to one cluster. After a restore, start over with a new client.
-            ErrorKind::WrongCluster => client = connect()?,
-            _ => {}
+    let client = Client::builder().endpoints(&cli.endpoints).follow_restore(true).build()?;
+    // Only opening the cache needs the cluster.
+    let cache = loop {
+        match client.cache(range.clone()).await {
+            Err(error) if error.is_retryable() => eprintln!("watcher: {error}"),
+            opened => break opened?,
         }
-        eprintln!("watcher: {error}");
-        tokio::time::sleep(Duration::from_secs(1)).await;
-    }
-}
-
-/// Prints the instances and their changes, until the cache fails. `known` has those that an earlier cache ended with.
-async fn show(cache: &Cache, known: Option<&CacheView>) -> std::io::Result<()> {
+    };
     let (registered, mut changes) = cache.view_and_changes();
-    for gone in known.into_iter().flat_map(CacheView::iter).filter(|kv| registered.get(&kv.key).is_none()) {
-        print(&gone.key, None)?;
-    }
     for kv in registered.iter() {
         print(&kv.key, Some(&kv.value))?;
     }
     while let Some(change) = changes.next().await {
         print(&change.key, change.after.as_ref().map(|kv| &kv.value[..]))?;
     }
-    Ok(())
+    cache.error().map_or(Ok(()), |error| Err(error.into()))
 }
 
 fn print(key: &[u8], value: Option<&[u8]>) -> std::io::Result<()> {
