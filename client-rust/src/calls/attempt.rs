@@ -144,6 +144,8 @@ impl Shared {
     /// Whether a request may succeed after a new login, which its next attempt waits for. `logged_in`: whether there was
     /// one for it before, as a second one would not help.
     pub(crate) fn can_log_in_after(&self, failure: &Failure, logged_in: &mut bool) -> bool {
+        // The login itself may have timed out, or lost its connection.
+        *logged_in &= !matches!(failure, Failure::NotSent(_));
         failure.is_refused_as(ErrorCode::Unauthenticated)
             && self.network.connections.can_log_in()
             && !std::mem::replace(logged_in, true)
