@@ -311,6 +311,9 @@ pub const BACKUP_PIECE_BYTES: usize = 256 << 10;
 /// Pieces of a backup that wait for their receiver to take them.
 pub const BACKUP_PIECES_WAITING_MAX: usize = 4;
 
+/// How long the receiver of a backup may take no piece, before it loses its turn to a backup that waits.
+pub(crate) const BACKUP_STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// Default of `raft.state_machine.check_interval_ms`: five minutes.
 pub const CHECK_INTERVAL_MS_DEFAULT: u64 = 300_000;
 

@@ -3,20 +3,20 @@
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use d_engine_proto::v1;
 use futures_util::Stream;
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
 use crate::backup::{Backup, Format, Origin, Output, remove_left};
 use crate::clock::{milliseconds, unix_time};
 use crate::engine::{Engine, EngineError};
-use crate::limits::{BACKUP_PIECE_BYTES, BACKUP_PIECES_WAITING_MAX};
+use crate::limits::{BACKUP_PIECE_BYTES, BACKUP_PIECES_WAITING_MAX, BACKUP_STALL_TIMEOUT};
 use crate::metrics::Metrics;
 use crate::storage::layout::BACKUP_DIRECTORY;
 use crate::work::deliver;
@@ -25,6 +25,9 @@ use crate::work::deliver;
 pub(in crate::engine) struct Backups {
     /// One at a time: each keeps files on the disk that the store no longer needs.
     turn: Arc<Semaphore>,
+    /// Notified every second while a backup waits for its turn. A backup's thread cannot use a timer itself, because it may
+    /// outlive the runtime.
+    waiting: Arc<Notify>,
     /// `None`: this engine has no directory of its own.
     directory: Option<PathBuf>,
     metrics: Arc<Metrics>,
@@ -34,7 +37,13 @@ pub(in crate::engine) struct Backups {
 impl Backups {
     pub(in crate::engine) fn new(metrics: Arc<Metrics>, data_directory: Option<&PathBuf>) -> Self {
         let directory = data_directory.map(|data| data.join(BACKUP_DIRECTORY));
-        Self { turn: Arc::new(Semaphore::new(1)), directory, metrics, stopped: CancellationToken::new() }
+        Self {
+            turn: Arc::new(Semaphore::new(1)),
+            waiting: Arc::new(Notify::new()),
+            directory,
+            metrics,
+            stopped: CancellationToken::new(),
+        }
     }
 
     /// Aborts the backup in progress, which could wait for its receiver forever.
@@ -61,12 +70,18 @@ impl Engine {
 
     /// As [`backup`](Self::backup), in any format. It waits for earlier backups, because etcd's clients do not retry.
     pub(crate) async fn backup_in_turn(&self, format: Format) -> Result<PieceStream, EngineError> {
-        let Backups { turn, stopped, .. } = &self.inner.backups;
+        let Backups { turn, waiting, stopped, .. } = &self.inner.backups;
         let turn = async {
             if turn.available_permits() == 0 {
                 tracing::info!("a backup waits until the client of an earlier one has received all of it");
             }
-            let turn = stopped.run_until_cancelled(turn.clone().acquire_owned()).await;
+            let mut acquiring = Box::pin(stopped.run_until_cancelled(turn.clone().acquire_owned()));
+            let turn = loop {
+                match tokio::time::timeout(Duration::from_secs(1), acquiring.as_mut()).await {
+                    Ok(turn) => break turn,
+                    Err(_) => waiting.notify_waiters(),
+                }
+            };
             let turn = turn.and_then(Result::ok).ok_or(EngineError::Stopped)?;
             // The backup has the writes up to now, so the permissions of now count.
             self.audit_denial("Maintenance/Snapshot", self.permit_admin())?;
@@ -98,7 +113,7 @@ impl Engine {
         let origin = Origin { cluster_id, node_id: self.inner.consensus.node_id(), unix_ms };
         let (kv, metrics) = (self.inner.kv.clone(), backups.metrics.clone());
         let access = self.inner.consensus.file_access().clone();
-        let (stopped, runtime) = (backups.stopped.clone(), Handle::current());
+        let (stopped, waiting, runtime) = (backups.stopped.clone(), backups.waiting.clone(), Handle::current());
         let (begin, begun) = oneshot::channel();
         // Not a thread of the runtime: that could not shut down while a receiver holds the stream and reads nothing.
         let sending = crate::work::produce("d-engine-backup", BACKUP_PIECES_WAITING_MAX + 1, move |pieces| {
@@ -111,7 +126,15 @@ impl Engine {
                 Err(error) => return drop(begin.send(Err(error))),
             };
             let _ = begin.send(Ok(()));
-            let sender = Sender { pieces, stopped, runtime, buffer: BytesMut::new(), total_bytes: 0 };
+            let sender = Sender {
+                pieces,
+                stopped,
+                waiting,
+                runtime,
+                blocked_since: None,
+                buffer: BytesMut::new(),
+                total_bytes: 0,
+            };
             send(&backup, format, sender, &metrics, now);
         });
         let pieces =
@@ -153,8 +176,11 @@ fn send(backup: &Backup, format: Format, mut sender: Sender, metrics: &Metrics, 
 struct Sender {
     pieces: Pieces,
     stopped: CancellationToken,
-    /// Only to block on the two above, which also works after it has shut down.
+    waiting: Arc<Notify>,
+    /// Only to block on the three above, which also works after it has shut down.
     runtime: Handle,
+    /// Stays set after a failure, so that a writer that flushes when it is dropped does not wait again.
+    blocked_since: Option<Instant>,
     buffer: BytesMut,
     /// Size of the archive; 0 once the first piece has carried it.
     total_bytes: u64,
@@ -163,8 +189,25 @@ struct Sender {
 impl Sender {
     fn send(&mut self, data: Bytes) -> io::Result<()> {
         let piece = v1::SnapshotPiece { data, total_bytes: std::mem::take(&mut self.total_bytes) };
-        let sent = self.runtime.block_on(self.stopped.run_until_cancelled(self.pieces.send(Ok(piece))));
-        sent.and_then(Result::ok).ok_or_else(|| io::ErrorKind::BrokenPipe.into())
+        let since = *self.blocked_since.get_or_insert_with(Instant::now);
+        self.runtime.block_on(self.send_unless_stalled(piece, since))?;
+        self.blocked_since = None;
+        Ok(())
+    }
+
+    async fn send_unless_stalled(&self, piece: v1::SnapshotPiece, since: Instant) -> io::Result<()> {
+        let stalled = async {
+            while since.elapsed() < BACKUP_STALL_TIMEOUT {
+                self.waiting.notified().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            sent = self.stopped.run_until_cancelled(self.pieces.send(Ok(piece))) => {
+                sent.and_then(Result::ok).ok_or_else(|| io::Error::from(io::ErrorKind::BrokenPipe))
+            }
+            () = stalled => Err(io::Error::other("the client has stopped reading, and another backup is waiting")),
+        }
     }
 }
 
