@@ -4,7 +4,7 @@ use d_engine_common::text;
 use serde::{Serialize, Serializer};
 
 use super::{ENVIRONMENT_PREFIX, ElectionConfig, InitialClusterState, RaftNodeConfig, keys, source};
-use crate::storage::layout::LOG_DIRECTORY;
+use crate::storage::layout::has_log;
 
 /// The keys that a value follows from unless it is set itself: those of the first row in which one is set.
 const FOLLOWS: [(&str, &[&str]); 10] = [
@@ -59,7 +59,7 @@ impl RaftNodeConfig {
         let data = std::path::absolute(&cluster.db_root_dir).unwrap_or_else(|_| cluster.db_root_dir.clone());
         let begins = match cluster.initial_cluster.len() {
             // The members of the cluster are now those in this node's data.
-            _ if data.join(LOG_DIRECTORY).exists() => "resumes".to_owned(),
+            _ if has_log(&data) => "resumes".to_owned(),
             _ if self.member.auto_id && cluster.initial_cluster_state == InitialClusterState::Existing => {
                 "joins an existing cluster".to_owned()
             }

@@ -125,8 +125,9 @@ pub(super) fn data_directory(root: &Path) -> Result<Option<String>, NodeError> {
     if has_node_data(&node_directory(root)) {
         return Ok(Some(format!(
             "the data directory {} also contains etcd's data, which d-engine does not serve, and on which etcd could \
-             start: move etcd's files away, and restart the node",
-            text::path(root)
+             start: move etcd's files away{}, and restart the node",
+            text::path(root),
+            if has_node_data(root) { "" } else { " (member/snap and member/wal, but not member/d-engine)" }
         )));
     }
     Err(NodeError::Access {
@@ -150,6 +151,17 @@ pub(super) fn placement(root: &Path, promises_data: fn(&Path) -> bool) -> Result
         (
             "has data both in member/d-engine and beside `member`",
             "to start with the data in `member`, move everything else away; otherwise move member/d-engine away",
+        )
+    } else if node != root && has_node_data(&node) && etcd_marker::is_deleted(root) {
+        (
+            "still has the member's data, although member/snap/db was deleted",
+            "to start without that data, delete all of `member`; to keep it, run `mkdir -p member/snap member/wal && \
+             touch member/snap/db` there",
+        )
+    } else if etcd_marker::is_broken_link(root) && !has_node_data(root) {
+        (
+            "has a symbolic link `member` whose target does not exist",
+            "mount the disk with the member's data; to start without data, delete the link",
         )
     } else if promises_data(root) && is_lost() {
         (

@@ -89,11 +89,6 @@ pub(super) fn note_start(config: &RaftNodeConfig, root: &Path, log: &dyn Storage
             log.write(&[StorageOperation::SaveVote(Vote { term: now, ..vote })], Durability::Fsync)?;
         }
     }
-    if node != root
-        && let Err(error) = etcd_marker::write(root)
-    {
-        tracing::warn!(%error, "cannot repair the marker that keeps etcd from starting; the next start tries again");
-    }
     // From now on, whatever replaces or deletes the marker was meant for the member's data.
     if node == root
         && etcd_marker::is_marked(root)
@@ -112,22 +107,14 @@ fn has_force_flag(config: &RaftNodeConfig) -> bool {
 /// Deleting etcd's files empties a member of etcd. If the members that a forced cluster has left behind started with their
 /// data after that, they would form the old cluster again. The data stays, because a downgrade deletes those files too.
 fn refuse_if_half_emptied(root: &Path) -> Result<(), NodeError> {
-    let node = node_directory(root);
-    let remedy = if !has_node_data(&node) || !etcd_marker::is_deleted(root) {
+    if !has_node_data(root) || !etcd_marker::is_deleted(root) || !root.join(ETCD_MODE_FILE).exists() {
         return Ok(());
-    } else if node != root {
-        "to start without that data, delete all of `member`; to keep it, run `mkdir -p member/snap member/wal && touch \
-         member/snap/db` there"
-    } else if root.join(ETCD_MODE_FILE).exists() {
-        "to start without that data, empty the whole directory; to keep it, delete the file ETCD_MODE there"
-    } else {
-        return Ok(());
-    };
+    }
     Err(NodeError::Access {
         key: "cluster.db_root_dir",
         path: root.to_owned(),
         problem: "still has the member's data, although member/snap/db was deleted".to_owned(),
-        remedy,
+        remedy: "to start without that data, empty the whole directory; to keep it, delete the file ETCD_MODE there",
     })
 }
 

@@ -239,6 +239,7 @@ async fn incomplete_member_directory_stops_the_start() {
         ("rm -r member/d-engine", "but not the data"),
         ("rm -r member/d-engine/*", "but not the data"),
         ("rm -r member/d-engine; echo This is not an etcd database. >member/snap/db", "but not the data"),
+        ("rm -r member; ln -s unmounted member", "whose target does not exist"),
         ("mv member/* .", "is a copy of the directory"),
         ("mv member/d-engine/log .", "has data both"),
         ("mv member/d-engine/* .; rm -r member; touch ETCD_MODE", "still has the member's data"),
@@ -253,7 +254,10 @@ async fn incomplete_member_directory_stops_the_start() {
     shell(&members, "cd data; mkdir -p member/snap member/wal && touch member/snap/db");
     members.start(1, &list);
     assert_eq!(members.get(1, "first").await.len(), 1);
-    shell(&members, "test -s data/member/snap/db");
+    // Stored directories are recognized by this line, so it never changes.
+    let line = "This is not an etcd database: d-engine keeps this member's data in ../d-engine.";
+    shell(&members, &format!("cd data/member; grep -Fx \"{line}\" snap/db; test ! -e d-engine/member"));
+    members.logs(1, "node m1 resumes").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

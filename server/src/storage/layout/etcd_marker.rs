@@ -12,7 +12,7 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
-use super::nesting::{is_nested, nested_in, node_directory};
+use super::nesting::{is_nested, nested_in, node_directory, root_of};
 use crate::storage::{StorageError, create_durably, io_error};
 
 pub(super) const MEMBER: &str = "member";
@@ -30,6 +30,7 @@ const NESTED_FIRST_LINE: &str = "This is not an etcd database: d-engine keeps th
 
 /// Marks a data directory, unless it is marked or etcd has data there. Durable on return. Blocks.
 pub(crate) fn write(data_directory: &Path) -> Result<(), StorageError> {
+    let data_directory = root_of(data_directory);
     let (member, unfinished) = (data_directory.join(MEMBER), data_directory.join(UNFINISHED));
     if is_corrupt(data_directory) {
         let first_line = if nested_in(data_directory).is_dir() { NESTED_FIRST_LINE } else { FIRST_LINE };
@@ -69,6 +70,7 @@ fn write_database(member: &Path, first_line: &str) -> io::Result<()> {
 
 /// Whether a node's data directory has a marker whose text is lost. etcd would have left a log, or a larger database.
 pub(crate) fn is_corrupt(data_directory: &Path) -> bool {
+    let data_directory = root_of(data_directory);
     let member = data_directory.join(MEMBER);
     let has_no_log = fs::read_dir(member.join(WAL)).is_ok_and(|mut files| files.next().is_none());
     let length = |first_line: &str| (first_line.len() + EXPLANATION.len()) as u64;
@@ -94,6 +96,12 @@ pub(crate) fn is_deleted(data_directory: &Path) -> bool {
     matches!(data_directory.join(MEMBER).join(DATABASE).try_exists(), Ok(false))
 }
 
+/// Whether its `member` is a symbolic link to nothing, as when a disk is not mounted.
+pub(crate) fn is_broken_link(data_directory: &Path) -> bool {
+    let member = data_directory.join(MEMBER);
+    member.is_symlink() && matches!(member.try_exists(), Ok(false))
+}
+
 /// Whether this entry of a data directory is the marker.
 pub(crate) fn is_marker(entry: &Path) -> bool {
     starts_with(entry, FIRST_LINE) || starts_with(entry, NESTED_FIRST_LINE)
@@ -110,7 +118,7 @@ pub(crate) fn etcd_data(path: &Path) -> Option<PathBuf> {
     [path.join(MEMBER), path.to_owned()].into_iter().find(|member| looks_like_member(member) && !is_marker(member))
 }
 
-fn looks_like_member(path: &Path) -> bool {
+pub(super) fn looks_like_member(path: &Path) -> bool {
     path.join(DATABASE).exists() || path.join("snap").is_dir() && path.join(WAL).is_dir()
 }
 

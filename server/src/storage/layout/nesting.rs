@@ -31,9 +31,15 @@ pub(crate) fn nested_in(root: &Path) -> PathBuf {
     root.join(MEMBER).join(NESTED)
 }
 
-/// Whether this is the `member/d-engine` of another data directory.
+/// Whether this is the `member/d-engine` of another data directory, whose marker may be corrupt.
 pub(super) fn is_nested(directory: &Path) -> bool {
-    directory.ends_with(NESTED) && directory.parent().is_some_and(etcd_marker::is_marker)
+    directory.ends_with(NESTED) && directory.parent().is_some_and(etcd_marker::looks_like_member)
+}
+
+/// The data directory whose `member/d-engine` this is, or else the directory itself.
+pub(super) fn root_of(directory: &Path) -> &Path {
+    let root = directory.ancestors().nth(2);
+    root.filter(|root| nested_in(root) == directory && is_nested(directory)).unwrap_or(directory)
 }
 
 /// Moves the node's data into `member`, unless it is there, or etcd's data is. Durable on return. Blocks.
