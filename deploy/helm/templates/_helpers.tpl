@@ -201,3 +201,8 @@ labels:
 annotations: {{ toJson . }}
 {{- end }}
 {{- end }}
+
+{{/* Without this, Istio expects plain HTTP/2 on a port named grpc. */}}
+{{- define "d-engine.appProtocol" -}}
+{{- if .Values.tls.enabled }}appProtocol: tls{{ end }}
+{{- end }}

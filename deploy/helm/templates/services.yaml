@@ -12,6 +12,7 @@ spec:
   ports:
     - name: grpc
       port: 9081
+      {{- include "d-engine.appProtocol" . | nindent 6 }}
     - name: http
       port: 9181
 ---
@@ -26,3 +27,4 @@ spec:
   ports:
     - name: grpc
       port: 9081
+      {{- include "d-engine.appProtocol" . | nindent 6 }}

@@ -67,6 +67,7 @@ func TestChart(t *testing.T) {
 		{"Kustomize manifests match the chart", testKustomize},
 		{"the memory request never exceeds the limit", testMemoryRequest},
 		{"Secrets stay readable without an fsGroup", testSecretMode},
+		{"the Services declare TLS to a mesh", testAppProtocol},
 		{"the released chart is upgraded", testReleasedChart},
 		{"a hook may change the owner of the record", testOwnerReference},
 		{"IPv6", testIPv6},

@@ -109,6 +109,16 @@ func testSecretMode(t *testing.T, k *kubernetes) {
 	}
 }
 
+func testAppProtocol(t *testing.T, k *kubernetes) {
+	r := newRelease(t, k, "protocol", "db", object{})
+	for enabled, wanted := range map[string]int{"true": 2, "false": 0} {
+		manifests := must(r.helm("template", "--set=tls.enabled="+enabled))(t)
+		if found := strings.Count(manifests, "port: 9081\n      appProtocol: tls\n"); found != wanted {
+			t.Errorf("with tls.enabled=%s, %d Services declare TLS", enabled, found)
+		}
+	}
+}
+
 // Also shows that the chart's archive contains the alerts, and not a link to them.
 func testAlerts(t *testing.T, k *kubernetes) {
 	r := newRelease(t, k, "alerts", "db", object{})

@@ -44,6 +44,8 @@ fn the_kustomize_manifests_do_not_drift_from_the_chart() {
     ] {
         let (chart, manifest) =
             (read(&format!("deploy/helm/templates/{file}")), read(&format!("deploy/kubernetes/{file}")));
+        // It is empty without TLS.
+        let chart = chart.replace(r#"{{- include "d-engine.appProtocol" . | nindent 6 }}"#, "");
         for key in keys {
             assert!(!entries(&manifest, key).is_empty(), "{file} has no {key}");
             assert_eq!(entries(&chart, key), entries(&manifest, key), "{key} in {file}");
