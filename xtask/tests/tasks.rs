@@ -243,7 +243,7 @@ fn long_stages_run_by_their_inputs_and_the_remaining_time_and_the_report_names_t
     for stage in ["uniffi", "upgrade", "etcd", "guard", "fuzz"] {
         assert!(late.contains(&format!("{stage}: not run: it does not fit")), "{late}");
     }
-    assert!(late.contains(", 8 left out"), "{late}");
+    assert!(late.contains(", 11 left out"), "{late}");
     let tight = after(52, "5");
     assert!(tight.contains("\nfuzz  ") && tight.contains("guard: not run: it does not fit"), "{tight}");
     fs::remove_dir_all(machine.at("cache/passed")).unwrap();
@@ -254,7 +254,7 @@ fn long_stages_run_by_their_inputs_and_the_remaining_time_and_the_report_names_t
     assert!(starts_first(&again, "swift", "targets"), "stages that skipped their work run again: {again}");
     machine.write("checkout/kotlin/src/Client.kt", "changed");
     let changed = after(0, "2");
-    assert!(starts_first(&changed, "uniffi", "swift"), "{changed}");
+    assert!(starts_first(&changed, "simulation", "uniffi") && starts_first(&changed, "uniffi", "swift"), "{changed}");
 
     assert!(changed.contains("etcd: not run: its tests need") && changed.contains("upgrade: not run"), "{changed}");
     assert!(!machine.run("test etcd").status.success() && !machine.run("test upgrade").status.success());

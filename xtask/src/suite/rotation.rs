@@ -1,7 +1,7 @@
 //! Chooses among the stages of `make test-all` that do not all fit into the time limit of continuous integration.
 //!
-//! A stage is left out if it has passed on this machine with the same inputs. Of the others, those whose inputs the
-//! change touches come first, and the seed rotates the order. They run for as long as the budget lasts.
+//! A stage is left out if it has passed on this machine with the same inputs. Of the others, the simulation comes first,
+//! then those whose inputs the change touches, and the seed rotates the order. They run for as long as the budget lasts.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use xshell::cmd;
 
-use super::stages::{Set, Stage};
+use super::stages::{SIMULATION, Set, Stage};
 use crate::checkout::Checkout;
 use crate::process::CmdExt as _;
 
@@ -74,7 +74,7 @@ pub fn candidates(x: &Checkout, stages: &[&'static Stage], seed: usize) -> Resul
     }
     let first = seed.checked_rem(candidates.len()).unwrap_or_default();
     candidates.rotate_left(first);
-    candidates.sort_by_key(|candidate| !candidate.is_touched);
+    candidates.sort_by_key(|candidate| (candidate.stage.name != SIMULATION, !candidate.is_touched));
     Ok(candidates)
 }
 

@@ -60,12 +60,16 @@ use Start::{After, Alone};
 /// If this stage fails, those below it are skipped.
 pub const BUILD: &str = "build";
 
+/// The rotating stage that always gets the first turn, because it finds the faults that matter most.
+pub const SIMULATION: &str = "simulation";
+
 /// The stages that build the clients, and `tests`.
 const TESTS_AND_CLIENTS: Start = After(&["tests", "go_client", "c_client", "python", "node", "kotlin"]);
 
 const COMMON: &[&str] = &[".cargo", "Cargo.lock", "Cargo.toml", "common", "proto", "xtask/src"];
 const SERVER: &[&str] = &["server", "cli", "client-rust", "src"];
 const HARNESS: &[&str] = &["tests/Cargo.toml", "tests/src", "tests/support"];
+const SIMULATED: &[&[&str]] = &[COMMON, SERVER, HARNESS, &["tests/simulation", "tests/linearizability"]];
 const CLIENT: &[&str] = &["client-rust", "bindings"];
 const RELEASED_TESTS: &[&str] = &["bindings", "go", "node", "python", "tests/released"];
 const SWIFT: &[&str] = &["Package.swift", "*swift*", "tests/conformance", "docs/guides/clients.md"];
@@ -96,10 +100,7 @@ pub const STAGES: &[Stage] = &[
     Stage { name: "client_lint", set: TestAll, start: Alone, run: languages::lint },
     Stage { name: "xtask", set: TestAll, start: Alone, run: sources::test_xtask },
     Stage { name: "go_benchmarks", set: TestAll, start: Alone, run: go::test_benchmarks },
-    Stage { name: "simulation", set: TestAll, start: Alone, run: simulation::test },
-    Stage { name: "simulation_lint", set: TestAll, start: Alone, run: simulation::lint },
     Stage { name: "model_guards", set: TestAll, start: Alone, run: models::check_guards },
-    Stage { name: "models", set: TestAll, start: Alone, run: |x| models::run(x, &models::Options::default()) },
     rotating("uniffi", 3, &[COMMON, &["bindings/uniffi", "kotlin/src", "swift"]], kotlin::check_generated),
     rotating("targets", 8, &[COMMON, CLIENT, SERVER, &["lead"]], |x| rust::check_targets(x, &[])),
     rotating("swift", 6, &[COMMON, CLIENT, SWIFT], swift::test),
@@ -108,6 +109,9 @@ pub const STAGES: &[Stage] = &[
     rotating("etcd", 15, &[COMMON, SERVER, &["tests/etcd"]], etcd),
     rotating("guard", 18, &[COMMON, SERVER, HARNESS, &["bench"]], |x| rust::guard(x, &[])),
     rotating("fuzz", 10, &[COMMON, SERVER, &["tests/fuzz"]], |x| fuzz::run(x, 10, &[])),
+    rotating(SIMULATION, 11, SIMULATED, simulation::test),
+    rotating("simulation_lint", 3, SIMULATED, simulation::lint),
+    rotating("models", 5, &[&["tests/models", "xtask/src/models.rs"]], |x| models::run(x, &models::Options::default())),
     Stage { name: "packages", set: ByName, start: Alone, run: |x| package::release(x, None) },
     Stage { name: "release", set: ByName, start: Alone, run: rust::test_release },
 ];
