@@ -27,7 +27,10 @@ const NOTICE: &str = "// Generated from proto/vocabulary.toml by `make generate`
 
 fn main() {
     for (path, bytes) in generated_files() {
-        std::fs::write(path, bytes).unwrap();
+        // Cargo would compile the server again for a file that was merely rewritten.
+        if !std::fs::read(&path).is_ok_and(|old| old == bytes) {
+            std::fs::write(path, bytes).unwrap();
+        }
     }
 }
 
