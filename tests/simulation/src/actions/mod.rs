@@ -10,6 +10,7 @@ pub(crate) mod moves;
 mod neighbours;
 mod nodes;
 pub(crate) mod operator;
+mod proxies;
 mod read_index;
 mod requests;
 pub(crate) mod sessions;
@@ -93,6 +94,8 @@ pub(crate) const REQUESTS: &[Action] = actions! {
     "read-index",         6, read_index::ask_all;
     "duplicate",          2, sessions::duplicate;
     "watch",              3, watches::watch;
+    "tcp-balancer",       1, proxies::tcp_balancer;
+    "http2-proxy",        1, proxies::http2_proxy;
     "increment",          3, requests::increment;
     "etcd",               2, etcd::keys;
     "flood",              1, requests::flood;

@@ -4,6 +4,7 @@
 //! connections, and lost when a connection is reset. A name can pass to another host, while the former host keeps its
 //! connections and can open new ones.
 
+pub(crate) mod proxy;
 mod socket;
 
 use std::collections::{BTreeMap, VecDeque};
