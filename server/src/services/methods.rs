@@ -8,8 +8,8 @@ use prost_reflect::{DescriptorPool, MethodDescriptor};
 
 use crate::engine::OPERATIONS;
 
-/// Methods of d-engine that are no operations.
-const OTHERS: [&str; 7] = [
+/// Methods of d-engine that are no operations. They may last as long as their client listens.
+pub(super) const OTHERS: [&str; 7] = [
     "Clients/Top",
     "Control/Exchange",
     "Lease/KeepAlive",

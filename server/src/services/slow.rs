@@ -12,20 +12,14 @@ use d_engine_common::text;
 use parking_lot::Mutex;
 use tracing::field::display;
 
+use super::methods::OTHERS;
 use crate::limits::SLOW_CALL_LOG_PAUSE;
 use crate::tls::Caller;
 
-/// Calls that take long by design: they wait for something to happen, or last as long as their client listens.
-const PATIENT: [&str; 20] = [
-    "Clients/Top",
+/// The calls besides [`OTHERS`] that take long by design.
+const PATIENT: [&str; 13] = [
     "Cluster/ChangeMember",
     "Cluster/TransferLeadership",
-    "Control/Exchange",
-    "Lease/KeepAlive",
-    "Maintenance/Check",
-    "Maintenance/Snapshot",
-    "Pipeline/Exchange",
-    "Watch/Watch",
     "etcdserverpb.Cluster/MemberAdd",
     "etcdserverpb.Cluster/MemberPromote",
     "etcdserverpb.Cluster/MemberRemove",
@@ -60,7 +54,7 @@ impl SlowCalls {
     #[cold]
     pub(super) fn tell(self, caller: Option<&Caller>) {
         let Self { method, code, elapsed, count } = self;
-        if PATIENT.contains(&method) {
+        if OTHERS.contains(&method) || PATIENT.contains(&method) {
             return;
         }
         let Some(left_out) = turn(&mut TURNS.lock(), method, count, Instant::now()) else { return };

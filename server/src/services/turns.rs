@@ -60,9 +60,31 @@ impl Drop for Turn {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::AtomicUsize;
+
     use futures_util::FutureExt;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_heartbeat_does_not_wait_for_a_whole_fleet_that_came_before_it() {
+        let (crowd, served) = (Crowd::default(), Arc::new(AtomicUsize::new(0)));
+        let client = |_| {
+            let served = Arc::clone(&served);
+            tokio::spawn(crowd.clone().wait().map(move |()| served.fetch_add(1, Ordering::Relaxed)))
+        };
+        let fleet: Vec<_> = (0..5000).map(client).collect();
+        let heartbeat = tokio::spawn(async move {
+            // It takes several tasks to receive, handle and answer one.
+            for _ in 0..5 {
+                tokio::task::yield_now().await;
+            }
+            served.load(Ordering::Relaxed)
+        });
+        let served_before = heartbeat.await.unwrap();
+        assert!(served_before < 500, "{served_before}");
+        futures_util::future::try_join_all(fleet).await.unwrap();
+    }
 
     #[tokio::test]
     async fn a_busy_connection_starts_a_few_requests_per_pass_and_another_one_starts_at_once() {
