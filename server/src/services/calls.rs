@@ -22,6 +22,7 @@ use super::error::to_status;
 use super::gate::Gate;
 use super::methods::METHODS;
 use super::server::Charge;
+use super::small_buffers::SmallBuffers;
 use super::{clients, control, pipeline, watch};
 use crate::engine::{Cost, decode, encode};
 use crate::limits::CLIENT_MESSAGE_BYTES_MAX;
@@ -51,7 +52,7 @@ impl Calls {
     }
 
     pub(super) async fn answer(&self, method: &'static str, request: axum::extract::Request) -> http::Response<Body> {
-        let mut grpc = Grpc::new(EncodedCodec).max_decoding_message_size(CLIENT_MESSAGE_BYTES_MAX);
+        let mut grpc = Grpc::new(SmallBuffers(EncodedCodec)).max_decoding_message_size(CLIENT_MESSAGE_BYTES_MAX);
         match method {
             "Clients/Top" => grpc.unary(service_fn(|request| clients::top(&self.gate, request)), request).await,
             "Maintenance/Check" => grpc.unary(service_fn(|request| self.check(request)), request).await,

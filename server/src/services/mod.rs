@@ -27,6 +27,7 @@ mod pipeline;
 mod reflection;
 mod server;
 mod slow;
+mod small_buffers;
 #[cfg(test)]
 mod tests;
 mod turns;

@@ -23,6 +23,7 @@ use tower::service_fn;
 
 use super::error::{explain, status, to_status};
 use super::gate::Gate;
+use super::small_buffers::SmallBuffers;
 use crate::engine::{Engine, EngineError};
 use crate::limits::{CLIENT_MESSAGE_BYTES_MAX, WATCH_WITHOUT_LEADER_MAX, WATCHES_PER_STREAM_MAX};
 use crate::watch::{Delivery, Lane, Update, Watch, WatchError};
@@ -38,7 +39,7 @@ pub(super) async fn serve(gate: &Gate, request: axum::extract::Request) -> http:
         let engine = gate.engine_for(&request);
         future::ready(Events::new(engine, request.into_inner()).map(Response::new))
     };
-    let mut grpc = Grpc::new(WatchCodec).max_decoding_message_size(CLIENT_MESSAGE_BYTES_MAX);
+    let mut grpc = Grpc::new(SmallBuffers(WatchCodec)).max_decoding_message_size(CLIENT_MESSAGE_BYTES_MAX);
     grpc.streaming(service_fn(watch), request).await
 }
 

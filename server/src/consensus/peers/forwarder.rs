@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use d_engine_proto::v1;
 use d_engine_proto::v1::peer_client::PeerClient;
+use futures_util::future::poll_immediate;
 use futures_util::{Stream, StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -56,7 +57,7 @@ impl Forwarder {
     ) -> Self {
         let (calls, outgoing) = mpsc::channel(FORWARDED_WAITING_MAX);
         let waiting = Arc::default();
-        tokio::spawn(run(client, until_deposed(route, outgoing, leader), Arc::clone(&waiting)));
+        tokio::spawn(run(client, coalesced(until_deposed(route, outgoing, leader)), Arc::clone(&waiting)));
         Self { calls, waiting }
     }
 
@@ -116,6 +117,20 @@ fn until_deposed(
     stream::once(std::future::ready(begin)).chain(rest)
 }
 
+/// Lets the other tasks that are ready run before a message is sent, so that their messages share its packet. Otherwise
+/// Tokio runs the connection's task first, and each message costs both members a system call.
+pub(crate) fn coalesced<S: Stream>(messages: S) -> impl Stream<Item = S::Item> {
+    stream::unfold(Box::pin(messages), |mut messages| async move {
+        if let Some(ready) = poll_immediate(messages.next()).await {
+            return Some((ready?, messages));
+        }
+        let first = messages.next().await?;
+        tokio::task::yield_now().await;
+        Some((first, messages))
+    })
+    .fuse()
+}
+
 /// Runs the stream to its end.
 async fn run(
     mut client: PeerClient<Channel>,
@@ -163,4 +178,24 @@ fn was_refused(status: &Status) -> bool {
         source = error.source();
     }
     false
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio_stream::wrappers::ReceiverStream;
+
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn messages_of_tasks_that_are_ready_together_are_sent_together() {
+        let connection = tokio::spawn(async {
+            let (sender, receiver) = mpsc::channel(20);
+            for number in 0..20 {
+                let sender = sender.clone();
+                tokio::spawn(async move { sender.send(number).await });
+            }
+            std::pin::pin!(coalesced(ReceiverStream::new(receiver)).ready_chunks(100)).next().await
+        });
+        assert_eq!(connection.await.unwrap().unwrap().len(), 20);
+    }
 }

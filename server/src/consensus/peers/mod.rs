@@ -26,7 +26,7 @@ pub(crate) use address_book::AddressBook;
 pub(crate) use addresses::Addresses;
 pub(crate) use exited::until_quorum_has_exited;
 pub use forwarder::ForwardError;
-pub(crate) use forwarder::Forwarder;
+pub(crate) use forwarder::{Forwarder, coalesced};
 pub(crate) use heartbeats::Heartbeats;
 pub(crate) use hung_apply::{ApplyStall, HungApply};
 pub(crate) use identity::{Candidates, LocalIdentity};

@@ -21,6 +21,10 @@ use crate::clock::Moment;
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::state_machine::kv::{Keys, Need, Right, Store};
 
+/// How often a follower forwards renewals. It divides a second.
+const BATCH_PERIOD_US: u32 = 50_000;
+const BATCHED_TTL_MIN: Duration = Duration::from_secs(5);
+
 /// The last holder that this node has confirmed for each lease.
 #[derive(Default)]
 pub(in crate::engine) struct Holders {
@@ -74,6 +78,7 @@ impl Engine {
         mut renewals: Vec<v1::Renewal>,
         deadline: Deadline,
     ) -> Result<Vec<v1::RenewalResult>, EngineError> {
+        self.wait_for_next_batch(&renewals).await;
         self.drop_unpermitted_holders(&mut renewals);
         if renewals.iter().any(|renewal| renewal.holder.is_some()) {
             let call = Call::HolderRenewals(v1::ControlRequest { renewals: renewals.clone() });
@@ -106,6 +111,18 @@ impl Engine {
             v1::RenewalResult { id, ttl_ms: renewed.ttl_ms, denied: false, holder: holder.unwrap_or_default().into() }
         });
         Ok(results.collect())
+    }
+
+    /// A follower forwards the renewals of all its clients at the same moments, so that they share a packet. Short leases
+    /// cannot spare the time.
+    async fn wait_for_next_batch(&self, renewals: &[v1::Renewal]) {
+        let can_wait = |store: &Store, renewal: &v1::Renewal| {
+            store.lease(LeaseId(renewal.lease)).is_some_and(|lease| lease.ttl >= BATCHED_TTL_MIN)
+        };
+        if !self.is_leader() && self.inner.kv.with_store(|store| renewals.iter().all(|it| can_wait(store, it))) {
+            let passed_us = self.inner.started.elapsed().subsec_micros() % BATCH_PERIOD_US;
+            tokio::time::sleep(Duration::from_micros((BATCH_PERIOD_US - passed_us).into())).await;
+        }
     }
 
     /// A check reveals the value of a key, and can supersede its holder. So it needs both permissions.
