@@ -138,18 +138,6 @@
               <executable>${project.basedir}/build</executable>
             </configuration>
           </execution>
-          <!-- ModiTect leaves a jar that only its owner can read. -->
-          <execution>
-            <id>readable</id>
-            <phase>verify</phase>
-            <goals>
-              <goal>exec</goal>
-            </goals>
-            <configuration>
-              <executable>chmod</executable>
-              <commandlineArgs>+r "${project.build.directory}/${project.build.finalName}.jar"</commandlineArgs>
-            </configuration>
-          </execution>
         </executions>
       </plugin>
       <plugin>
@@ -248,29 +236,13 @@
         <artifactId>maven-jar-plugin</artifactId>
         <version>3.4.2</version>
         <configuration>
-          <!-- Otherwise, the jar of an earlier build would keep its module descriptor. -->
-          <forceCreation>true</forceCreation>
+          <!-- No module descriptor: only an automatic module lets the adapters implement interfaces from the class path. -->
+          <archive>
+            <manifestEntries>
+              <Automatic-Module-Name>d.engine</Automatic-Module-Name>
+            </manifestEntries>
+          </archive>
         </configuration>
-      </plugin>
-      <!-- Adds the module descriptor to the finished jar, so that the compilers and the tests keep using the class path. -->
-      <plugin>
-        <groupId>org.moditect</groupId>
-        <artifactId>moditect-maven-plugin</artifactId>
-        <version>1.3.0.Final</version>
-        <executions>
-          <execution>
-            <phase>package</phase>
-            <goals>
-              <goal>add-module-info</goal>
-            </goals>
-            <configuration>
-              <overwriteExistingFiles>true</overwriteExistingFiles>
-              <module>
-                <moduleInfoFile>src/main/module/module-info.java</moduleInfoFile>
-              </module>
-            </configuration>
-          </execution>
-        </executions>
       </plugin>
       <plugin>
         <groupId>org.apache.maven.plugins</groupId>

@@ -115,7 +115,7 @@ pub fn test(x: &Checkout) -> Result<()> {
     check_module(x)
 }
 
-/// Runs the Java program with the jar on the module path, where only its descriptor makes Java load Kotlin's libraries.
+/// Runs the Java program with the jar on the module path, and the modules that the guide says to require.
 fn check_module(x: &Checkout) -> Result<()> {
     let mut modules = vec![x.path(TESTED).join("d-engine.jar")];
     for library in ["jna", "kotlin-stdlib", "kotlinx-coroutines"] {
@@ -123,7 +123,8 @@ fn check_module(x: &Checkout) -> Result<()> {
     }
     let (modules, program) = (env::join_paths(modules)?, x.path(TESTED).join("Greeting.java"));
     super::write_program(x, "java", &program)?;
-    with_server(x, |x| cmd!(x, "java {QUICK_JVM...} -p {modules} --add-modules d.engine {program}").prints("hello"))
+    let roots = "d.engine,kotlinx.coroutines.core,com.sun.jna";
+    with_server(x, |x| cmd!(x, "java {QUICK_JVM...} -p {modules} --add-modules {roots} {program}").prints("hello"))
 }
 
 pub fn run_program(x: &Checkout) -> Result<()> {
