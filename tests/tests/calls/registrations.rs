@@ -54,7 +54,7 @@ async fn registrations_share_a_lease_and_end_separately() {
 }
 
 #[tokio::test]
-async fn a_superseded_registration_returns_only_when_the_key_is_deleted() {
+async fn a_superseded_registration_returns_only_when_the_key_stays_deleted() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client(PATIENCE);
     // Neither the lease nor the value tells these two apart.
@@ -63,6 +63,10 @@ async fn a_superseded_registration_returns_only_when_the_key_is_deleted() {
     old.update("old").unwrap();
     new.update("new").unwrap();
     assert_eq!(stored(&client, "a", "new").await.version, 3);
+    for _ in 0..3 {
+        client.delete("a").await.unwrap();
+        assert_eq!(stored(&client, "a", "new").await.version, 1);
+    }
     new.close().await.unwrap();
     assert_eq!(stored(&client, "a", "old").await.version, 1);
 }

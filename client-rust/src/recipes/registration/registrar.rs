@@ -141,6 +141,11 @@ impl Registrar {
                 self.report(Status::Superseded(self.superseded()));
                 return Ok(found.revision);
             }
+            let was_superseded = matches!(*self.status.borrow(), Status::Superseded(_));
+            if found.kv.is_none() && was_superseded {
+                // The newer owner may be alive and about to write the key again. It goes first, and the put conflicts.
+                sleep(self.lease.jitter_max()).await;
+            }
             if found.kv.is_none() && !matches!(*self.status.borrow(), Status::Pending(_) | Status::Failed(_)) {
                 self.report(Status::Pending(None));
             }

@@ -39,6 +39,11 @@ impl SharedLease {
         lease
     }
 
+    /// The longest time for which a recovering registration waits before a grant.
+    pub(super) fn jitter_max(&self) -> Duration {
+        JITTER_MAX.min(self.ttl / 4)
+    }
+
     /// Returns the lease, and grants one unless it is alive. A registration that `is_recovering` waits for a random time
     /// before a grant. It must have had a response just before, or a fleet would wait during the outage instead of after.
     pub(super) async fn get(&self, is_recovering: bool) -> Result<Arc<Hold>, Error> {
@@ -48,7 +53,7 @@ impl SharedLease {
             return Ok(Arc::clone(keeper.hold()));
         }
         if is_recovering {
-            tokio::time::sleep(jitter(client, JITTER_MAX.min(self.ttl / 4))).await;
+            tokio::time::sleep(jitter(client, self.jitter_max())).await;
         }
         let (request, sent) = (v1::LeaseGrantRequest { ttl_ms: ttl_ms(self.ttl), ..Default::default() }, Moment::now());
         let granted = background_call(client, request, Idempotency::NotIdempotent).await?;
