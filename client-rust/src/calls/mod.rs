@@ -35,6 +35,8 @@ mod session;
 mod settings;
 mod shared;
 mod spare_leases;
+#[cfg(test)]
+mod tests;
 
 pub(crate) use call::CallPolicy;
 pub(crate) use choose::NoRoute;
