@@ -25,7 +25,7 @@ interface Counter {
  *
  * Points must be integers, and durations at least 0.1 seconds, or 0 for no expiry. Otherwise, and in an outage, the
  * methods reject with a `DEngineError`, or use the `insuranceLimiter`. After a timeout, they do so at once until the
- * cluster responds again. A duration of more than a year counts as a year.
+ * cluster responds again. A duration of more than a year counts as a year, and a short `blockDuration` as 0.1 seconds.
  */
 export class RateLimiterDEngine extends Store {
   readonly #client: Client;
@@ -34,10 +34,8 @@ export class RateLimiterDEngine extends Store {
     super(options);
     if (!(options.storeClient instanceof Client)) throw invalid("storeClient", "a Client", options.storeClient);
     this.#client = options.storeClient;
-    for (const name of ["duration", "blockDuration"] as const) {
-      const seconds = options[name] ?? 0;
-      if (seconds > 0 && seconds * 1000 < TTL_MS_MIN) throw invalid(name, "0 or at least 0.1 seconds", seconds);
-    }
+    // Otherwise a short block would fail only once a client exceeds the limit.
+    if (this.blockDuration > 0) this.blockDuration = Math.max(this.blockDuration, TTL_MS_MIN / 1000);
   }
 
   /** @internal */
