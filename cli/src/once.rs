@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
 use clap::{ArgGroup, Args};
-use d_engine_client::{ErrorKind, JobRun, OnceResult, RunRecord};
+use d_engine_client::{Client, Error, ErrorKind, JobRun, Once, OnceResult, RunRecord};
 use d_engine_common::text::{parse_duration, visible};
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -15,6 +15,11 @@ use crate::failure::Failure;
 use crate::guarded::{End, WorkArgs};
 use crate::signals::EndSignals;
 use crate::{output, table};
+
+/// The default of --retry-for with --at and --takeover.
+const TAKEOVER_RETRY: Duration = Duration::from_secs(3600);
+/// How long a claim may take before the command checks whether the cluster responds.
+const PROBE_DELAY: Duration = Duration::from_secs(1);
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -50,7 +55,7 @@ pub(crate) struct OnceArgs {
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "10s")]
     ttl: Duration,
     /// Keep trying for this long while the cluster is unavailable; with --takeover, the default is the period of
-    /// --every, or unlimited
+    /// --every, or an hour
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     retry_for: Option<Duration>,
     /// Delete the keys of a one-off job this long after its run; its time can then be won again
@@ -82,16 +87,17 @@ pub(crate) async fn once(once: OnceArgs, args: &ClientArgs) -> Result<ExitCode, 
     // The local clock is the one by which cron has started this process.
     let scheduled = once.at.or_else(|| start_of_period(Timestamp::now(), once.every?));
     let scheduled = scheduled.ok_or_else(|| Failure::Usage("--every must be at least 1ms".to_owned()))?;
-    let request = args.client()?.once(&once.name, scheduled.into()).overlap(once.overlap).takeover(once.takeover);
+    let client = args.client()?;
+    let request = client.once(&once.name, scheduled.into()).overlap(once.overlap).takeover(once.takeover);
     let mut request = request.ttl(once.ttl).label(once.label.as_deref().unwrap_or_default());
-    if let Some(duration) = once.retry_for.or(once.every.filter(|_| once.takeover)) {
+    if let Some(duration) = once.retry_for.or_else(|| once.takeover.then(|| once.every.unwrap_or(TAKEOVER_RETRY))) {
         request = request.retry_for(duration);
     }
     if let Some(retention) = once.retention {
         request = request.retention(retention);
     }
     let mut signals = EndSignals::listen()?;
-    let result = signals.unless_ended(request.claim()).await?;
+    let result = signals.unless_ended(claim(request, &client, &once.name)).await?;
     let (name, warning) = (visible(&once.name), result.warning());
     if let Some(warning) = &warning {
         output::message(&format!("d-engine: warning: {name} at {scheduled}: {warning}"));
@@ -109,6 +115,24 @@ pub(crate) async fn once(once: OnceArgs, args: &ClientArgs) -> Result<ExitCode, 
         }
     }
     Ok(if once.strict && warning.is_some() { ExitCode::from(3) } else { ExitCode::SUCCESS })
+}
+
+/// Warns of an outage while the claim is retried. Otherwise wrong endpoints would show only when the retries end.
+async fn claim(request: Once, client: &Client, name: &str) -> Result<OnceResult, Error> {
+    let mut claiming = Box::pin(request.claim());
+    let probe = Box::pin(async {
+        tokio::time::sleep(PROBE_DELAY).await;
+        client.jobs(name).await
+    });
+    let probed = tokio::select! {
+        result = &mut claiming => return result,
+        probed = probe => probed,
+    };
+    if let Err(error) = probed {
+        let (name, cause) = (visible(name), error.message());
+        output::message(&format!("d-engine: warning: {name} is delayed, and still waits for the cluster: {cause}"));
+    }
+    claiming.await
 }
 
 fn start_of_period(now: Timestamp, period: Duration) -> Option<Timestamp> {

@@ -1,8 +1,10 @@
 //! Scheduled jobs at the shell.
 
+use std::net::TcpListener;
+
 use serde_json::json;
 
-use crate::shell::Server;
+use crate::shell::{Server, code_and_message, run};
 
 const NOON: &str = "2020-01-01T12:00:00Z";
 
@@ -33,6 +35,14 @@ fn a_terminated_run_is_taken_over_and_a_failed_one_is_not() {
     assert_eq!((first.code(), second.code(), once("exit 8").code()), (143, 9, 0));
     let last = &server.json(&["jobs"])[0];
     assert_eq!((&last["attempt"], &last["error"]), (&json!(2), &json!("exit code 9")));
+}
+
+#[test]
+fn a_claim_warns_while_it_is_retried() {
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let once = ["--timeout=200ms", "once", "report", "--at", NOON, "--takeover", "--retry-for=5s", "--", "true"];
+    let (code, message) = code_and_message(run(&silent.local_addr().unwrap().to_string(), &once, b""));
+    assert!(code != 0 && message.contains("report is delayed"), "{code}: {message}");
 }
 
 #[test]
