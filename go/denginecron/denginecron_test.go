@@ -68,6 +68,7 @@ func TestLateReplicaSkipsTheFailedRun(t *testing.T) {
 func TestRunsWithoutASharedTimeAreRejected(t *testing.T) {
 	client := denginetest.Start(t).Client(t)
 	for _, schedule := range []gocron.JobDefinition{
+		gocron.CronJob("0 12 * * *", false),
 		gocron.CronJob("@every 1h", false),
 		gocron.DurationRandomJob(time.Minute, time.Hour),
 	} {
@@ -86,6 +87,8 @@ func TestEveryManualRunStarts(t *testing.T) {
 		task := gocron.NewTask(func() { ran <- locker.Run("job") != nil })
 		must(0, scheduler.RemoveJob(must(scheduler.NewJob(schedule, task, gocron.WithName("job"))).ID()))
 		job := must(scheduler.NewJob(schedule, task, gocron.WithName("job")))
+		// The handle from before an update stays valid.
+		must(scheduler.Update(job.ID(), schedule, task, gocron.WithName("job")))
 		scheduler.Start()
 		for _, job := range append(scheduler.Jobs(), job) {
 			// It has a short timeout.
@@ -96,6 +99,18 @@ func TestEveryManualRunStarts(t *testing.T) {
 			t.Error("a manual run has no token")
 		}
 		must(0, scheduler.Shutdown())
+	}
+}
+
+func TestIntervalFromCompletionAnnouncesNoNextTime(t *testing.T) {
+	client := denginetest.Start(t).Client(t)
+	if err := fire(t, client, gocron.DurationJob(time.Hour), 2*time.Minute, gocron.WithIntervalFromCompletion()); err != errRan {
+		t.Fatal(err)
+	}
+	later := must(client.Once(t.Context(), "job", noon.Add(2*time.Hour), dengine.WithOverlap()))
+	defer later.Release(t.Context())
+	if later.Record.Warning != "" {
+		t.Error(later.Record.Warning)
 	}
 }
 

@@ -71,7 +71,7 @@ func (l *Locker) NewScheduler(options ...gocron.SchedulerOption) (gocron.Schedul
 		return nil, err
 	}
 	l.locks, l.failures = map[string][]*lock{}, map[string][]error{}
-	l.scheduler = &scheduler{Scheduler: inner, byName: map[string][]*job{}}
+	l.scheduler = &scheduler{Scheduler: inner, byName: map[string][]*job{}, byID: map[uuid.UUID]*job{}}
 	return l.scheduler, nil
 }
 
@@ -103,7 +103,10 @@ func (l *Locker) acquire(ctx context.Context, name string) (gocron.Lock, error) 
 		return nil, err
 	}
 	held := &lock{locker: l, name: name, left: make(chan struct{})}
-	options := []dengine.ClaimOption{dengine.WithNextTime(turn.next)}
+	var options []dengine.ClaimOption
+	if !job.countsFromCompletion {
+		options = append(options, dengine.WithNextTime(turn.next))
+	}
 	if _, ok := job.Schedule().(gocron.OneTimeJobSchedule); ok && turn.next.IsZero() {
 		options = append(options, dengine.WithRetention(retention))
 	}
@@ -149,6 +152,7 @@ func (l *Locker) claim(job context.Context, name string, turn turn, options []de
 	if turn.isManual {
 		options = append(options, dengine.WithManual())
 	}
+	defer time.AfterFunc(failover/2, func() { l.warnOfOutage(ctx, name) }).Stop()
 	var skipped *dengine.Skipped
 	run, err := l.Client.Once(ctx, name, turn.scheduled, options...)
 	if turn.isManual && errors.As(err, &skipped) {
@@ -160,11 +164,24 @@ func (l *Locker) claim(job context.Context, name string, turn turn, options []de
 		warning = run.Record.Warning
 	} else if errors.As(err, &skipped) {
 		warning = skipped.Record.Warning
+	} else if errors.Is(err, dengine.ErrCancelled) && ctx.Err() == context.DeadlineExceeded {
+		// The error of a cancellation says that no action is needed.
+		err = fmt.Errorf("denginecron: the claim timed out; check that the cluster is reachable: %w", ctx.Err())
 	}
 	if warning != "" {
 		slog.Warn("d-engine: "+warning, "job", name, "scheduled", turn.scheduled)
 	}
 	return run, err
+}
+
+// warnOfOutage logs why a claim is slow, unless the claim only waits for another run. Otherwise wrong endpoints would
+// show only when the retries end.
+func (l *Locker) warnOfOutage(claim context.Context, name string) {
+	ctx, cancel := context.WithTimeout(claim, failover/2)
+	defer cancel()
+	if _, err := l.Client.Get(ctx, "once/"+name+"@last"); err != nil && claim.Err() == nil {
+		slog.Warn("d-engine: delayed, because the claim is still waiting for the cluster", "job", name, "error", err)
+	}
 }
 
 // Run returns the run of a job, with its fencing token and scheduled time, or nil if this process is not running it. Of

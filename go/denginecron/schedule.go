@@ -3,6 +3,7 @@ package denginecron
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -11,8 +12,8 @@ import (
 )
 
 // ErrNoSharedTime means that replicas could not agree on the time of a run, which is therefore skipped. That applies to
-// random durations, "@every", intervals of several days, weeks or months, and jobs that share a name. An [Elector]
-// supports all of these.
+// random durations, "@every", intervals of several days, weeks or months, and jobs that share a name. Except for
+// duration jobs, it also applies to a run that starts immediately. An [Elector] supports all of these.
 var ErrNoSharedTime = errors.New("denginecron: the run has no scheduled time that all replicas share")
 
 var errSchedule = fmt.Errorf("%w: use a DurationJob, or a CronJob without @every", ErrNoSharedTime)
@@ -26,7 +27,13 @@ const attemptsMax = 10
 type job struct {
 	gocron.Job
 	isSingleton bool
+	// Its next time depends on how long a run takes, and cannot be announced.
+	countsFromCompletion bool
+	*triggers
+}
 
+// triggers is shared by the versions of a job, because the handle from before an Update stays valid.
+type triggers struct {
 	mutex sync.Mutex
 	// The latest time for which the job has fired.
 	fired time.Time
@@ -84,6 +91,12 @@ func (j *job) turn(now time.Time) (turn, error) {
 	}
 	if due.IsZero() {
 		return turn{}, fmt.Errorf("%w: the job has fired, but the scheduler lists no time that is due", ErrNoSharedTime)
+	}
+	// Calendars have whole seconds. A job that starts immediately lists the time at which this replica started, so each
+	// replica would win a run of its own.
+	oneTime, _ := j.Schedule().(gocron.OneTimeJobSchedule)
+	if interval == 0 && due.Nanosecond() != 0 && !slices.ContainsFunc(oneTime.StartAt, due.Equal) {
+		return turn{}, fmt.Errorf("%w: call RunNow to run the job when each replica starts", ErrNoSharedTime)
 	}
 	return turn{scheduled: floor(due, interval), next: floor(next, interval), left: next.Sub(now)}, nil
 }

@@ -20,6 +20,7 @@ type scheduler struct {
 	mutex  sync.Mutex
 	// May include jobs that were removed since the last prune.
 	byName map[string][]*job
+	byID   map[uuid.UUID]*job
 	// Pruning lists all jobs, so it waits until the number of names has doubled.
 	pruneAt int
 }
@@ -39,9 +40,10 @@ func (s *scheduler) Update(id uuid.UUID, definition gocron.JobDefinition, task g
 func (s *scheduler) add(definition gocron.JobDefinition, options []gocron.JobOption, create func([]gocron.JobOption) (gocron.Job, error)) (gocron.Job, error) {
 	s.adding.Lock()
 	defer s.adding.Unlock()
-	added, isOurs := &job{}, true
+	added, isOurs := &job{triggers: &triggers{}}, true
 	last := afterOptions(func(isSet func(string) bool, now time.Time) gocron.JobOption {
 		added.isSingleton, isOurs = isSet("singletonMode"), !isSet("disabledLocker") && !isSet("locker")
+		added.countsFromCompletion = isSet("intervalFromCompletion")
 		// A timer that counts from the start of the process would leave out an interval in a rolling deployment.
 		if interval := intervalOf(definition); interval > 0 && isOurs && !isSet("startTime") {
 			return gocron.WithStartAt(gocron.WithStartDateTimePast(floor(now.Round(0), interval)))
@@ -57,6 +59,10 @@ func (s *scheduler) add(definition gocron.JobDefinition, options []gocron.JobOpt
 		slog.Error("d-engine will skip the scheduled runs of a job", "job", created.Name(), "error", errSchedule)
 	}
 	s.mutex.Lock()
+	if old, ok := s.byID[created.ID()]; ok {
+		added.triggers = old.triggers
+	}
+	s.byID[created.ID()] = added
 	others := slices.DeleteFunc(slices.Clone(s.byName[created.Name()]), func(old *job) bool { return old.ID() == created.ID() })
 	s.byName[created.Name()] = append(others, added)
 	mustPrune := len(others) > 0 || len(s.byName) > s.pruneAt
@@ -69,11 +75,11 @@ func (s *scheduler) add(definition gocron.JobDefinition, options []gocron.JobOpt
 
 func (s *scheduler) Jobs() []gocron.Job {
 	jobs := s.Scheduler.Jobs()
+	s.mutex.Lock()
+	defer s.mutex.Unlock()
 	for index, listed := range jobs {
-		for _, known := range s.named(listed.Name()) {
-			if known.ID() == listed.ID() {
-				jobs[index] = known
-			}
+		if known, ok := s.byID[listed.ID()]; ok {
+			jobs[index] = known
 		}
 	}
 	return jobs
@@ -100,15 +106,16 @@ func (s *scheduler) find(name string) (*job, error) {
 
 // prune forgets the jobs that were removed. The caller holds s.adding.
 func (s *scheduler) prune() {
-	byName := map[string][]*job{}
+	byName, byID := map[string][]*job{}, map[uuid.UUID]*job{}
 	for _, listed := range s.Jobs() {
 		if known, ok := listed.(*job); ok {
 			byName[known.Name()] = append(byName[known.Name()], known)
+			byID[known.ID()] = known
 		}
 	}
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
-	s.byName, s.pruneAt = byName, 2*len(byName)
+	s.byName, s.byID, s.pruneAt = byName, byID, 2*len(byName)
 }
 
 // afterOptions returns an option that depends on the options before it. gocron has no accessors for those, so isSet

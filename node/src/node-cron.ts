@@ -66,7 +66,8 @@ export class OnceCoordinator implements RunCoordinator {
     const [, name, time] = KEY.exec(key) ?? [];
     if (name === undefined || time === undefined) throw invalid("the key", "a name, a colon and an ISO 8601 time", key);
     const tasks = (await this.#registries).flatMap((all) => [...all.values()].filter((task) => task.name === name));
-    const task = tasks.find((task) => task.getStatus() !== "stopped") ?? tasks[0];
+    // A task whose process has died can stay listed as running, so its replacement must come first.
+    const task = tasks.reverse().find((task) => task.getStatus() !== "stopped") ?? tasks[0];
     if (task === undefined) this.#warn(key, "cannot follow this task: pass node-cron's `getTasks` to OnceCoordinator");
     else this.#follow(task);
 
@@ -117,10 +118,15 @@ export class OnceCoordinator implements RunCoordinator {
     const stopped = new AbortController();
     const stop = (): void => void setTimeout(() => stopped.abort(), FAILOVER_MS).unref();
     task?.on("task:stopped", stop);
+    // Otherwise wrong endpoints would show only when the retries end. A takeover is expected to wait.
+    const delayed = "delayed, because the claim is still waiting for the cluster";
+    const warn = (): void => this.#warn(`${name}:${time.toISOString()}`, delayed);
+    const timer = this.#options.takeover ? undefined : setTimeout(warn, FAILOVER_MS);
     try {
       const options = { ttlMs, nextTime, timeoutMs, signal: stopped.signal, ...this.#options, overlap };
       return await this.#client.once(name, time, options);
     } finally {
+      clearTimeout(timer);
       task?.off("task:stopped", stop);
     }
   }

@@ -56,11 +56,18 @@ test("the rate limiter rejects what a counter cannot hold", async () => {
   await assert.rejects(limiter.consume("a", 1, { customDuration: 0.01 }), { code: "InvalidArgument" });
 });
 
-test("a block of twenty years lasts a year", async () => {
+test("a block of twenty years lasts a year, and a very short one 0.1 seconds", async () => {
   const options = { storeClient: cluster.client(), points: 0, duration: DAY };
   const limiter = new RateLimiterDEngine({ ...options, blockDuration: 20 * 365 * DAY });
   await assert.rejects(limiter.consume("a"), { msBeforeNext: 365 * DAY * 1000 });
-  assert.throws(() => new RateLimiterDEngine({ ...options, blockDuration: 0.01 }), { code: "InvalidArgument" });
+  await assert.rejects(new RateLimiterDEngine({ ...options, blockDuration: 0.01 }).consume("b"), RateLimiterRes);
+});
+
+test("the insurance decides for a window that is too short", async () => {
+  const options = { points: 2, duration: 0.05 };
+  const insuranceLimiter = new RateLimiterMemory(options);
+  const limiter = new RateLimiterDEngine({ ...options, storeClient: cluster.client(), insuranceLimiter });
+  assert.equal((await limiter.consume("a")).remainingPoints, 1);
 });
 
 test("the rate limiter fails at once until the cluster is back", { timeout: 120_000 }, async (t) => {
@@ -79,8 +86,9 @@ for (const signal of ["SIGKILL", "SIGTERM"]) {
   test(`${signal} to a background task of node-cron ends its run`, async (t) => {
     process.env.TASK_SIGNAL = signal;
     const client = cluster.client();
+    let runCoordinator: OnceCoordinator | undefined;
     const warning = new Promise<string>((warn) => {
-      const runCoordinator = new OnceCoordinator(client, { overlap: true, logger: { warn } });
+      runCoordinator = new OnceCoordinator(client, { overlap: true, logger: { warn } });
       const options = { name: "job", distributed: true, noOverlap: true, startTimeout: 60_000, runCoordinator, logger };
       const task = schedule("* * * * * *", `${__dirname}/background-task.js`, options);
       // node-cron would send the command to the dead process.
@@ -88,6 +96,10 @@ for (const signal of ["SIGKILL", "SIGTERM"]) {
     });
     await inTime("a warning", warning);
     assert.ok((await client.once("job", new Date(1), { manual: true, timeoutMs: 60_000 })).won);
+
+    const replacement = schedule("0 0 29 2 *", quiet, { name: "job" });
+    t.after(() => replacement.destroy());
+    assert.ok(await runCoordinator?.shouldRun(`job:${new Date(Date.now() + 1000).toISOString()}`, 600_000));
   });
 }
 

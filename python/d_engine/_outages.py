@@ -1,5 +1,8 @@
 """How the adapters for schedulers and rate limiters deal with an unavailable cluster."""
 
+import threading
+from collections.abc import Callable, Generator
+from contextlib import contextmanager, suppress
 from datetime import datetime, timedelta
 
 from d_engine.errors import Behind, DeadlineExceeded, Error, LeadershipLost, NotLeader, Unavailable
@@ -7,7 +10,9 @@ from d_engine.errors import Behind, DeadlineExceeded, Error, LeadershipLost, Not
 OUTAGE: tuple[type[Error], ...] = (Unavailable, DeadlineExceeded, NotLeader, LeadershipLost, Behind)
 """The errors of a request that was retried until its timeout."""
 
-_FAILOVER_SECONDS = 5
+FAILOVER_SECONDS = 5
+DELAYED = "delayed, because the claim is still waiting for the cluster"
+"""The warning for a claim that outlasts a failover. Without it, wrong endpoints would show only when retries end."""
 
 
 def claim_deadline(due: datetime, following: datetime) -> datetime:
@@ -17,4 +22,18 @@ def claim_deadline(due: datetime, following: datetime) -> datetime:
 
 def claim_timeout(seconds_left: float) -> float | None:
     """The timeout of a claim. If too little time is left for a failover, the timeouts of its requests apply instead."""
-    return seconds_left if seconds_left > _FAILOVER_SECONDS else None
+    return seconds_left if seconds_left > FAILOVER_SECONDS else None
+
+
+@contextmanager
+def if_delayed(warn: Callable[[], object]) -> Generator[None]:
+    """Calls `warn` in another thread if the block outlasts a failover."""
+    timer = threading.Timer(FAILOVER_SECONDS, warn)
+    timer.daemon = True
+    # An interpreter that is exiting starts no thread.
+    with suppress(RuntimeError):
+        timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()

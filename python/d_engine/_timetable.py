@@ -86,7 +86,7 @@ class Timetable:
         if isinstance(trigger, IntervalTrigger):
             origins: list[Any] = [_EPOCH, trigger.start_date, first]
             return any(_floor(time, origin, trigger.interval) == time for origin in origins)
-        return not isinstance(trigger, CronTrigger) or not time.microsecond or time == first
+        return not time.microsecond or time == first or _has_date(trigger, time)
 
     def _origin(self, job: Job) -> datetime:
         chosen = (self._first.get(job.id), job.trigger.start_date)
@@ -129,6 +129,13 @@ class Timetable:
 
 def _floor(time: datetime, origin: datetime, interval: timedelta) -> datetime:
     return time - (time - origin) % interval
+
+
+def _has_date(trigger: Any, time: datetime) -> bool:
+    if isinstance(trigger, BaseCombiningTrigger):
+        return any(_has_date(part, time) for part in trigger.triggers)
+    date = getattr(trigger, "run_date", None)
+    return date is not None and date.astimezone(UTC) == time
 
 
 def check(job: Job) -> None:

@@ -29,7 +29,7 @@ from apscheduler.job import Job
 from apscheduler.util import iscoroutinefunction_partial
 
 from d_engine import Client, Duration, Error, JobRun, Skipped, aio
-from d_engine._outages import OUTAGE, claim_timeout
+from d_engine._outages import DELAYED, FAILOVER_SECONDS, OUTAGE, claim_timeout, if_delayed
 from d_engine._timetable import Due, Timetable, check, logger
 
 __all__ = ["AsyncOnceExecutor", "OnceExecutor", "current_run"]
@@ -88,7 +88,7 @@ class OnceExecutor(_Executor, ThreadPoolExecutor):
                 check(job)
                 if iscoroutinefunction_partial(job.func):
                     raise ValueError(f"the job {job.name!r} is a coroutine function: use AsyncOnceExecutor")
-                with self._waiting():
+                with self._waiting(), if_delayed(partial(_warn_of_delay, job, due)):
                     run = self._claim(due)
                 _warn(job, due, run.record.warning)
                 if run:
@@ -155,7 +155,7 @@ class AsyncOnceExecutor(_Executor, AsyncIOExecutor):
                 continue
             with _reporting_errors(job, due, events):
                 check(job)
-                run = await self._client.once(**due.claim, ttl=self._ttl, timeout=claim_timeout(due.seconds_left()))
+                run = await self._claim(job, due)
                 _warn(job, due, run.record.warning)
                 if run:
                     async with run:
@@ -165,6 +165,14 @@ class AsyncOnceExecutor(_Executor, AsyncIOExecutor):
             if (task := asyncio.current_task()) and task.cancelling():
                 break
         return events
+
+    async def _claim(self, job: Job, due: Due) -> aio.JobRun | Skipped:
+        client: aio.Client = self._client
+        timer = asyncio.get_running_loop().call_later(FAILOVER_SECONDS, _warn_of_delay, job, due)
+        try:
+            return await client.once(**due.claim, ttl=self._ttl, timeout=claim_timeout(due.seconds_left()))
+        finally:
+            timer.cancel()
 
 
 async def _run_in_thread(*arguments: Any) -> Any:
@@ -204,6 +212,10 @@ def _missed(job: Job, due: Due) -> JobEvent:
 def _warn(job: Job, due: Due, warning: str) -> None:
     if warning:
         logger.warning("the job %r at %s: %s", job.id, due.time, warning)
+
+
+def _warn_of_delay(job: Job, due: Due) -> None:
+    _warn(job, due, f"{DELAYED} or for another run" if "manual" in due.claim else DELAYED)
 
 
 @contextmanager

@@ -4,7 +4,7 @@
 # pyright: basic
 
 from datetime import UTC, datetime, timedelta
-from functools import cached_property
+from functools import cached_property, partial
 from time import monotonic
 from typing import Any
 
@@ -12,7 +12,7 @@ from celery import beat, schedules
 from celery.exceptions import ImproperlyConfigured
 
 from d_engine import Client
-from d_engine._outages import claim_deadline, claim_timeout
+from d_engine._outages import DELAYED, claim_deadline, claim_timeout, if_delayed
 
 __all__ = ["OnceScheduler"]
 
@@ -89,10 +89,12 @@ class OnceScheduler(beat.Scheduler):
             scheduled = entry.last_due(now)
             following = entry.after(scheduled)
             timeout = claim_timeout((claim_deadline(scheduled, following) - now).total_seconds())
-            # A replica that died while it was sending must not hold up the next time.
-            run = self.client.once(name, scheduled, overlap=True, next_time=following, timeout=timeout)
+            warn = partial(self.logger.warning, "Scheduler: Task %s at %s: %s", entry.name, scheduled)
+            with if_delayed(partial(warn, DELAYED)):
+                # A replica that died while it was sending must not hold up the next time.
+                run = self.client.once(name, scheduled, overlap=True, next_time=following, timeout=timeout)
             if run.record.warning:
-                self.logger.warning("Scheduler: Task %s at %s: %s", entry.name, scheduled, run.record.warning)
+                warn(run.record.warning)
             if run:
                 with run:
                     self.logger.info("Scheduler: Sending due task %s (%s)", entry.name, entry.task)

@@ -15,6 +15,7 @@ from apscheduler.events import EVENT_JOB_ERROR, EVENT_JOB_EXECUTED, EVENT_JOB_MI
 from apscheduler.schedulers.asyncio import AsyncIOScheduler
 from apscheduler.schedulers.background import BackgroundScheduler
 from apscheduler.triggers.combining import OrTrigger
+from apscheduler.triggers.cron import CronTrigger
 from apscheduler.triggers.interval import IntervalTrigger
 from celery import Celery
 from celery.exceptions import ImproperlyConfigured
@@ -62,10 +63,13 @@ def test_interval_counts_from_1970_unless_its_start_was_chosen(scheduler: Any) -
     assert scheduler.add_job(int, "interval", days=1, start_date=NOON, id="chosen").next_run_time.hour == 12
 
 
-def test_manual_run_is_not_dropped_and_keeps_the_schedule(scheduler: Any, client: d_engine.Client) -> None:
+@pytest.mark.parametrize("trigger", [IntervalTrigger(days=1000), OrTrigger([CronTrigger(month=2, day=29)])])
+def test_manual_run_is_not_dropped_and_keeps_the_schedule(
+    scheduler: Any, client: d_engine.Client, trigger: Any
+) -> None:
     ran = threading.Event()
     scheduler.start()
-    job = scheduler.add_job(ran.set, "interval", days=1000, id="job")
+    job = scheduler.add_job(ran.set, trigger, id="job")
     planned, elsewhere = job.next_run_time, client.once("job", datetime.now(UTC) + timedelta(seconds=30), ttl=3600)
     assert elsewhere
     with elsewhere:

@@ -90,6 +90,7 @@ def test_replicas_run_what_the_stock_scheduler_runs(gocron: Command, cluster: Se
     with paused(cluster):
         # Requests time out after 5 s.
         reach(outage, 6)
+        wait_until(lambda: all("delayed" in process.log() for process in old))
     expect_runs(outage)
 
     reach(failover, -0.05)

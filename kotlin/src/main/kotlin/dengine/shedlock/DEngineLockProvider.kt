@@ -64,6 +64,7 @@ public class DEngineLockProvider(client: DEngineClient) : ExtensibleLockProvider
             val take = Operation.txn(listOf(Condition.missing(holderKey)), start + writes())
             val isOwn = Condition.value(holderKey) equalTo holder
             val attempt = Txn.builder().`when`(isOwn).otherwise(Operation.txn(listOf(isTooEarly), listOf(), listOf(take))).build()
+            var hasWarned = false
             var mayHaveWon: DEngineException? = null
             while (true) {
                 try {
@@ -75,6 +76,8 @@ public class DEngineLockProvider(client: DEngineClient) : ExtensibleLockProvider
                     if (failed.outcome != Outcome.NOT_APPLIED) mayHaveWon = failed
                     val hasTime = ClockProvider.now() < config.lockAtLeastUntil && !Thread.currentThread().isInterrupted
                     if (failed.kind !in OUTAGE || !hasTime) throw mayHaveWon ?: failed
+                    if (!hasWarned) log("delayed, because the claim is still waiting for the cluster: ${failed.message}")
+                    hasWarned = true
                 }
             }
         }
@@ -89,6 +92,10 @@ public class DEngineLockProvider(client: DEngineClient) : ExtensibleLockProvider
 
                 else -> return
             }
+            log(warning)
+        }
+
+        private fun log(warning: String) {
             defaultLogger.log(System.Logger.Level.WARNING, "d-engine: ${config.name}: $warning")
         }
 
