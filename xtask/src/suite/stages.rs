@@ -107,7 +107,7 @@ pub const STAGES: &[Stage] = &[
     rotating("released_tests", 6, &[COMMON, SERVER, HARNESS, RELEASED_TESTS], released_tests),
     rotating("upgrade", 11, &[COMMON, SERVER, HARNESS, &["tests/released", "tests/tests/released"]], upgrade),
     rotating("etcd", 15, &[COMMON, SERVER, &["tests/etcd"]], etcd),
-    rotating("guard", 18, &[COMMON, SERVER, HARNESS, &["bench"]], |x| rust::guard(x, &[])),
+    rotating("guard", 25, &[COMMON, SERVER, HARNESS, &["bench"]], |x| rust::guard(x, &[])),
     rotating("fuzz", 10, &[COMMON, SERVER, &["tests/fuzz"]], |x| fuzz::run(x, 10, &[])),
     rotating(SIMULATION, 11, SIMULATED, simulation::test),
     rotating("simulation_lint", 3, SIMULATED, simulation::lint),
