@@ -150,7 +150,7 @@ impl<'a> Translation<'a> {
                     self.warnings.push(format!(
                         "{}: d-engine does not serve the v2 API, so its clients will fail; move them to the v3 API",
                         given.origin
-                    ))
+                    ));
                 }
                 Treatment::Ignored => self.ignored.push(given.origin.clone()),
                 Treatment::Unsupported(reason) if !is_off => return Err(given.error(reason)),
