@@ -317,5 +317,6 @@ fn mount(place: &Path) {
 /// Resizes the disk, down to what is used of it at the least. Returns whether that was possible.
 fn resize(place: &Path, bytes: usize) -> bool {
     let size = format!("remount,size={bytes}");
-    Command::new("mount").args(["-o", &size]).arg(place).status().unwrap().success()
+    // Otherwise `mount` repeats the disk's owner, whose ID is invalid in a user namespace.
+    Command::new("mount").args(["--options-mode=ignore", "-o", &size]).arg(place).status().unwrap().success()
 }

@@ -121,7 +121,9 @@ fn a_volume_without_inodes_is_not_reported_as_lacking_space() {
         let mut cluster = Cluster::prepare(Shape { nodes: 1, ..Shape::default() }).await;
         let data = cluster.node(1).data();
         let _disk = Disk::in_memory(&data, 64);
-        assert!(Command::new("mount").args(["-o", "remount,nr_inodes=8"]).arg(&data).status().unwrap().success());
+        // Otherwise `mount` repeats the disk's owner, whose ID is invalid in a user namespace.
+        let options = ["--options-mode=ignore", "-o", "remount,nr_inodes=8"];
+        assert!(Command::new("mount").args(options).arg(&data).status().unwrap().success());
         cluster.node_mut(1).start();
         let (_, output) = cluster.node_mut(1).exit().await;
         assert!(output.contains("out of inodes") && !output.contains("free space"), "{output}");
