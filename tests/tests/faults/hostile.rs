@@ -219,12 +219,7 @@ async fn thousands_of_idle_connections_are_served_or_refused_and_leave_the_rest_
             // A connection in the members' reserve is counted only when it times out.
             counted(number.saturating_sub(MEMBER_CONNECTIONS_RESERVED)).await;
         }
-        let mut stream = TcpStream::connect(leader.address).await.unwrap();
-        if number % 2 == 0 {
-            // A refused connection may be closed by now.
-            let _ = stream.write_all(&[PREFACE, NO_SETTINGS].concat()).await;
-        }
-        idle.push(stream);
+        idle.push(TcpStream::connect(leader.address).await.unwrap());
     }
     let during = counted(count).await;
     assert_eq!((during.connections, during.refused), (room, total_before + count - room));
@@ -232,12 +227,16 @@ async fn thousands_of_idle_connections_are_served_or_refused_and_leave_the_rest_
         (idle.iter().filter(|stream| is_closed(stream)).count() == during.refused).then_some(())
     })
     .await;
-    // First, because the server closes the idle connections once they have missed a ping.
     leader.direct(wait::PATIENCE).put("key", "value").await.expect_err("there is no room for one more");
+    // Only after the counts, because the server closes these connections once they have missed a ping.
+    for stream in idle.iter_mut().step_by(2) {
+        // A refused connection is closed.
+        let _ = stream.write_all(&[PREFACE, NO_SETTINGS].concat()).await;
+    }
     steady.go_on(100).await;
     assert_eq!(cluster.leader(&[]).await, reign.leader);
     println!(
-        "{} idle connections, half of them with a handshake: {} bytes of memory each",
+        "{} idle connections before their handshakes: {} bytes of memory each",
         room - before.connections,
         during.memory.saturating_sub(before.memory) / (room - before.connections)
     );
