@@ -44,7 +44,8 @@ struct Healthy(Arc<Mutex<Vec<u32>>>);
 impl Proxy {
     pub(crate) fn tcp() -> Self {
         Self::start(|mut client, healthy| async move {
-            if let Ok(mut member) = TcpStream::connect(healthy.any()).await {
+            let Ok(address) = Simulated.lookup(&healthy.any()) else { return };
+            if let Ok(mut member) = Simulated.connect(address).await {
                 let _ = copy_bidirectional(&mut client, &mut member).await;
             }
         })
