@@ -248,8 +248,7 @@ impl ControlStream {
         loop {
             let awaited = self.pending.values().map(|pending| (pending.begun, pending.timeout));
             let awaited = awaited.chain(self.pinged.map(|begun| (begun, self.scaled(TIMEOUT_MAX))));
-            let overdue =
-                awaited.map(|(begun, timeout)| (begun + timeout, timeout)).min().filter(|_| !without!("control-moves"));
+            let overdue = awaited.map(|(begun, timeout)| (begun + timeout, timeout)).min();
             let room = BATCH_MAX.min(PENDING_MAX - self.pending.len());
             tokio::select! {
                 biased;
