@@ -9,6 +9,7 @@ use d_engine_server::consensus::Member;
 use d_engine_server::storage::LogPosition;
 
 use crate::configuration::Configuration;
+use crate::disk::Disk;
 use crate::machine::Machine;
 
 #[derive(Default)]
@@ -19,8 +20,8 @@ pub(crate) struct Copies {
     replaced: BTreeMap<(Term, String), LogPosition>,
 }
 
-#[derive(Default)]
 struct Stored {
+    disk: Disk,
     /// The last entry that the machine has ever stored.
     last: Option<LogPosition>,
     /// Every peer address that it has had. A delayed connection to a former address still reaches the machine.
@@ -29,7 +30,8 @@ struct Stored {
 
 impl Copies {
     pub(crate) fn note_stored(&mut self, incarnation: u64, machine: &Machine) {
-        let stored = self.stored.entry(incarnation).or_default().entry(machine.host.number).or_default();
+        let new = || Stored { disk: machine.disk.clone(), last: None, addresses: BTreeSet::new() };
+        let stored = self.stored.entry(incarnation).or_default().entry(machine.host.number).or_insert_with(new);
         stored.last = machine.last_entry().max(stored.last);
         stored.addresses.insert(machine.peer_address());
     }
@@ -37,6 +39,11 @@ impl Copies {
     /// Whether a copy of this data directory has stored the entry.
     pub(crate) fn any_has(&self, incarnation: u64, entry: LogPosition) -> bool {
         self.addresses_with(incarnation, entry).next().is_some()
+    }
+
+    /// The disks of all copies of this data directory.
+    pub(crate) fn disks(&self, incarnation: u64) -> impl Iterator<Item = &Disk> {
+        self.stored.get(&incarnation).into_iter().flat_map(BTreeMap::values).map(|copy| &copy.disk)
     }
 
     /// Checks an entry that the leader has committed under an unchanged membership. Only the copy at a member's recorded or

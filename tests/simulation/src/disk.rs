@@ -4,10 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use d_engine_client::LogIndex;
+use d_engine_client::{LogIndex, NodeId};
+use d_engine_proto::Term;
 use d_engine_server::storage::{
     Durability, LogPosition, LogRecord, MemoryStorageEngine, StorageEngine, StorageError, StorageOperation,
-    StorageState,
+    StorageState, Vote,
 };
 use parking_lot::Mutex;
 
@@ -26,6 +27,8 @@ pub(crate) enum Condition {
     Full,
     /// Reads, writes and syncs fail now and then. What could not be synced may have reached the disk or not.
     Broken,
+    /// Reads and writes work, and every sync fails.
+    FailingSync,
 }
 
 #[derive(Default)]
@@ -38,6 +41,8 @@ struct Content {
     written: MemoryStorageEngine,
     synced: MemoryStorageEngine,
     unsynced: Vec<StorageOperation>,
+    /// Every vote that was ever synced. A later vote or a rollback may replace one before its candidate has counted it.
+    votes: Vec<Vote>,
 }
 
 /// The disk as one process sees it.
@@ -64,8 +69,7 @@ impl Disk {
         content.mounts += 1;
         let kept = fastrand::usize(0..=content.unsynced.len());
         let lost = content.unsynced.split_off(kept).len();
-        let kept = std::mem::take(&mut content.unsynced);
-        content.synced.write(&kept, Durability::Fsync).expect("it was accepted before");
+        content.persist().expect("it was accepted before");
         content.written = content.synced.fork();
         lost
     }
@@ -79,7 +83,9 @@ impl Disk {
     pub(crate) fn replace(&self, image: &MemoryStorageEngine) {
         let mut content = self.0.lock();
         let (written, synced) = (image.fork(), image.fork());
-        *content = Content { mounts: content.mounts + 1, written, synced, ..Content::default() };
+        let mut votes = std::mem::take(&mut content.votes);
+        votes.extend(image.state().expect("memory can be read").vote);
+        *content = Content { mounts: content.mounts + 1, written, synced, votes, ..Content::default() };
     }
 
     /// Another disk, with a copy of a log.
@@ -87,6 +93,11 @@ impl Disk {
         let image = MemoryStorageEngine::new();
         copy_log(log, &image);
         self.replace(&image);
+    }
+
+    /// Whether a vote for this candidate was ever synced.
+    pub(crate) fn has_synced_vote(&self, term: Term, candidate: NodeId) -> bool {
+        self.0.lock().votes.iter().any(|vote| (vote.term, vote.node_id) == (term, candidate))
     }
 
     /// What has been written at least so durably.
@@ -117,7 +128,7 @@ impl Disk {
         (content.condition, content.condition_end) = (condition, end);
     }
 
-    /// Whether it has been full or broken since then.
+    /// Whether it has had a fault since then.
     pub(crate) fn was_faulty_since(&self, time: Duration) -> bool {
         self.0.lock().condition_end > time
     }
@@ -143,6 +154,18 @@ impl Content {
     fn sync(&mut self) -> Result<(), StorageError> {
         self.refuse_if_full()?;
         self.fail_if_broken("sync")?;
+        if self.is(Condition::FailingSync) {
+            return Err(failure("sync", "input/output error"));
+        }
+        self.persist()
+    }
+
+    fn persist(&mut self) -> Result<(), StorageError> {
+        for operation in &self.unsynced {
+            if let StorageOperation::SaveVote(vote) = operation {
+                self.votes.push(*vote);
+            }
+        }
         self.synced.write(&std::mem::take(&mut self.unsynced), Durability::Fsync)
     }
 

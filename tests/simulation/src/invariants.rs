@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use d_engine_client::LogIndex;
+use d_engine_client::{LogIndex, NodeId};
+use d_engine_proto::Term;
 use d_engine_server::consensus::{Consensus, Membership};
 use d_engine_server::storage::LogPosition;
 
@@ -90,6 +91,7 @@ impl Invariants {
             if self.one_leader_in_a_term(machine, node)? {
                 cluster.event.notify_waiters();
                 a_leader_is_a_member(machine)?;
+                self.a_quorum_has_voted(progress.term, machine, &before)?;
                 self.a_leader_has_what_was_committed(machine, node)?;
                 continue;
             }
@@ -148,6 +150,16 @@ impl Invariants {
                 Ok(true)
             }
         }
+    }
+
+    /// Leadership: a voter that loses its vote in a power failure can elect a second leader in the same term. This also
+    /// holds with `MemFirst`. The members may have changed in the step of the election.
+    fn a_quorum_has_voted(&self, term: Term, leader: &Machine, before: &Configuration) -> Result<(), String> {
+        let has_voted = |voter| self.copies.disks(voter).any(|disk| disk.has_synced_vote(term, NodeId(leader.id)));
+        if !before.has_quorum(has_voted) && !leader.configuration().has_quorum(has_voted) {
+            return Err(format!("{leader} leads in term {term}, and no quorum has synced its vote for that leader"));
+        }
+        Ok(())
     }
 
     /// Leadership. A vote may arrive so late that its leader has been replaced before it knows that it was elected.

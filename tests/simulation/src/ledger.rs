@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::rc::Weak;
 
-use d_engine_client::{FencingToken, LockGuard};
+use d_engine_client::FencingToken;
+use d_engine_tests::judge::schedule::{Skip, Win};
 
 #[derive(Default)]
 pub(crate) struct Ledger {
@@ -12,10 +12,9 @@ pub(crate) struct Ledger {
     pub(crate) revision: u64,
     /// No checker needs the history before this revision.
     pub(crate) compactable: u64,
-    /// Every holder of the lock and of the semaphore, by their number of permits.
-    pub(crate) holders: BTreeMap<u32, Vec<Weak<LockGuard>>>,
-    /// The token of the last holder of the lock.
-    pub(crate) token: Option<FencingToken>,
+    /// By the name of the lock, semaphore, election or job.
+    pub(crate) holders: BTreeMap<String, Holders>,
+    pub(crate) jobs: BTreeMap<String, Job>,
     /// The epoch of the last restore.
     pub(crate) epoch: u64,
     /// The IDs of all leases that were granted, also before a restore.
@@ -34,4 +33,19 @@ impl Ledger {
     pub(crate) fn require_format(&mut self, format: u32) {
         self.format = self.format.max(format);
     }
+}
+
+#[derive(Default)]
+pub(crate) struct Holders {
+    /// For every holder so far: whether it believes that it still holds.
+    pub(crate) beliefs: Vec<Box<dyn Fn() -> bool>>,
+    /// The token of the last holder. A semaphore has none.
+    pub(crate) token: Option<FencingToken>,
+}
+
+/// The results of all claims of a scheduled job.
+#[derive(Default)]
+pub(crate) struct Job {
+    pub(crate) wins: BTreeMap<FencingToken, Win>,
+    pub(crate) skips: Vec<Skip>,
 }

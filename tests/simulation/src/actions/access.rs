@@ -172,6 +172,33 @@ async fn serves_as_leader(node: &DirectNode, token: &Token) -> bool {
     }
 }
 
+/// A user is deleted, gets another password, or has its role deleted. Its token must then permit no write.
+pub(super) async fn lock_out(Turn { cluster, victim, .. }: Turn) {
+    // Of the user, its role and its key.
+    let (root, name) = (cluster.client(), unique("locked-out"));
+    let (what, change) = match fastrand::u8(..3) {
+        0 => ("the user was deleted", Change::DeleteUser(name.clone())),
+        1 => ("the password was changed", Change::SetPassword(with_password(&name, "another password"))),
+        _ => ("the role was deleted", Change::DeleteRole(name.clone())),
+    };
+    let write_afterwards = async {
+        let grant = Change::Grant(v1::RoleGrant { role: name.clone(), ..grant_of(&name) });
+        let give = Change::GiveRole(v1::UserRole { user: name.clone(), role: name.clone() });
+        for step in [add_user(&name), Change::AddRole(name.clone()), grant, give] {
+            root.change_access(step).await.ok()?;
+        }
+        let token = Token::of(&name, &cluster.leader()?.direct).await?;
+        let put = || token.sign(etcd::PutRequest { key: name.clone().into(), ..Default::default() });
+        victim.direct.etcd().put(put()).await.ok()?;
+        root.change_access(change).await.ok()?;
+        trace::count("user locked out");
+        victim.direct.etcd().put(put()).await.ok()
+    };
+    if let Ok(Some(_)) = timeout(OPERATOR_TIMEOUT, write_afterwards).await {
+        cluster.report(format!("{name} has written on {victim} after {what}"));
+    }
+}
+
 /// A user tries to use a session of root, and one from before authentication was enabled.
 pub(super) async fn borrow_session(Turn { cluster, .. }: Turn) {
     let borrow = async {
@@ -210,8 +237,12 @@ fn grant_of(key: &str) -> v1::RoleGrant {
 }
 
 fn add_user(name: &str) -> Change {
-    let password = Some(v1::Password { form: Some(v1::password::Form::Text(PASSWORD.to_owned())) });
-    Change::AddUser(v1::UserPassword { user: name.into(), password, keep_old: false })
+    Change::AddUser(with_password(name, PASSWORD))
+}
+
+fn with_password(user: &str, text: &str) -> v1::UserPassword {
+    let password = Some(v1::Password { form: Some(v1::password::Form::Text(text.to_owned())) });
+    v1::UserPassword { user: user.into(), password, keep_old: false }
 }
 
 /// The credentials for requests that the Rust client would not send.

@@ -1,11 +1,10 @@
-//! Leases, and applications that hold a lock or a permit and may be paused meanwhile.
+//! Leases, which must last as long as their renewals were confirmed.
 
 use std::cell::Cell;
 use std::future::ready;
-use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use d_engine_client::{Client, Consistency, ErrorKind, LeaseId, LockGuard};
+use d_engine_client::{Client, Consistency, ErrorKind, LeaseId};
 use d_engine_proto::{etcdserverpb as etcd, v1};
 use d_engine_tests::cluster::direct::DirectNode;
 use d_engine_tests::wait;
@@ -13,17 +12,16 @@ use futures_util::{StreamExt, stream};
 use tokio::time::timeout;
 
 use super::{Turn, unique};
+use crate::clock;
 use crate::cluster::Cluster;
-use crate::process::Process;
-use crate::settings::{one_in, time_between};
-use crate::{clock, host, trace};
+use crate::settings::time_between;
 
-const APPLICATIONS_MAX: usize = 4;
-const TTL_MAX_MS: u64 = 3000;
+/// No action's lease has a longer TTL, or [`wait_for_expiry`] would overlook it.
+pub(super) const TTL_MAX_MS: u64 = 3000;
 const RENEWALS_MAX: usize = 20;
 const RENEWING_TIME: Duration = Duration::from_secs(6);
 
-/// Waits until the leases of these actions have expired. The watch checker needs a store that no longer changes.
+/// Waits until the leases of all actions have expired. The watch checker needs a store that no longer changes.
 pub(crate) async fn wait_for_expiry(cluster: &Cluster) {
     wait::until("the leases to expire", wait::PATIENCE, || async {
         let node = cluster.leader()?.direct.clone();
@@ -95,55 +93,4 @@ async fn renew(node: &DirectNode, lease: u64) -> Option<bool> {
             return (responses.ok()?.into_inner().message().await.ok()??.ttl > 0).then_some(true);
         }
     })
-}
-
-pub(super) async fn lock(turn: Turn) {
-    start_application(turn.cluster, 1);
-}
-
-pub(super) async fn semaphore(turn: Turn) {
-    start_application(turn.cluster, 2);
-}
-
-pub(super) async fn pause_client(turn: Turn) {
-    if let Some(application) = fastrand::choice(turn.cluster.applications.borrow().iter()) {
-        application.pause.extend(turn.end);
-    }
-}
-
-fn start_application(cluster: &'static Cluster, permits: u32) {
-    let mut applications = cluster.applications.borrow_mut();
-    if applications.len() < APPLICATIONS_MAX {
-        applications.push(Process::start(host::current(), hold(cluster, permits)));
-    }
-}
-
-/// Takes a permit, works for a while, and releases it or crashes.
-async fn hold(cluster: &Cluster, permits: u32) {
-    let client = cluster.client();
-    // The default value has the process ID, which differs from run to run.
-    let lock = client.semaphore(format!("permits-{permits}"), permits).value("").ttl(time_between(700, TTL_MAX_MS));
-    let Ok(guard) = lock.timeout(Duration::from_secs(5)).acquire().await.map(Rc::new) else { return };
-    if guard.is_held() {
-        trace::count("lock or permit held");
-        check_holder(cluster, &guard, permits);
-    }
-    wait::pass(time_between(100, 5000)).await;
-    if let Some(guard) = Rc::into_inner(guard).filter(|_| !one_in(4)) {
-        let _ = guard.release().await;
-    }
-}
-
-/// Also asks the holders that are paused, because they could resume now.
-fn check_holder(cluster: &Cluster, guard: &Rc<LockGuard>, permits: u32) {
-    let mut ledger = cluster.ledger.borrow_mut();
-    let holders = ledger.holders.entry(permits).or_default();
-    holders.push(Rc::downgrade(guard));
-    let holding = holders.iter().filter_map(Weak::upgrade).filter(|holder| holder.is_held()).count();
-    if holding > permits as usize {
-        cluster.report(format!("{holding} clients believe that they hold one of {permits} permits"));
-    }
-    if permits == 1 && ledger.token.replace(guard.token()) >= Some(guard.token()) {
-        cluster.report(format!("the fencing token {} is not greater than that of the last holder", guard.token()));
-    }
 }

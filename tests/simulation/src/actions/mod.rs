@@ -2,6 +2,7 @@
 //! waits for a recovery. To add one, write its function and add a row.
 
 pub(crate) mod access;
+mod atomicity;
 mod data;
 mod etcd;
 pub(crate) mod leases;
@@ -12,6 +13,7 @@ mod nodes;
 pub(crate) mod operator;
 mod proxies;
 mod read_index;
+mod recipes;
 mod requests;
 pub(crate) mod sessions;
 mod tasks;
@@ -58,6 +60,7 @@ pub(crate) const FAULTS: &[Action] = actions! {
     "slow-disk",          4, nodes::slow_disk;
     "hang-disk",          2, nodes::hang_disk;
     "fail-disk",          2, nodes::fail_disk;
+    "fail-sync",          3, nodes::fail_sync;
     "isolate",           10, links::isolate;
     "partition",          5, links::partition;
     "cut-link",           6, links::cut_link;
@@ -97,13 +100,19 @@ pub(crate) const REQUESTS: &[Action] = actions! {
     "tcp-balancer",       1, proxies::tcp_balancer;
     "http2-proxy",        1, proxies::http2_proxy;
     "increment",          3, requests::increment;
+    "failing-txn",        3, atomicity::failing_txn;
+    "delete-range",       1, atomicity::delete_range;
+    "revoke-lease",       1, atomicity::revoke_lease;
     "etcd",               2, etcd::keys;
     "flood",              1, requests::flood;
     "neighbours",         2, neighbours::write;
     "lease",              4, leases::lease;
-    "lock",               3, leases::lock;
-    "semaphore",          1, leases::semaphore;
-    "pause-client",       3, leases::pause_client;
+    "lock",               3, recipes::lock;
+    "semaphore",          1, recipes::semaphore;
+    "election",           2, recipes::election;
+    "once",               2, recipes::once;
+    "register",           1, recipes::register;
+    "pause-client",       3, recipes::pause_client;
     "list-members",       2, operator::list_members;
     "backup",             1, operator::backup;
     "recover-copy",       1, operator::recover_copy;
@@ -118,6 +127,7 @@ pub(crate) const AUTHENTICATED_REQUESTS: &[Action] = actions! {
     "revoke",             3, access::revoke;
     "retry-revoked",      1, access::retry_revoked;
     "dismiss",            2, access::dismiss;
+    "lock-out",           1, access::lock_out;
     "borrow-session",     1, access::borrow_session;
     "share-lease",        1, access::share_lease;
 };

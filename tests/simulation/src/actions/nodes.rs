@@ -5,7 +5,7 @@ use crate::clock::{self, ClockError};
 use crate::disk::Condition;
 use crate::fault_model::FaultModel;
 use crate::network::{self, Effect};
-use crate::settings::{LEASE_MAX, time_between};
+use crate::settings::{LEASE_MAX, one_in, time_between};
 use crate::trace;
 
 /// The process is killed, or its machine loses power.
@@ -75,4 +75,12 @@ pub(super) async fn hang_disk(turn: Turn) {
 pub(super) async fn fail_disk(turn: Turn) {
     let condition = if fastrand::bool() { Condition::Full } else { Condition::Broken };
     turn.disturbed_victim().disk.turn(condition, turn.end);
+}
+
+/// Hits the victim, or all machines: a quorum of sound disks would hide that the victim acknowledges a failed fsync.
+pub(super) async fn fail_sync(turn: Turn) {
+    for machine in turn.group(if one_in(3) { usize::MAX } else { 1 }) {
+        machine.disturbance.extend(turn.end);
+        machine.disk.turn(Condition::FailingSync, turn.end);
+    }
 }

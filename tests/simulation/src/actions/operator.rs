@@ -5,6 +5,7 @@ use std::fs;
 use std::rc::Rc;
 
 use d_engine_client::{Error, NodeId, Revision};
+use d_engine_proto::etcdserverpb::CompactionRequest;
 use d_engine_proto::v1::{self, access_change::Change, change_member_request::Change as MemberChange};
 use d_engine_server::backup::{self, Archive};
 use d_engine_server::consensus::Membership;
@@ -172,9 +173,21 @@ pub(super) async fn check(turn: Turn) {
     interruptible(turn.cluster.client().check()).await;
 }
 
-pub(super) async fn compact(Turn { cluster, .. }: Turn) {
+/// Compacts through either API. etcd's API must then reject the same revision.
+pub(super) async fn compact(Turn { cluster, victim, .. }: Turn) {
     let oldest = cluster.ledger.borrow().compactable.saturating_sub(fastrand::u64(..20));
-    interruptible(cluster.client().compact(Revision(oldest))).await;
+    let compact_as_etcd = async || {
+        let request = CompactionRequest { revision: oldest.cast_signed(), ..Default::default() };
+        victim.direct.etcd().compact(victim.direct.timed(request)).await.is_ok()
+    };
+    let is_compacted = if fastrand::bool() {
+        compact_as_etcd().await
+    } else {
+        interruptible(cluster.client().compact(Revision(oldest))).await.is_some()
+    };
+    if is_compacted && oldest > 1 && compact_as_etcd().await {
+        cluster.report(format!("the history before revision {oldest} was compacted twice"));
+    }
 }
 
 pub(super) async fn add_role(Turn { cluster, .. }: Turn) {
