@@ -81,6 +81,10 @@ impl LockStatus {
 
 /// Describes this process: `alice@build-3, process 4711 (label)`. It is not cached, because a process may fork.
 pub(super) fn this_process(label: &str) -> String {
+    // A seed must store the same bytes in every process and on every machine.
+    if cfg!(simulation) {
+        return format!("a simulated process ({label})");
+    }
     let user =
         ["USER", "LOGNAME"].into_iter().find_map(|name| std::env::var(name).ok().filter(|user| !user.is_empty()));
     let user = user.map(|user| user + "@").unwrap_or_default();

@@ -107,7 +107,6 @@ impl Contender {
     /// Repeatedly takes the lock, works while it is held, and releases it.
     async fn run(self, mut rng: Rng, end: Instant) -> (Vec<Tenure>, usize) {
         let (mut tenures, mut lost) = (Vec::new(), 0);
-        // The default value has the process ID, which would make a simulation differ from run to run.
         let lock = self.client.semaphore(&self.lock, self.permits).value(&self.name).ttl(TTL).timeout(PATIENCE);
         while Instant::now() < end {
             let Ok(guard) = lock.clone().acquire().await else {

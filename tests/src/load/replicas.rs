@@ -1,6 +1,4 @@
 //! Replicas with skewed clocks that run one scheduled job while faults happen; checked by [`crate::judge::schedule`].
-//!
-//! They are not part of an episode, because the record of a run has the process ID, which a simulation cannot repeat.
 
 use std::time::{Duration, Instant, UNIX_EPOCH};
 

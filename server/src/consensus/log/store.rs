@@ -422,14 +422,19 @@ impl Writer {
         let started = Instant::now();
         *self.began.lock() = Some(started);
         let fault = self.fault.borrow().clone();
+        let is_vote = |operation: &StorageOperation| matches!(operation, StorageOperation::SaveVote(_));
         let durability = match &self.flusher {
+            _ if without!("vote-sync") && group.operations.iter().all(is_vote) => Durability::OperatingSystem,
             Some(_) if !group.needs_disk => Durability::OperatingSystem,
             None if without!("sync") && !group.needs_disk => Durability::OperatingSystem,
             _ => Durability::Fsync,
         };
         let result = match fault {
             Some(error) => Err(error),
-            None => self.engine.write(&group.operations, durability).map_err(Arc::new),
+            None => match self.engine.write(&group.operations, durability) {
+                Err(StorageError::Io { action: "sync", .. }) if without!("sync-error") => Ok(()),
+                written => written.map_err(Arc::new),
+            },
         };
         *self.began.lock() = None;
         self.metrics.log_write(started.elapsed());

@@ -1,4 +1,6 @@
-//! Disks that hang for a while.
+//! Disks that hang for a while, or fail an fsync.
+
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Condvar, MutexGuard};
 
@@ -141,4 +143,77 @@ async fn a_node_says_that_its_disk_hangs_though_nobody_can_take_over() {
     assert!(leader.consensus.is_leader());
     drop(opened);
     within(stuck).await.unwrap().unwrap();
+}
+
+/// Storage in memory that can fail one fsync. As on Linux, the data stays readable, and the next fsync reports success.
+#[derive(Default)]
+struct FailingSync {
+    memory: MemoryStorageEngine,
+    fails_next: AtomicBool,
+}
+
+/// The fsync after the entry with this command fails.
+const UNSYNCED: &[u8] = b"unsynced";
+
+impl StorageEngine for FailingSync {
+    fn state(&self) -> Result<StorageState, StorageError> {
+        self.memory.state()
+    }
+
+    fn read(&self, start: LogIndex, end: LogIndex, bytes_max: usize) -> Result<Vec<LogRecord>, StorageError> {
+        self.memory.read(start, end, bytes_max)
+    }
+
+    fn sync(&self) -> Result<(), StorageError> {
+        if self.fails_next.swap(false, Ordering::SeqCst) {
+            return Err(StorageError::Io { action: "sync", path: "log".into(), message: "I/O error".to_owned() });
+        }
+        self.memory.sync()
+    }
+
+    fn write(&self, operations: &[StorageOperation], durability: Durability) -> Result<(), StorageError> {
+        self.memory.write(operations, Durability::OperatingSystem)?;
+        for operation in operations {
+            if let StorageOperation::Append(record) = operation
+                && record.payload.windows(UNSYNCED.len()).any(|bytes| bytes == UNSYNCED)
+            {
+                self.fails_next.store(true, Ordering::SeqCst);
+            }
+        }
+        if durability == Durability::Fsync { self.sync() } else { Ok(()) }
+    }
+}
+
+/// Proposes [`UNSYNCED`] to a single voter.
+async fn fail_one_fsync(persistence: Persistence) -> (Node, Result<Bytes, ProposeError>) {
+    let (disk, listener) = (Disk::new(Arc::new(FailingSync::default())), listen().await);
+    let members = [member(1, &listener)];
+    let node = Node::start_on(disk, persistence, STABLE, 1, &members, listener).await;
+    let mut cluster = Cluster { nodes: vec![node], engines: vec![] };
+    cluster.write(&Bytes::from_static(b"before")).await;
+    let node = cluster.nodes.remove(0);
+    let response = within(node.consensus.propose(Bytes::from_static(UNSYNCED))).await;
+    (node, response)
+}
+
+async fn assert_stops_with_storage_error(node: &Node) {
+    let mut failures = node.consensus.failure();
+    let failure = within(failures.wait_for(Option::is_some)).await.unwrap().clone();
+    assert!(matches!(failure, Some(StartError::Storage(_))), "{failure:?}");
+    within(node.consensus.propose(Bytes::from_static(b"after"))).await.unwrap_err();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_whose_fsync_fails_is_not_acknowledged() {
+    let (node, response) = fail_one_fsync(Persistence::DiskFirst).await;
+    // The entry may have reached the disk, so the outcome must be unknown.
+    assert!(matches!(response, Err(ProposeError::Stopped | ProposeError::LeadershipLost)), "{response:?}");
+    assert_stops_with_storage_error(&node).await;
+    assert_eq!(node.list.commands(), ["before"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_background_fsync_stops_the_node() {
+    let (node, _) = fail_one_fsync(Persistence::MemFirst { entries: 1, interval: Duration::from_millis(1) }).await;
+    assert_stops_with_storage_error(&node).await;
 }

@@ -1,6 +1,7 @@
 //! Applies one command: everything that it changes gets the same revision, and a refused command changes nothing.
 
 use bytes::Bytes;
+use d_engine_common::without;
 use d_engine_proto::{LeaseId, Revision, v1};
 
 use super::budget::AnswerBudget;
@@ -112,7 +113,7 @@ impl RevisionWriter<'_> {
 
     pub(super) fn txn(&mut self, txn: Txn, budget: &mut AnswerBudget) -> Result<v1::TxnResponse, v1::CommandError> {
         let changed_before = self.changes.len();
-        let store_before = txn.may_fail_halfway().then(|| self.store.clone());
+        let store_before = (txn.may_fail_halfway() && !without!("txn-rollback")).then(|| self.store.clone());
         let result = read::run(self, txn, budget);
         if let (Err(_), Some(store)) = (&result, store_before) {
             *self.store = store;

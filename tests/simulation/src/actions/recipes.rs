@@ -66,8 +66,7 @@ fn start_application(cluster: &Cluster, main: impl Future<Output = Result<(), Er
 /// Takes a permit, works for a while, and releases it or crashes.
 async fn hold(cluster: &Cluster, permits: u32) -> Result<(), Error> {
     let (client, name) = (cluster.client(), format!("permits-{permits}"));
-    // The default value has the process ID, which differs from run to run.
-    let lock = client.semaphore(&name, permits).value("").ttl(ttl());
+    let lock = client.semaphore(&name, permits).ttl(ttl());
     let guard = Rc::new(lock.timeout(CLAIM_TIMEOUT).acquire().await?);
     trace::count("lock or permit held");
     check_holder(cluster, &name, permits, guard.token(), &guard, LockGuard::is_held);
