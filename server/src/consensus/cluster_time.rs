@@ -1,5 +1,7 @@
 //! The cluster's wall clock: the median of its voters' clocks, so that no single machine decides what time it is.
 
+use d_engine_common::quorum::Quorum;
+
 use super::handle::Consensus;
 use crate::clock::{Moment, milliseconds, unix_time};
 
@@ -27,7 +29,7 @@ fn median_of_quorum(clocks: &[Option<u64>]) -> Option<u64> {
     let mut known: Vec<u64> = clocks.iter().flatten().copied().collect();
     known.sort_unstable();
     // Of two clocks the earlier one counts: a scheduled time that is wrongly rejected does no lasting harm.
-    (known.len() > clocks.len() / 2).then(|| known[(known.len() - 1) / 2])
+    Quorum::of(clocks.len()).is_reached_by(known.len()).then(|| known[(known.len() - 1) / 2])
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use d_engine_common::quorum::Quorum;
 use d_engine_proto::v1;
 use futures_util::future::BoxFuture;
 
@@ -188,7 +189,7 @@ fn check_spare(id: u32, address: &str, identity: Option<Identity>, hellos: &[v1:
         })
     };
     let (responding, voters) = (voters().filter(follows).count(), voters().count());
-    if 2 * responding <= voters {
+    if !Quorum::of(voters).is_reached_by(responding) {
         return Err(format!(
             "the cluster may need it: {responding} of the {voters} voters respond, which is no quorum"
         ));

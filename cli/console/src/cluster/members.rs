@@ -5,6 +5,7 @@ use std::time::Duration;
 use d_engine_cli_common::members::{NoStatus, Node, node_role, outage};
 use d_engine_cli_common::units::{format_age, format_size};
 use d_engine_client::{Error, MemberRole};
+use d_engine_common::quorum::Quorum;
 use maud::{Markup, html};
 
 use super::chart::since;
@@ -84,7 +85,7 @@ fn margin(picture: &Picture) -> String {
     let leader = picture.reigns.back().and_then(|reign| reign.leader);
     let leads = leader.map(|(id, _)| format!("Member {id} is the leader. ")).unwrap_or_default();
     let (voters, serving) = picture.voters();
-    let text = match serving.checked_sub(voters / 2 + 1) {
+    let text = match serving.checked_sub(Quorum::of(voters).size()) {
         _ if voters == 0 => String::new(),
         Some(0) if voters == 1 => "A single voter has no fault tolerance.".to_owned(),
         Some(0) => "If another voter fails, the cluster loses its quorum.".to_owned(),

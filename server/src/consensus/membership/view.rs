@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use d_engine_common::quorum::Quorum;
 use d_engine_common::{guard, reached};
 use d_engine_proto::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -33,7 +34,7 @@ pub(super) struct View {
 impl View {
     pub(super) fn check_quorum(&self, voters: &BTreeSet<u32>, force: bool) -> Result<(), ChangeError> {
         let live = voters.iter().filter(|id| self.live.contains_key(id)).count();
-        let needed = voters.len() / 2 + 1;
+        let needed = Quorum::of(voters.len()).size();
         if live >= needed || force {
             return Ok(());
         }

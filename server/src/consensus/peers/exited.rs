@@ -3,6 +3,7 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
+use d_engine_common::quorum::Quorum;
 use futures_util::future::join_all;
 
 use super::links::ConnectionClass;
@@ -22,7 +23,8 @@ pub(crate) async fn until_quorum_has_exited(peers: &Peers, membership: Membershi
             }
         }
         let exited = join_all(checks).await.into_iter().filter(|exited| *exited).count();
-        if 2 * exited >= membership.voters().count() {
+        let voters = membership.voters().count();
+        if !Quorum::of(voters).is_reached_by(voters - exited) {
             return;
         }
     }

@@ -22,6 +22,7 @@ use std::fmt;
 use std::mem::discriminant;
 use std::time::Duration;
 
+use d_engine_common::quorum::Quorum;
 use d_engine_common::reached;
 use d_engine_proto::v1;
 use futures_util::future::join_all;
@@ -164,9 +165,7 @@ enum Verdict {
 
 impl View {
     fn is_quorum(&self, counts: impl Fn(u32) -> bool) -> bool {
-        self.configurations.iter().all(|voters| {
-            2 * voters.iter().filter(|id| self.responsive.contains_key(id) && counts(**id)).count() > voters.len()
-        })
+        Quorum::is_reached_in(&self.configurations, |id| self.responsive.contains_key(&id) && counts(id))
     }
 
     fn verdict(&self, stalled: &BTreeMap<u32, &Cause>) -> Verdict {

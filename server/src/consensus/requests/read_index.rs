@@ -28,6 +28,7 @@
 
 use std::sync::Arc;
 
+use d_engine_common::quorum::Quorum;
 use d_engine_common::{guard, reached, without};
 use d_engine_proto::LogIndex;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -158,9 +159,7 @@ impl State {
 
     /// Whether this node and `others` are a quorum.
     fn is_quorum_with(&self, others: &[u32]) -> bool {
-        self.membership.get_joint_config().iter().all(|voters| {
-            2 * voters.iter().filter(|voter| **voter == self.id || others.contains(voter)).count() > voters.len()
-        })
+        Quorum::is_reached_in(self.membership.get_joint_config(), |voter| voter == self.id || others.contains(&voter))
     }
 
     /// The member that `asker` claims to be, if it has this node's vote and the two are a quorum.

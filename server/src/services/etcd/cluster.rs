@@ -4,6 +4,7 @@
 //! until it has started and caught up, so a mistyped URL cannot cost the quorum. It is listed with the role that was
 //! asked for. Apart from that, the members and their roles are those of d-engine's own API.
 
+use d_engine_common::quorum::Quorum;
 use d_engine_proto::etcd::cluster_server::Cluster;
 use d_engine_proto::v1::change_member_request::Change;
 use d_engine_proto::{ErrorCode, NodeId, etcd, v1};
@@ -201,7 +202,9 @@ impl Etcd {
     async fn check_spare_voter(&self, membership: &ReportedMembers) -> Result<(), Status> {
         let voters = count_voters(membership);
         let is_exempt = voters == 1 || self.settings.limits.member_change_delay.is_zero();
-        if is_exempt || 2 * self.gate.trusted().consensus().count_responding_voters(membership).await > voters + 1 {
+        let quorum = Quorum::of(voters + 1);
+        if is_exempt || quorum.is_reached_by(self.gate.trusted().consensus().count_responding_voters(membership).await)
+        {
             return Ok(());
         }
         Err(status(UNHEALTHY))

@@ -1,5 +1,6 @@
 //! Decides whether a leader replaces a member now. Pure: `leader` gathers the evidence and makes the change.
 
+use d_engine_common::quorum::Quorum;
 use d_engine_common::{guard, reached, without};
 use d_engine_proto::v1;
 
@@ -118,7 +119,7 @@ fn check_quorum(evidence: &Evidence<'_>) -> Result<(), Rejection> {
     };
     let responding = view.voters.iter().filter(|voter| **voter != id && (**voter == leader_id || follows(**voter)));
     let (responding, voters) = (responding.count(), view.voters.len());
-    if 2 * responding <= voters && !without!("replace-quorum") {
+    if !Quorum::of(voters).is_reached_by(responding) && !without!("replace-quorum") {
         reached!("replacement/no-quorum");
         return Err(Rejection::NoQuorum { responding, voters });
     }
