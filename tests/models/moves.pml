@@ -7,11 +7,11 @@
  *
  * Invariants: those of raft.pml.
  *
- * The only voter is never cloned. Restarts are left out, and so are leases, rollbacks and the moves of other members.
+ * The only voter is never cloned. Leases, rollbacks and the moves of other members are left out.
  *
  * Settings: those of raft.pml. FIRST_VOTERS is a set of IDs as bits: 7 is all members, and 3 leaves member 2 a learner.
  * CHANGING is the set of members that a leader may promote or demote, and CHANGES counts membership entries. With
- * CONFIGURED=3, `initial_cluster` of member 1 has the clone's address.
+ * CONFIGURED, member 1 may restart with that address for member 0 in its `initial_cluster`: 0 is outdated after the move.
  *
  * holds: FIRST_VOTERS=7 FIRST_LEADER=1 CHANGING=1 CHANGES=4 TERMS=2 WRITES=1 DELAYED=0
  *   needs: move-quorum stream-address
@@ -19,6 +19,8 @@
  *   needs: candidate-address
  * holds: FIRST_VOTERS=3 FIRST_LEADER=0 CHANGING=6 CHANGES=3 TERMS=3 WRITES=0 DELAYED=0
  *   needs: own-address
+ * holds: FIRST_VOTERS=7 FIRST_LEADER=2 CHANGING=1 CHANGES=4 TERMS=2 WRITES=0 DELAYED=0 CONFIGURED=0
+ *   needs: left-behind
  * fails: FIRST_VOTERS=7 FIRST_LEADER=1 CHANGING=0 CHANGES=0 TERMS=2 WRITES=0 DELAYED=0 CONFIGURED=3
  */
 #define ORIGINAL 0
@@ -52,10 +54,11 @@ mtype = {
     move_quorum,        /* A node accepts a move by itself only if member 0 can commit nothing without that node. */
     candidate_address,  /* If two logs disagree about a candidate's address, the voter goes by the candidate's log. */
     stream_address,     /* An append stream ends when the member's address changes. */
+    left_behind,        /* A process at the address in its own log has not moved there. */
     own_address         /* A leader that has moved records its address before it changes the voters. */
 };
 
-bit has_clone;
+bit has_clone, has_restarted;
 byte changes;
 hidden byte before;
 #define RUNS(p) (p != CLONE || has_clone)
@@ -63,8 +66,14 @@ hidden byte before;
 
 /* `may_decide_move` and `keeps_moves`, under an old and a new set of voters. */
 #define IS_PAIR(p, old, new) ((old | new) == (ONLY(0) | ONLY(p)) && HAS(new, p))
-#define MAY_DECIDE(p, old, new, address) (IS_PAIR(p, old, new) || (p == 1 && address == CONFIGURED) || WITHOUT(move_quorum))
+#define IS_CONFIGURED(p, address) (p == 1 && has_restarted && address == CONFIGURED)
+#define MAY_DECIDE(p, old, new, address) (IS_PAIR(p, old, new) || IS_CONFIGURED(p, address) || WITHOUT(move_quorum))
 #define MAY_KEEP(p, old, new) (known[p] == recorded[p] || MAY_DECIDE(p, old, new, known[p]))
+
+/* `is_left_behind`: what p thinks of the process at an address that its log does not record. */
+#define MEMBERSHIP_POSITION(p) POSITION(node[p], membership_index[p])
+#define IS_LEFT_BEHIND(p, address) (!WITHOUT(left_behind) && !IS_PAIR(p, old_voters[p], voters[p]) && \
+    recorded[address] == address && MEMBERSHIP_POSITION(address) < MEMBERSHIP_POSITION(p))
 
 /* Without its guard, a leader's stream stays at the former address until it breaks. */
 inline update_streams() {
@@ -99,7 +108,8 @@ inline before_send() {
 }
 
 /* `verify_candidate`. `extra` is the address in the candidate's log. Nothing checks where an append comes from. */
-#define IS_VERIFIED(m) (m.extra == recorded[m.to] || WITHOUT(candidate_address) -> m.from == known[m.to] : m.from == m.extra)
+#define IS_VERIFIED(m) (m.extra == recorded[m.to] || WITHOUT(candidate_address) -> \
+    m.from == known[m.to] : m.from == m.extra || IS_CONFIGURED(m.to, m.from))
 
 inline receive() {
     WHEN(message.kind == HIGHER_VOTE && ID(message.voted_for) == ID(message.to))
@@ -165,10 +175,15 @@ active [PROCESSES] proctype process() {
         FOR_EACH(LOG_MAX) { self.entry[i] = node[0].entry[i] };
         self.length = node[0].length; self.commit = node[0].commit; follow_membership(CLONE); update_streams()
     }
+    /* A process trusts a configured address unless it has seen it in its log. Here it never stops trusting. */
+    :: d_step {
+        _pid == 1 && CONFIGURED == OTHER(recorded[_pid]) && !has_restarted ->
+        has_restarted = true; step_down(_pid); printf("1 restarts with member 0 at %d in its configuration\n", CONFIGURED)
+    }
     /* A hello comes from the other address, and the known one does not respond (`accept_introduction`, `Round::decide`). */
     :: d_step {
-        has_clone && ID(_pid) != 0 &&
-        (known[_pid] != recorded[_pid] || MAY_DECIDE(_pid, old_voters[_pid], voters[_pid], OTHER(known[_pid]))) ->
+        has_clone && ID(_pid) != 0 && (known[_pid] != recorded[_pid] ||
+        MAY_DECIDE(_pid, old_voters[_pid], voters[_pid], OTHER(known[_pid])) && !IS_LEFT_BEHIND(_pid, OTHER(known[_pid]))) ->
         known[_pid] = OTHER(known[_pid]); printf("%d accepts that member 0 is at %d\n", _pid, known[_pid]);
         update_streams()
     }
@@ -178,7 +193,7 @@ active [PROCESSES] proctype process() {
     :: d_step { MAY_CHANGE && IS_UNRECORDED -> change(voters[_pid], _pid) }
     :: d_step { MAY_CHANGE_VOTERS && IS_JOINT -> change(voters[_pid], recorded[_pid]) }
     :: d_step {
-        MAY_CHANGE && !IS_JOINT && has_clone && ID(_pid) != 0 ->
+        MAY_CHANGE && !IS_JOINT && has_clone && ID(_pid) != 0 && !IS_LEFT_BEHIND(_pid, OTHER(recorded[_pid])) ->
         scratch = (MAY_DECIDE(_pid, voters[_pid], voters[_pid], OTHER(recorded[_pid])) -> 0 : ONLY(0));
         change(voters[_pid] & ~scratch, OTHER(recorded[_pid]))
     }

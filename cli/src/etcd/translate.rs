@@ -63,7 +63,7 @@ pub(super) fn translate(settings: &Settings, base: RaftNodeConfig) -> Result<Raf
     let mut translation =
         Translation { settings, keys: Vec::new(), warnings: settings.warnings.clone(), ignored: Vec::new() };
     translation.sort_out()?;
-    translation.members()?;
+    let members = translation.members()?;
     translation.client_port()?;
     translation.tls_policy()?;
     translation.authentication()?;
@@ -87,6 +87,7 @@ pub(super) fn translate(settings: &Settings, base: RaftNodeConfig) -> Result<Raf
     let mode = config.etcd.mode.get_or_insert_default();
     mode.force_new_cluster = settings.switched_on("force-new-cluster")?.is_some();
     mode.wal_directory = settings.get("wal-dir").map(|given| given.value.as_str().into());
+    mode.peer_names = members.into_iter().map(|(name, url)| (url.address, name)).collect();
     if peer_port_trusts_client_ca(&config) {
         let kind = if config.peer.client_cert_file.is_some() { "valid" } else { "a server certificate" };
         warnings.push(format!(
@@ -178,8 +179,8 @@ impl<'a> Translation<'a> {
         self.get("data-dir").map_or_else(|| format!("{}.etcd", self.name()), |given| given.value.clone())
     }
 
-    /// The name, the data directory, the initial cluster and the peer port.
-    fn members(&mut self) -> Result<(), Failure> {
+    /// The name, the data directory, the initial cluster and the peer port. Returns the peer URL of each name.
+    fn members(&mut self) -> Result<BTreeMap<String, MemberUrl>, Failure> {
         let (name, directory) = (self.name(), self.data_directory());
         // As in etcd, the flags for bootstrapping may be outdated once a member has data.
         let has_data = has_member_data(Path::new(&directory));
@@ -249,7 +250,8 @@ impl<'a> Translation<'a> {
         self.set("name", "cluster.node_id", id);
         self.set(list_flag, "cluster.initial_cluster", list.join(","));
         self.set("initial-cluster-state", "cluster.initial_cluster_state", if is_new { "new" } else { "existing" });
-        self.peer_port(&own)
+        self.peer_port(&own)?;
+        Ok(members)
     }
 
     /// The peer URL of each name in `--initial-cluster`. Of several URLs, the one that sorts first is used.

@@ -5764,6 +5764,27 @@ pub struct HelloResponse {
     /// The responding node's wall clock, as Unix time in milliseconds; 0 from releases up to 0.4.0.
     #[prost(uint64, tag = "33")]
     pub unix_time_ms: u64,
+    /// The last membership in the responding node's log, if the node runs where that has it; unset: the node has moved.
+    #[prost(message, optional, tag = "34")]
+    pub in_place_at: ::core::option::Option<LogId>,
+    /// Where `membership` has the sender; empty: nowhere, or at an address at which it has yet to start.
+    #[prost(string, tag = "35")]
+    pub committed_address: ::prost::alloc::string::String,
+    /// The incarnations of other clusters from whose data the responding node was recovered.
+    #[prost(fixed64, repeated, tag = "36")]
+    pub former_incarnations: ::prost::alloc::vec::Vec<u64>,
+    /// The processes to which the responding node has all its connections open, and that node itself.
+    #[prost(message, repeated, tag = "37")]
+    pub connected: ::prost::alloc::vec::Vec<MemberProcess>,
+}
+/// One run of a member.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MemberProcess {
+    #[prost(uint32, tag = "1")]
+    pub id: u32,
+    /// As Route.from_process.
+    #[prost(fixed64, tag = "2")]
+    pub process: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogId {

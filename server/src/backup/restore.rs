@@ -16,14 +16,17 @@ use d_engine_proto::{Epoch, NodeId, Revision};
 
 use super::{Archive, BackupError, io_error};
 use crate::clock::unix_time;
-use crate::consensus::{Member, ReplayError, begin_alone, newest_sound, replay, replay_onto_snapshot, was_restored};
+use crate::consensus::{
+    Member, ReplayError, begin_alone, newest_sound, remember_survivor, replay, replay_onto_snapshot, was_restored,
+};
 use crate::state_machine::kv::{KvStateMachine, VERSIONS};
 use crate::storage::layout::{
-    LOG_DIRECTORY, SNAPSHOT_DIRECTORY, STATE_DIRECTORY, WorkingCopy, divergence, etcd_marker, node_directory,
+    FORMER_INCARNATIONS_FILE, LOG_DIRECTORY, SNAPSHOT_DIRECTORY, STATE_DIRECTORY, WorkingCopy, divergence, etcd_marker,
+    node_directory,
 };
 use crate::storage::log_engine::{LogEngine, open_log};
 use crate::storage::versions::{self, StoreState, VersionStore};
-use crate::storage::{Durability, StorageOperation, create_durably};
+use crate::storage::{Durability, Identity, StorageOperation, create_durably};
 
 /// Holds the directories until they are complete.
 const UNFINISHED: &str = "restoring";
@@ -108,17 +111,22 @@ pub fn force_recover(survivor: &Path, node: &NewNode) -> Result<Restored, Backup
         let unfinished = node.data_directory.join(UNFINISHED);
         let copy = WorkingCopy::of_log(survivor, &unfinished)?.with_state()?;
         let copied_log = unfinished.join(LOG_DIRECTORY);
-        let kv = catch_up(state, &copied_log, &survivor.join(SNAPSHOT_DIRECTORY)).map_err(|error| match error {
-            ReplayError::Storage(error) => BackupError::Storage(copy.name_original(error)),
-            source @ ReplayError::Entry { .. } => BackupError::Replay { path: log, source },
-        })?;
+        let (kv, identity) =
+            catch_up(state, &copied_log, &survivor.join(SNAPSHOT_DIRECTORY)).map_err(|error| match error {
+                ReplayError::Storage(error) => BackupError::Storage(copy.name_original(error)),
+                source @ ReplayError::Entry { .. } => BackupError::Replay { path: log, source },
+            })?;
         fs::remove_dir_all(&copied_log).map_err(io_error("remove", &copied_log))?;
+        if let Some(Identity { incarnation, .. }) = identity {
+            let root = &node.data_directory;
+            remember_survivor(root, survivor, incarnation).map_err(io_error("write into", root))?;
+        }
         Ok(kv)
     })
 }
 
-/// Opens a survivor's state, or a newer one of its `snapshots`, and replays its log.
-fn catch_up(state: &Path, log: &Path, snapshots: &Path) -> Result<KvStateMachine, ReplayError> {
+/// Opens a survivor's state, or a newer one of its `snapshots`, and replays its log. Also returns who it was.
+fn catch_up(state: &Path, log: &Path, snapshots: &Path) -> Result<(KvStateMachine, Option<Identity>), ReplayError> {
     let engine = open_log(None, log)?;
     let held = VersionStore::open_newest(state)?.recovered().position;
     let newer = newest_sound(snapshots, held)?;
@@ -129,8 +137,8 @@ fn catch_up(state: &Path, log: &Path, snapshots: &Path) -> Result<KvStateMachine
     }
     let kv = KvStateMachine::open(state)?;
     let is_snapshot = newer.is_some() || was_restored(snapshots, held);
-    let replayed = if is_snapshot { replay_onto_snapshot(&*engine, &kv) } else { replay(&*engine, &kv) };
-    replayed.map(|()| kv)
+    if is_snapshot { replay_onto_snapshot(&*engine, &kv) } else { replay(&*engine, &kv) }?;
+    Ok((kv, engine.state()?.identity))
 }
 
 /// Removes the users and roles from a data directory that was just restored: the way back in without the password of
@@ -188,6 +196,7 @@ pub(crate) fn create_node<T, E: From<BackupError>>(
         for begun in [&root.join(LOG_DIRECTORY), &root.join(STATE_DIRECTORY), &unfinished] {
             let _ = fs::remove_dir_all(begun);
         }
+        let _ = fs::remove_file(root.join(FORMER_INCARNATIONS_FILE));
     }
     built
 }

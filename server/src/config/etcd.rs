@@ -1,5 +1,6 @@
 //! Settings that etcd's clients and tools see: the member's name and URLs, and the limits of etcd's API.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -64,6 +65,8 @@ pub struct EtcdMode {
     pub force_new_cluster: bool,
     /// Where `etcdutl` has written the WAL, if not into the data directory.
     pub wal_directory: Option<PathBuf>,
+    /// The name of the member at each address in `cluster.initial_cluster`, by which a member that has moved is recognised.
+    pub peer_names: BTreeMap<String, String>,
 }
 
 impl Default for EtcdConfig {

@@ -68,6 +68,7 @@ pub use handle::{Consensus, RaftProgress};
 pub use log::SnapshotError;
 #[doc(hidden)]
 pub use log::SnapshotPolicy;
+pub(crate) use membership::remember_survivor;
 pub use membership::{ChangeError, MemberChange};
 #[doc(hidden)]
 pub use offline::{Beginning, ReplayError, begin_alone, replay};

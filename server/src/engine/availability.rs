@@ -69,6 +69,7 @@ pub(super) fn explain_read(consensus: &Consensus, error: ReadIndexError) -> Engi
 /// Why a node does not serve; `None` if it does.
 pub(super) fn problem(consensus: &Consensus) -> Option<String> {
     first_problem(consensus, consensus.replication_problem().or_else(|| consensus.apply_problem()))
+        .or_else(|| consensus.connectivity_problem())
 }
 
 /// Why the state of this node may be stale. That of a leader which cannot replicate is still current.

@@ -21,7 +21,7 @@ use prost::Message;
 
 use super::NodeError;
 use crate::config::{
-    ETCD_PEER_ADDRESS_DEFAULT, InitialClusterState, InitialMember, MemberRole, MemberStatus, RaftNodeConfig,
+    ETCD_PEER_ADDRESS_DEFAULT, InitialClusterState, InitialMember, MemberRole, MemberStatus, Profile, RaftNodeConfig,
 };
 use crate::consensus::{AddressBook, Inquiry, MembershipRefused, StartError};
 use crate::state_machine::AppliedState;
@@ -53,13 +53,17 @@ pub(super) async fn assign(
     let mut announces_address = true;
     let (id, others) = match stored_id {
         Some(id) if log.last.or(log.purged).is_some() => {
+            let recorded = recorded_members(applied);
             // etcd needs its peer address only for the first start. The default must not replace the recorded one.
-            announces_address = own.address != ETCD_PEER_ADDRESS_DEFAULT || is_recorded_at(applied, id, &own.address);
-            // The log knows the members. The configured ones get IDs that no member has, and are only asked whether they
-            // belong to another cluster.
-            let unused = (0..=u32::MAX).rev();
-            let others = others.into_iter().zip(unused);
-            (id, others.map(|(other, id)| InitialMember { id, status: MemberStatus::Joining, ..other }).collect())
+            announces_address = own.address != ETCD_PEER_ADDRESS_DEFAULT
+                || recorded.iter().any(|member| member.id == id && member.peer_address == own.address);
+            // A listed node whose name no member has gets an unused ID, and is only asked to which cluster it belongs.
+            let identify = |(other, unused): (InitialMember, u32)| {
+                let name = config.etcd.mode.as_ref().and_then(|mode| mode.peer_names.get(&other.address));
+                let known = name.and_then(|name| id_by_name(&recorded, name)).filter(|known| *known != id);
+                InitialMember { id: known.unwrap_or(unused), status: MemberStatus::Joining, ..other }
+            };
+            (id, others.into_iter().zip((0..=u32::MAX).rev()).map(identify).collect())
         }
         _ if cluster.initial_cluster_state == InitialClusterState::New && !is_former_member => return Ok(()),
         _ => {
@@ -91,9 +95,15 @@ pub(super) async fn assign(
     Ok(())
 }
 
-fn is_recorded_at(applied: &AppliedState, id: u32, address: &str) -> bool {
+fn recorded_members(applied: &AppliedState) -> Vec<v1::StoredMember> {
     let stored = applied.membership.as_ref().and_then(|(_, stored)| v1::StoredMembership::decode(stored.clone()).ok());
-    stored.unwrap_or_default().members.iter().any(|member| member.id == id && member.peer_address == address)
+    stored.unwrap_or_default().members
+}
+
+fn id_by_name(members: &[v1::StoredMember], name: &str) -> Option<u32> {
+    let has_name =
+        |member: &&v1::StoredMember| Profile::parse(&member.application_address).is_some_and(|it| it.name == name);
+    members.iter().find(has_name).map(|member| member.id)
 }
 
 /// Marks the data directory if the node has stopped because its cluster knows it by another one.

@@ -16,8 +16,9 @@ use d_engine_common::text;
 
 use super::directory::{DirectoryLock, create_durably, io_error, lock_directory};
 use super::layout::{
-    CORRUPT_FILE, DIVERGED_FILE, LOG_CONFLICT_FILE, LOG_DIRECTORY, NEW_CLUSTER_FILE, QUARANTINE_DIRECTORY,
-    RESTORED_AT_FILE, ROLLED_BACK_FILE, SNAPSHOT_DIRECTORY, STATE_DIRECTORY, etcd_marker,
+    CLUSTER_REPLACED_FILE, CORRUPT_FILE, DIVERGED_FILE, FORMER_INCARNATIONS_FILE, LOG_CONFLICT_FILE, LOG_DIRECTORY,
+    NEW_CLUSTER_FILE, QUARANTINE_DIRECTORY, RESTORED_AT_FILE, ROLLED_BACK_FILE, SNAPSHOT_DIRECTORY, STATE_DIRECTORY,
+    etcd_marker,
 };
 use super::versions::is_installed;
 use super::{StorageError, crash_points};
@@ -139,6 +140,8 @@ pub(super) fn is_node_data(name: &str) -> bool {
             ROLLED_BACK_FILE,
             LOG_CONFLICT_FILE,
             RESTORED_AT_FILE,
+            FORMER_INCARNATIONS_FILE,
+            CLUSTER_REPLACED_FILE,
         ]
         .contains(&name)
 }

@@ -209,6 +209,42 @@ async fn of_a_copy_that_starts_first_and_the_original_only_one_goes_on() {
     client.put("key", "after").await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_machine_that_a_move_has_left_behind_does_not_take_the_member_back() {
+    let mut cluster = Cluster::start(3).await;
+    let (client, place) = (client(&cluster), place_of_copy(&cluster, 3));
+    cluster.node_mut(3).stop().await;
+    let moved = Copy::of(&cluster, 3, Place::Own);
+    let mut process = moved.start();
+    until_voter_at(&client, &place).await;
+    // Their configurations still have the old machine.
+    for id in [1, 2] {
+        cluster.node_mut(id).restart().await;
+    }
+    process.stop(wait::PATIENCE).await;
+
+    cluster.node_mut(3).start();
+    let (has_succeeded, said) = cluster.node_mut(3).exit().await;
+    assert!(!has_succeeded && said.contains(&format!("node 3 is at {place}")), "{said}");
+    let _process = moved.start();
+    cluster.node_mut(1).stop().await;
+    client.put("needs", "the moved member").await.unwrap();
+    assert_eq!(places(&client).await[2], place);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_address_that_cannot_be_reached_is_logged() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.node_mut(3).stop().await;
+    let (moved, place) = (Copy::of(&cluster, 3, Place::Own), place_of_copy(&cluster, 3));
+    let blocked = format!("{}:1", cluster.node(3).address.ip());
+    let config = std::fs::read_to_string(&moved.config).unwrap();
+    let config = config.replace(&format!(" address = \"{place}\""), &format!(" address = \"{blocked}\""));
+    std::fs::write(&moved.config, config).unwrap();
+    let _process = moved.start();
+    cluster.node(1).until_logged(&format!("the firewall node=3 address=\"{blocked}\"")).await;
+}
+
 /// Pauses the leader until another process leads under its ID, and returns what is said by the one that then stops. The
 /// other process has a copy of the leader's data, or is a new member.
 async fn resume_replaced_leader(is_copy: bool) -> String {

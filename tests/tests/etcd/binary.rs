@@ -206,6 +206,27 @@ async fn members_are_added_then_started_and_promoted() {
 }
 
 #[tokio::test]
+async fn initial_cluster_moves_a_member_while_another_is_down() {
+    let mut members = Members::new("http");
+    let list = members.initial_cluster(&[1, 2, 3]);
+    for n in 1..=3 {
+        members.start(n, &list);
+    }
+    for n in [1, 3] {
+        members.put(n, put("before", "1")).await;
+        members.get(n, "before").await;
+    }
+    for n in [2, 3, 1] {
+        members.running.remove(&n).unwrap().stop(PATIENCE).await;
+    }
+    let moved = members.url(2389);
+    let list = list.replace(&members.url(2383), &moved);
+    members.start(1, &list);
+    members.start(3, &format!("{list} --listen-peer-urls={moved}"));
+    members.lists(1, "the new address", |member| member.peer_ur_ls.contains(&moved)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_updated_member_votes_again_once_it_runs_at_its_new_address() {
     let mut members = Members::new("http");
     let list = members.initial_cluster(&[1, 2]);

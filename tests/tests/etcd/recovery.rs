@@ -214,6 +214,50 @@ async fn force_new_cluster_recovers_a_survivor_and_does_not_split_the_grown_clus
 }
 
 #[tokio::test]
+async fn old_members_stop_for_a_forced_member_but_not_for_a_forced_copy() {
+    let mut members = Members::new("http");
+    let list = members.initial_cluster(&[1, 2, 3]);
+    for n in 1..=3 {
+        members.start(n, &list);
+    }
+    for n in 1..=3 {
+        members.put(n, binary::put("key", "v")).await;
+        members.get(n, "key").await;
+    }
+    members.running.clear();
+
+    // The drill has the flags of the member, and listens elsewhere.
+    shell(&members, "cp -a m1.etcd drill");
+    members.start(4, &format!("{list} --name m1 --data-dir drill --force-new-cluster"));
+    assert_eq!(member_list(&members, 4).await.1, 1);
+    for n in [2, 3] {
+        members.start(n, &list.replace(&members.url(2381), &members.url(2384)));
+    }
+    members.put(2, binary::put("kept", "v")).await;
+    members.running.clear();
+
+    members.start(1, &format!("{list} --force-new-cluster"));
+    assert_eq!(member_list(&members, 1).await.1, 1);
+    // The second time, the forced member is down.
+    for _ in 0..2 {
+        for n in [2, 3] {
+            members.start(n, &list);
+        }
+        for n in [2, 3] {
+            assert!(members.running.get_mut(&n).unwrap().exit(PATIENCE).await.success());
+            members.logs(n, "permanently removed from the cluster").await;
+        }
+        members.running.clear();
+    }
+
+    shell(&members, "rm m[23].etcd/member/CLUSTER_REPLACED");
+    for n in [2, 3] {
+        members.start(n, &list);
+    }
+    assert_eq!(members.get(3, "kept").await.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_directory_is_the_data() {
     let (mut members, _) = single("").await;
     members.running.clear();

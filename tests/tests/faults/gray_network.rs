@@ -1,14 +1,15 @@
 //! A cluster stays available when the network fails only in part: DNS is down, large packets are lost, or a link is slow.
 
-use std::net::{TcpListener, TcpStream, UdpSocket};
+use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::time::Duration;
 
 use d_engine_client::{Client, NodeId};
 use d_engine_proto::etcd::PutRequest;
 use d_engine_tests::cluster::direct::DirectNode;
-use d_engine_tests::cluster::network::{self, PrivateNetwork};
+use d_engine_tests::cluster::network::{self, End, PrivateNetwork};
 use d_engine_tests::cluster::{Cluster, Shape, http};
 use d_engine_tests::faults::dns::Dns;
+use d_engine_tests::faults::proxy::Proxy;
 use d_engine_tests::wait;
 
 const ATTEMPT: Duration = Duration::from_secs(5);
@@ -74,24 +75,63 @@ fn stale_saved_addresses_do_no_harm() {
     });
 }
 
+/// Makes the name of node 1 lead to this process, and returns the address that it then stands for.
+fn redirect_first_name(cluster: &Cluster) -> SocketAddr {
+    let own = End::Clients.address().into();
+    cluster.dns().publish([(1, own), (2, cluster.node(2).address.ip()), (3, cluster.node(3).address.ip())]);
+    SocketAddr::new(own, cluster.node(1).address.port())
+}
+
 #[test]
 fn members_follow_a_name_that_moves_while_its_old_address_still_responds() {
     network::inside(|| async {
         let cluster = cluster_with_names().await;
-        let old = cluster.node(1).address;
-        let own = TcpStream::connect(old).unwrap().local_addr().unwrap().ip();
-        let new = TcpListener::bind((own, old.port())).unwrap();
-        new.set_nonblocking(true).unwrap();
-        cluster.dns().publish([(1, own), (2, cluster.node(2).address.ip()), (3, cluster.node(3).address.ip())]);
+        let new = redirect_first_name(&cluster);
+        let _proxy = Proxy::start_at(new, cluster.node(1).address).await;
         for id in [2, 3] {
-            wait::until("a member to connect to the new address", wait::PATIENCE, || async {
-                new.accept().ok().filter(|(_, from)| from.ip() == cluster.node(id).address.ip())
+            let file = cluster.node(id).data().join("PEER_ADDRESSES");
+            let saved =
+                || async { std::fs::read_to_string(&file).ok().filter(|saved| saved.contains(&new.to_string())) };
+            wait::until("the new address to be saved", wait::PATIENCE, saved).await;
+        }
+    });
+}
+
+#[test]
+fn an_old_dns_answer_does_not_separate_connected_members() {
+    network::inside(|| async {
+        let mut cluster = cluster_with_names().await;
+        let silent = TcpListener::bind(redirect_first_name(&cluster)).unwrap();
+        silent.set_nonblocking(true).unwrap();
+        // More often than it has connections, so that each of them has been checked against the answer.
+        for _ in 0..4 {
+            wait::until("member 2 to try that address", wait::PATIENCE, || async {
+                silent.accept().ok().filter(|(_, from)| from.ip() == cluster.node(2).address.ip())
             })
             .await;
-            let file = cluster.node(id).data().join("PEER_ADDRESSES");
-            let saved = || async { std::fs::read_to_string(&file).ok().filter(|saved| !saved.contains("n1.test")) };
-            wait::until("the old address to be dropped", wait::PATIENCE, saved).await;
         }
+        cluster.node_mut(3).kill();
+        let second = cluster.node(2).direct(ATTEMPT);
+        wait::until("a write", wait::PATIENCE, || async { forwarded_put(&second, 1).await.ok() }).await;
+    });
+}
+
+#[test]
+fn restarted_member_is_not_ready_while_a_running_voter_is_cut_off_from_it() {
+    network::inside(|| async {
+        let mut cluster = cluster_with_names().await;
+        cluster.node_mut(3).stop().await;
+        cluster.network().unwrap().sever(End::Node(2), End::Node(3));
+        cluster.node_mut(3).start();
+        let client = cluster.client(ATTEMPT);
+        wait::until("the missing link to be named", wait::PATIENCE, || async {
+            client.transfer_leadership().to(NodeId(1)).await.ok()?;
+            let (status, body) = http::get(cluster.node(3).http_address, "/ready").await.ok()?;
+            (status == 503 && body.contains("does not reach member 2")).then_some(())
+        })
+        .await;
+        cluster.node_mut(2).kill();
+        cluster.node_mut(3).ready().await;
     });
 }
 

@@ -21,22 +21,23 @@ pub enum MembershipRefused {
         /// The incarnation in the directory.
         ours: u64,
     },
-    /// Another process has a copy of a member's data directory.
+    /// Another process has a copy of a member's data directory, or the member has moved away with such a copy.
     #[error(
-        "node {node_id} is running at {there}, and a copy of its data directory is in use at {here}: a member must \
-         not run twice; if this node is the copy, turn it into a separate cluster with `d-engine snapshot restore \
-         --from-data-dir`, or empty its data directory and give it another id; if it is the original, stop the copy \
-         and start this node again"
+        "node {node_id} is at {there}, and a copy of its data directory is in use at {here}: a member must not run \
+         twice; run only the one at the address that `d-engine member list` shows, or replace the member if that data \
+         is lost; wipe the other one, or turn it into a separate cluster with `d-engine snapshot restore \
+         --from-data-dir`"
     )]
     InUse {
         /// The member.
         node_id: u32,
         /// Where one process is to be reached, by its configuration.
         here: String,
-        /// Where the other one answers.
+        /// Where the other one responds, or where the membership has it.
         there: String,
     },
-    /// This node was removed from the cluster, or replaced by another one with its ID.
+    /// This node was removed from the cluster, or replaced by another one with its ID. A cluster that is recovered
+    /// from one member removes all others.
     #[error(
         "node {node_id} was removed from the cluster {cluster_id:016x}: if another node has replaced it under that \
          ID, leave this one stopped; otherwise, to bring it back, empty its data directory, start it and add it again"

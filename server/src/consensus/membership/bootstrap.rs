@@ -24,6 +24,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::forced::Recoveries;
 use super::handshake::{
     GRACE_ROUNDS, Hellos, LocalMembership, Probe, Round, Stage, Standing, Step, Verdict, are_all_empty, next_step,
 };
@@ -35,7 +36,7 @@ use crate::consensus::failure::MembershipRefused;
 use crate::consensus::log::{Log, Raft};
 use crate::consensus::peers::wire::log_id_to_wire;
 use crate::consensus::peers::{LocalIdentity, Peers};
-use crate::consensus::types::Member;
+use crate::consensus::types::{Member, StoredMembership};
 use crate::feature_level::FeatureLevel;
 use crate::state_machine::are_compatible;
 use crate::storage::{FileAccess, Identity};
@@ -65,6 +66,7 @@ pub(crate) struct Bootstrap {
     pub(crate) is_only_process: watch::Sender<bool>,
     /// The first message from a cluster that has another data directory as its member at this node's address.
     pub(crate) misdirected: OnceLock<v1::Route>,
+    pub(crate) recoveries: Recoveries,
     pub(crate) self_replacement: Arc<SelfReplacement>,
     /// Why this node was not a member after the last round of hellos in which it had to wait.
     pub(crate) waiting: Mutex<Option<String>>,
@@ -133,6 +135,13 @@ impl Bootstrap {
             state_machine: self.local.state_machine.to_owned(),
             applied_index: Some(metrics.last_applied.as_ref().map_or(0, |id| id.index())),
             unix_time_ms: crate::clock::milliseconds(crate::clock::unix_time()),
+            in_place_at: effective.log_id().as_ref().filter(|_| self.is_in_place(effective)).map(log_id_to_wire),
+            committed_address: committed
+                .get_node(&route.from)
+                .filter(|member| of_sender(member) && member.moved_from().is_none())
+                .map_or_else(String::new, |member| member.peer_address.clone()),
+            former_incarnations: self.recoveries.former_incarnations.clone(),
+            connected: Vec::new(),
         }
     }
 
@@ -161,6 +170,9 @@ impl Bootstrap {
         peers: Peers,
         leadership: Arc<Leadership>,
     ) -> Result<(), MembershipRefused> {
+        if self.recoveries.is_replaced {
+            return Err(self.leave_replaced_cluster().await);
+        }
         let mut hellos = Hellos::new();
         let mut rounds = 0;
         let mut period = HELLO_PERIOD;
@@ -230,6 +242,11 @@ impl Bootstrap {
             rounds += 1;
             tokio::time::sleep(period).await;
         }
+    }
+
+    async fn leave_replaced_cluster(&self) -> MembershipRefused {
+        self.recoveries.mark_replaced(&self.file_access).await;
+        MembershipRefused::Removed { node_id: self.local.node_id, cluster_id: self.local.cluster_id().unwrap_or(0) }
     }
 
     /// Only the leader records a new address, and it may have joined or moved since this node's last entry. So may every
@@ -357,7 +374,8 @@ impl Bootstrap {
         let committed = committed.membership().get_node(&self.local.node_id);
         let is_committed = committed.is_some_and(|member| member.incarnation == self.local.incarnation);
         let may_be_successor = self.self_replacement.is_enabled && !is_voter && !is_committed;
-        Some(LocalMembership { members, position: *membership.log_id(), is_member, may_be_successor })
+        let is_in_place = self.is_in_place(&membership);
+        Some(LocalMembership { members, position: *membership.log_id(), is_member, is_in_place, may_be_successor })
     }
 
     fn standing(&self, local_membership: &LocalMembership) -> Standing {
@@ -380,6 +398,12 @@ impl Bootstrap {
     /// Whether its peers reach this node at `address`, by its configuration.
     pub(super) fn is_at(&self, address: &str) -> bool {
         self.addresses().is_none_or(|own| own.peer == address)
+    }
+
+    /// Whether this node has the peer address that it had when `membership` was written.
+    fn is_in_place(&self, membership: &StoredMembership) -> bool {
+        let own = membership.get_node(&self.local.node_id).filter(|own| own.incarnation == self.local.incarnation);
+        own.is_some_and(|own| self.is_configured(self.local.node_id, own.moved_from().unwrap_or(&own.peer_address)))
     }
 
     /// Whether this node hears no leader, or leads without a quorum.
@@ -442,6 +466,9 @@ impl Bootstrap {
             earlier: &hellos.clone(),
             probes: &probes,
         };
+        if round.finds_forced_member() {
+            return Err(self.leave_replaced_cluster().await);
+        }
         let mut missing = Missing::new();
         for Probe { id, address, response } in &probes {
             let problem = match response {
@@ -588,6 +615,9 @@ fn act_on(
     hello: &v1::HelloResponse,
 ) -> Result<Option<&'static str>, MembershipRefused> {
     const OTHER_NODE: &str = "another node responds at this address";
+    if hello.node_id == id && peers.addresses.current().is_left_behind(address, hello) {
+        return Ok(Some("the member has moved, and left a copy behind"));
+    }
     match round.decide(id, address, hello)? {
         Verdict::Expected => {}
         Verdict::Moved => {
@@ -604,6 +634,16 @@ fn act_on(
         Verdict::StaleAddress(refused) => {
             reached!("handshake/stale-address");
             tracing::debug!(%refused, "the peer is not the expected member");
+            return Ok(Some(OTHER_NODE));
+        }
+        Verdict::OutdatedList => {
+            if round.number.is_multiple_of(ROUNDS_PER_REPORT) {
+                tracing::warn!(
+                    member = id,
+                    address,
+                    "another node responds at an outdated address of a member: correct cluster.initial_cluster"
+                );
+            }
             return Ok(Some(OTHER_NODE));
         }
         Verdict::AddressConflict => {

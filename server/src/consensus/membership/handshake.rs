@@ -25,6 +25,8 @@ pub(super) struct LocalMembership {
     pub(super) position: Option<LogId>,
     /// Whether it has this node with this very data directory.
     pub(super) is_member: bool,
+    /// Whether it has this node where the node is configured to be.
+    pub(super) is_in_place: bool,
     /// Whether this node may ask for a self-replacement: that is enabled, and its log has it neither as a voter nor as a
     /// committed member. It may be an uncommitted learner, if the leader that began its replacement was deposed.
     pub(super) may_be_successor: bool,
@@ -90,6 +92,8 @@ pub(super) enum Verdict {
     StaleAddress(MembershipRefused),
     /// Another node responds at a member's address, which an operator has to correct.
     AddressConflict,
+    /// Another node responds at an address that only this node's `initial_cluster` still has.
+    OutdatedList,
 }
 
 /// What a node does after a round.
@@ -154,6 +158,7 @@ impl Round<'_> {
         }
         self.check_state_machine(id, address, hello)?;
         self.check_own_membership(hello)?;
+        self.check_own_address(hello)?;
         self.check_lists(id, address, hello)?;
         if !self.local_membership.is_member {
             return Ok(Verdict::Expected);
@@ -173,6 +178,16 @@ impl Round<'_> {
         }
     }
 
+    /// Whether a member has become the first one of a new cluster, at its known address: see `forced`.
+    pub(super) fn finds_forced_member(&self) -> bool {
+        self.probes.iter().any(|Probe { id, address, response }| {
+            let (Ok(hello), Some(member)) = (response, self.local_membership.members.get(id)) else { return false };
+            self.known_addresses.get(id) == Some(address)
+                && self.cluster_id.is_some_and(|ours| ![0, ours].contains(&hello.cluster_id))
+                && hello.former_incarnations.contains(&member.incarnation)
+        })
+    }
+
     /// Checks that the response is from node `id` of this cluster, or of none.
     fn check_peer(&self, id: u32, address: &str, hello: &v1::HelloResponse) -> Result<(), MembershipRefused> {
         let address = address.to_owned();
@@ -190,18 +205,23 @@ impl Round<'_> {
 
     /// Decides whether this node keeps running although an unexpected node responds at `address`.
     fn tolerate(&self, id: u32, address: &str, mismatch: MembershipRefused) -> Result<Verdict, MembershipRefused> {
-        let is_configured = self.initial_cluster.iter().any(|member| member.id == id && member.address == address);
+        // In etcd mode, a member lists the others as joining, and that list is outdated as a rule: see `node::auto_id`.
+        let is_binding = |listed: &v1::InitialMember| !(listed.joining && self.local_membership.is_member);
+        let is_configured =
+            self.initial_cluster.iter().any(|it| it.id == id && it.address == address && is_binding(it));
         if self.stage == Stage::Confirmed || !is_configured {
             return Ok(Verdict::StaleAddress(mismatch));
         }
-        // Only at a member's address: a copy of this directory that is configured for another cluster must not join the
-        // old one.
         let is_known_address = self.known_addresses.get(&id).is_some_and(|known| known == address);
         match mismatch {
             MembershipRefused::OtherNode { .. } | MembershipRefused::OtherCluster { .. }
                 if is_known_address && self.may_reach_own_cluster() =>
             {
                 Ok(Verdict::AddressConflict)
+            }
+            // Only in place: a copy of this directory that is configured for another cluster must not join the old one.
+            _ if !is_known_address && self.local_membership.is_in_place && self.may_reach_own_cluster() => {
+                Ok(Verdict::OutdatedList)
             }
             mismatch => Err(mismatch),
         }
@@ -239,6 +259,26 @@ impl Round<'_> {
             reached!("handshake/lost-directory");
             let (known, ours) = (hello.known_incarnation, self.incarnation);
             return Err(MembershipRefused::LostDirectory { node_id, cluster_id, known, ours });
+        }
+        Ok(())
+    }
+
+    /// Checks that a move has not left this process behind: see `identity`.
+    fn check_own_address(&self, hello: &v1::HelloResponse) -> Result<(), MembershipRefused> {
+        let (local, there) = (self.local_membership, &hello.committed_address);
+        if let Some(own) = self.initial_cluster.iter().find(|member| member.id == self.node_id)
+            && local.is_in_place
+            && hello.membership.map(log_id_from_wire) > local.position
+            && !there.is_empty()
+            && ![there, &hello.known_address].contains(&&own.address)
+            && !without!("left-behind")
+        {
+            reached!("handshake/left-behind");
+            return Err(MembershipRefused::InUse {
+                node_id: self.node_id,
+                here: own.address.clone(),
+                there: there.clone(),
+            });
         }
         Ok(())
     }

@@ -8,7 +8,13 @@ use openraft::async_runtime::watch::WatchReceiver;
 use super::bootstrap::{COPY_FOUND, is_at};
 use super::manager::MembershipTask;
 use crate::config::Profile;
+use crate::consensus::peers::RepeatedWarning;
 use crate::consensus::types::Member;
+
+/// The advice for a move that too few other voters can confirm.
+pub(crate) const MOVE_WITHOUT_QUORUM: &str = "start the other members; or, only if the process at the old address is \
+    stopped for good, restart the running members with the new address in cluster.initial_cluster (--initial-cluster): \
+    if that process runs again, there can be two leaders";
 
 /// What a node says about itself in a hello.
 #[derive(Debug)]
@@ -33,7 +39,11 @@ impl Introduction {
 impl MembershipTask {
     /// Returns what the membership has to record. Uses the new address of a member at once if this node may decide that
     /// it has moved: a leader may need it to reach a quorum.
-    pub(super) async fn accept_introduction(&self, news: Introduction) -> Option<Introduction> {
+    pub(super) async fn accept_introduction(
+        &self,
+        news: Introduction,
+        unreachable_warning: &RepeatedWarning,
+    ) -> Option<Introduction> {
         let recorded = self.raft.metrics().borrow_watched().membership_config.membership().get_node(&news.id).cloned();
         let known = recorded.as_ref().filter(|member| member.incarnation == news.incarnation);
         let leads = self.raft.metrics().borrow_watched().state == ServerState::Leader;
@@ -50,8 +60,29 @@ impl MembershipTask {
         // Only believed if that very node answers there. This node does not introduce itself in turn, or two members that
         // have both moved would greet each other without end.
         let address = &news.addresses.peer;
-        let hello = self.peers.hello(news.id, address, Vec::new(), None).await.ok()?;
-        if hello.node_id != news.id || hello.incarnation != news.incarnation {
+        let hello = self.peers.hello(news.id, address, Vec::new(), None).await.and_then(|hello| {
+            let is_sender = (hello.node_id, hello.incarnation) == (news.id, news.incarnation);
+            if is_sender { Ok(hello) } else { Err("another node responds there".to_owned()) }
+        });
+        if let Err(reason) = &hello
+            && unreachable_warning.is_due()
+        {
+            tracing::warn!(
+                node = news.id,
+                address,
+                reason,
+                "a node reports an address at which this node cannot reach it: unless it has stopped, check that \
+                 address and the firewall"
+            );
+        }
+        let hello = hello.ok()?;
+        if self.peers.addresses.current().is_left_behind(address, &hello) {
+            reached!("clone/left-behind");
+            tracing::warn!(
+                member = news.id,
+                address,
+                "rejected a process that a member's move has left behind: wipe it"
+            );
             return None;
         }
         if let Some(member) = moved {
@@ -74,9 +105,7 @@ impl MembershipTask {
                         member = news.id,
                         from = before,
                         to = address,
-                        "a member reports a new address, but it could be a copy: a leader must be elected without it, \
-                         so start the other members; or write the new address into this node's \
-                         cluster.initial_cluster and restart this node"
+                        "a member reports a new address, but it could be a copy: {MOVE_WITHOUT_QUORUM}"
                     );
                 }
             }

@@ -30,14 +30,13 @@ use tokio::time::Instant;
 
 use super::bootstrap::{Bootstrap, is_at};
 use super::introduction::{Introduction, is_waiting_for, with_addresses};
-use super::placement::is_moving;
 use super::replacement::Requests;
 use super::request::{ChangeError, Job};
 use super::view::View;
 use crate::consensus::election::{Leadership, SetBack, Succession, Transfer, UnresponsiveMembers, VoteWithholding};
 use crate::consensus::failure::Poison;
 use crate::consensus::log::Raft;
-use crate::consensus::peers::Peers;
+use crate::consensus::peers::{Peers, RepeatedWarning};
 use crate::consensus::requests::Forwarding;
 use crate::consensus::types::{Member, server_state};
 use crate::limits::MEMBER_CHANGES_WAITING_MAX;
@@ -157,6 +156,7 @@ impl MembershipTask {
         let mut arrivals: VecDeque<Introduction> = VecDeque::new();
         let mut successors = Requests::default();
         let mut unresponsive = UnresponsiveMembers::default();
+        let unreachable_warning = RepeatedWarning::default();
         let mut under_way: Option<tokio::task::JoinHandle<bool>> = None;
         let mut rest_until = Instant::now();
         loop {
@@ -188,7 +188,7 @@ impl MembershipTask {
                 Some(introduction) = introduced.recv() => {
                     if self.may_be_successor(&introduction) {
                         successors.push(introduction);
-                    } else if let Some(arrival) = self.accept_introduction(introduction).await
+                    } else if let Some(arrival) = self.accept_introduction(introduction, &unreachable_warning).await
                         && arrivals.len() < MEMBER_CHANGES_WAITING_MAX
                     {
                         arrivals.push_back(arrival);
@@ -284,7 +284,7 @@ impl MembershipTask {
         }
         let learners = view.members.iter().filter(|(id, member)| member.promotable && !view.voters.contains(id));
         let ready = learners.filter(|(id, _)| view.caught_up(**id).is_ok());
-        ready.min_by_key(|(_, member)| is_moving(member)).map(|(id, _)| Action::Promote(*id))
+        ready.min_by_key(|(_, member)| member.moved_from().is_some()).map(|(id, _)| Action::Promote(*id))
     }
 
     /// Returns whether it succeeded.

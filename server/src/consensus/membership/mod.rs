@@ -3,6 +3,7 @@
 
 mod bootstrap;
 mod changes;
+mod forced;
 mod handshake;
 mod introduction;
 mod manager;
@@ -13,7 +14,8 @@ mod request;
 mod view;
 
 pub(crate) use bootstrap::Bootstrap;
-pub(crate) use introduction::Introduction;
+pub(crate) use forced::{Recoveries, remember_survivor};
+pub(crate) use introduction::{Introduction, MOVE_WITHOUT_QUORUM};
 pub(crate) use manager::{MembershipManager, MembershipTask};
 pub(crate) use publication::publish;
 pub(crate) use replacement::SelfReplacement;

@@ -49,7 +49,8 @@ impl MembershipTask {
     /// neither: after an update, it is that of the process at the old address for a while, and after a self-replacement,
     /// it is that of the lost data directory until the successor has rejected an append.
     pub(super) async fn has_arrived(&self, view: &View, id: u32) -> bool {
-        let is_in_doubt = |member: &&Member| is_moving(member) || self.bootstrap.self_replacement.is_enabled;
+        let is_in_doubt =
+            |member: &&Member| member.moved_from().is_some() || self.bootstrap.self_replacement.is_enabled;
         let Some(member) = view.members.get(&id).filter(is_in_doubt) else { return true };
         let hello = self.peers.hello(id, &member.peer_address, Vec::new(), None).await;
         hello.is_ok_and(|hello| (hello.node_id, hello.incarnation) == (id, member.incarnation) && hello.was_added)
@@ -80,9 +81,4 @@ impl MembershipTask {
         address.clone_into(&mut member.peer_address);
         self.commit(set(&member)).await
     }
-}
-
-/// Whether an operator has replaced the member's peer address, and the member still reports the old one.
-pub(super) fn is_moving(member: &Member) -> bool {
-    Profile::parse(&member.application_address).is_some_and(|profile| profile.moved_from.is_some())
 }

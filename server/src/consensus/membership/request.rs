@@ -91,7 +91,8 @@ pub enum ChangeError {
     /// Too few voters would answer afterwards.
     #[error(
         "the cluster would lose quorum and accept no writes: of the {voters} remaining voters, {live} respond and \
-         {needed} are needed; start the members that are down, or force the change"
+         {needed} are needed; start the members that are down; `d-engine member` can force the change, unless it is a \
+         move: see \"Moving a node\" in the manual"
     )]
     QuorumAtRisk {
         /// Voters after the change.

@@ -14,6 +14,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
 use parking_lot::{Mutex, MutexGuard};
 
+use super::wire::log_id_from_wire;
 use crate::consensus::log::Raft;
 use crate::consensus::types::{LogId, Member, StoredMembership, Types, server_state};
 
@@ -85,6 +86,18 @@ impl KnownAddresses {
     /// a configured address, only the log counts: after the member's next move, a copy may run there.
     pub(crate) fn configured_move(&self, id: u32) -> Option<&str> {
         self.configured.get(&id).map(String::as_str)
+    }
+
+    /// Whether the process that responds at `address` has not moved there, but was left there when its member moved away.
+    pub(crate) fn is_left_behind(&self, address: &str, hello: &v1::HelloResponse) -> bool {
+        let (id, latest) = (hello.node_id, *self.membership.log_id());
+        let is_elsewhere = |member: &Member| member.incarnation == hello.incarnation && member.peer_address != address;
+        // If one of two voters gives up its move, the other one can neither commit that move nor undo it alone.
+        let may_return = latest != self.committed && is_pair(self.membership.get_joint_config(), self.node_id, id);
+        self.record(id).is_some_and(is_elsewhere)
+            && hello.in_place_at.is_some_and(|position| Some(log_id_from_wire(position)) < latest)
+            && !may_return
+            && !without!("left-behind")
     }
 
     /// Reaches a member at `address` until its record changes, if that is its recorded address or this node may decide the
@@ -205,6 +218,22 @@ mod tests {
             known.update(next, next);
             assert_eq!(known.configured_move(1), expected);
         }
+    }
+
+    #[test]
+    fn a_process_is_left_behind_only_where_its_own_older_log_has_it() {
+        let is_left_behind = |voters: &[u32], committed, address, in_place_at: Option<u64>| {
+            let mut known = known();
+            known.update(&entry(5, voters, "new"), &entry(committed, voters, "new"));
+            let in_place_at = in_place_at.map(|index| v1::LogId { term: 1, index });
+            known.is_left_behind(address, &v1::HelloResponse { node_id: 1, in_place_at, ..Default::default() })
+        };
+        assert!(is_left_behind(&[1, 2, 3], 4, "old", Some(1)));
+        assert!(is_left_behind(&[1, 2], 5, "old", Some(1)));
+        assert!(!is_left_behind(&[1, 2], 4, "old", Some(1)), "the move cannot be committed without it");
+        assert!(!is_left_behind(&[1, 2, 3], 5, "old", None), "it moves back");
+        assert!(!is_left_behind(&[1, 2, 3], 5, "old", Some(6)), "it has moved back");
+        assert!(!is_left_behind(&[1, 2, 3], 5, "new", Some(1)), "it lags");
     }
 
     #[test]

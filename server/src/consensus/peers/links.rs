@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -54,8 +55,13 @@ pub(super) struct Link {
     pub(super) dialer: Dialer,
     /// The ends of the latest connection, and whether DNS had not confirmed its address.
     latest: Arc<Mutex<Option<(Reached, bool)>>>,
+    pinned: Pinned,
     aborted: CancellationToken,
 }
+
+/// The IP address at which the member behind a name responds. New connections go there, until one fails: a DNS cache may
+/// still have the member's previous address.
+type Pinned = Arc<Mutex<Option<SocketAddr>>>;
 
 /// Runs the tasks of one [`Link`] until it is aborted.
 #[derive(Clone)]
@@ -98,6 +104,17 @@ impl Link {
         self.latest.lock().map(|(reached, _)| reached)
     }
 
+    /// Makes new connections of all classes lead where this one does.
+    pub(super) fn pin(&self) {
+        // A simulation has no DNS.
+        *self.pinned.lock() = self.reached().map(|reached| reached.remote).filter(|_| !cfg!(simulation));
+    }
+
+    /// Makes new connections follow DNS again.
+    pub(super) fn unpin(&self) {
+        *self.pinned.lock() = None;
+    }
+
     /// Whether it leads to a last known address that DNS had not confirmed.
     pub(super) fn is_unconfirmed(&self) -> bool {
         self.latest.lock().is_some_and(|(_, is_unconfirmed)| is_unconfirmed)
@@ -106,6 +123,7 @@ impl Link {
 
 struct Destination {
     dialer: Dialer,
+    pinned: Pinned,
     links: BTreeMap<ConnectionClass, Link>,
 }
 
@@ -143,16 +161,24 @@ impl Links {
         }
         let destination = destinations.entry(address.to_owned()).or_insert_with(|| Destination {
             dialer: Dialer::new(address, self.address_book.get(address)),
+            pinned: Pinned::default(),
             links: BTreeMap::new(),
         });
-        let link = self.open(address, class, destination.dialer.clone())?;
+        let link = self.open(address, class, destination.dialer.clone(), Arc::clone(&destination.pinned))?;
         destination.links.insert(class, link.clone());
         Ok(link)
     }
 
     /// A connection to `address` that is not shared, and closes when it is dropped.
     pub(super) fn separate(&self, address: &str, class: ConnectionClass) -> Result<Link, Status> {
-        self.open(address, class, self.get(address, ConnectionClass::Control)?.dialer)
+        let Link { dialer, pinned, .. } = self.get(address, ConnectionClass::Control)?;
+        self.open(address, class, dialer, pinned)
+    }
+
+    /// As [`separate`](Self::separate), to the IP address that DNS lists now.
+    pub(super) fn unpinned(&self, address: &str) -> Result<Link, Status> {
+        let class = ConnectionClass::Control;
+        self.open(address, class, self.get(address, class)?.dialer, Pinned::default())
     }
 
     /// Makes the next request use a new connection. Streams on the old one continue.
@@ -167,7 +193,7 @@ impl Links {
         self.destinations.lock().retain(|address, _| keep(address));
     }
 
-    fn open(&self, address: &str, class: ConnectionClass, dialer: Dialer) -> Result<Link, Status> {
+    fn open(&self, address: &str, class: ConnectionClass, dialer: Dialer, pinned: Pinned) -> Result<Link, Status> {
         let stall = self.stall;
         // A simulated network has no bandwidth limit, and no TCP to notice a partition.
         let is_bulk = class != ConnectionClass::Control && !cfg!(simulation);
@@ -189,6 +215,7 @@ impl Links {
         let connector = Connector {
             address: address.into(),
             dialer: dialer.clone(),
+            pinned: Arc::clone(&pinned),
             tls: self.tls.clone(),
             stall,
             latest: Arc::clone(&latest),
@@ -203,7 +230,7 @@ impl Links {
                 io::Result::Ok(TokioIo::new(stream))
             }
         }));
-        Ok(Link { channel, dialer, latest, aborted })
+        Ok(Link { channel, dialer, latest, pinned, aborted })
     }
 }
 
@@ -235,6 +262,7 @@ pub(super) async fn within<T>(limit: Duration, call: impl Future<Output = Result
 struct Connector {
     address: Arc<str>,
     dialer: Dialer,
+    pinned: Pinned,
     tls: Option<Arc<Tls>>,
     stall: Duration,
     latest: Arc<Mutex<Option<(Reached, bool)>>>,
@@ -242,12 +270,19 @@ struct Connector {
 
 impl Connector {
     async fn dial(&self) -> io::Result<TcpStream> {
-        let Dialed { stream, is_unconfirmed } = self.dialer.connect(self.stall).await?;
+        let Dialed { stream, is_unconfirmed } = self.connect().await?;
         // Without it, the slower timeouts of requests and pings apply.
         let _ = require_progress(&stream, UNACKNOWLEDGED_STALLS * self.stall);
         let reached = Reached { remote: stream.peer_addr()?, local: stream.local_addr()?.ip() };
         *self.latest.lock() = Some((reached, is_unconfirmed));
         Ok(stream)
+    }
+
+    async fn connect(&self) -> io::Result<Dialed> {
+        let Some(remote) = *self.pinned.lock() else { return self.dialer.connect(self.stall).await };
+        let dialed = Dialer::new(&remote.to_string(), None).connect(self.stall).await;
+        let Dialed { stream, .. } = dialed.inspect_err(|_| *self.pinned.lock() = None)?;
+        Ok(Dialed { stream, is_unconfirmed: self.dialer.is_outdated(remote) || self.dialer.dns_problem().is_some() })
     }
 }
 

@@ -32,6 +32,7 @@ use tonic::{Code, Response, Status, Streaming};
 use super::acknowledged::{Acknowledged, Follower};
 use super::addresses::Addresses;
 use super::appends::{AnnouncedCommit, Appends, PeerStream, RecentRequesters, entry_bytes};
+use super::connectivity::Connectivity;
 use super::forwarder::{ForwardError, Forwarder};
 use super::identity::LocalIdentity;
 use super::links::{ConnectionClass, Link, Links, reason, within};
@@ -85,6 +86,7 @@ pub(crate) struct Peers {
     /// Each member's last response to the regular hello, and when it arrived. It tells the member's version and clock
     /// even while the member is down.
     pub(crate) last_hellos: Arc<Mutex<HashMap<u32, (v1::HelloResponse, Moment)>>>,
+    pub(crate) connectivity: Arc<Connectivity>,
     pub(crate) announced_commit: Arc<AnnouncedCommit>,
     pub(crate) recent_requesters: Arc<RecentRequesters>,
     pub(crate) promises: Arc<Promises>,
@@ -113,6 +115,7 @@ impl Peers {
         file_access: FileAccess,
     ) -> Self {
         Self {
+            connectivity: Arc::new(Connectivity::new(local.node_id, local.process)),
             local,
             stall: links.stall,
             links: Arc::new(links),
@@ -151,6 +154,7 @@ impl Peers {
         self.links.retain(|address| used.iter().any(|used| used == address));
         self.processes.lock().retain(|id, (address, _)| members.contains_key(id) && used.contains(address));
         self.failures.lock().retain(|id, _| members.contains_key(id));
+        self.connectivity.keep_only(|id| members.contains_key(&id));
         self.priorities.keep_only(self.local.node_id, |id| members.contains_key(&id));
     }
 
@@ -264,7 +268,7 @@ impl Peers {
     }
 
     /// Whether a hello that was meant for node `to` was answered by another node, or by one of another cluster.
-    fn is_stranger(&self, to: u32, hello: &v1::HelloResponse) -> bool {
+    pub(super) fn is_stranger(&self, to: u32, hello: &v1::HelloResponse) -> bool {
         let is_of_another_cluster = self.local.cluster_id().is_some_and(|own| ![0, own].contains(&hello.cluster_id));
         to != 0 && (hello.node_id != to || is_of_another_cluster)
     }

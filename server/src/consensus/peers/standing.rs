@@ -3,19 +3,26 @@
 //! Followers have nothing to say to each other until the leader fails. If they connected only then, an election would
 //! depend on DNS, and forwarding on a leader that still accepts connections. So every member regularly says hello on
 //! each connection that it may need at short notice.
+//!
+//! DNS caches disagree for a while after a name has moved. So a member leaves an address that DNS no longer lists only
+//! once its peer responds at the listed one.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
+use d_engine_proto::v1;
 use futures_util::future::join_all;
 use tokio::sync::watch;
 
-use super::links::ConnectionClass;
+use super::links::{ConnectionClass, Link};
 use super::network::Peers;
 use crate::clock::Moment;
 use crate::consensus::types::{Member, Membership};
 
 /// The pause between two rounds of hellos, in multiples of `Links::stall`.
 const ROUND_STALLS: u32 = 2;
+/// That pause while this node or another one waits for its connections: see `connectivity`.
+const SHORT_PAUSE: Duration = Duration::from_millis(200);
 
 const STANDING: [ConnectionClass; 3] = [ConnectionClass::Control, ConnectionClass::Data, ConnectionClass::Forwarding];
 
@@ -23,31 +30,35 @@ const STANDING: [ConnectionClass; 3] = [ConnectionClass::Control, ConnectionClas
 pub(crate) async fn keep_connected(peers: Peers, mut membership: watch::Receiver<Membership>) {
     let (mut unresolved, mut has_found_itself) = (BTreeSet::new(), false);
     loop {
-        let members = membership.borrow_and_update().members.clone();
-        let members: Vec<(u32, String, Member)> = members
-            .into_iter()
-            .map(|(id, (member, _))| (id.get(), peers.address_of(id.get(), &member), member))
+        let current = membership.borrow_and_update().clone();
+        let members: Vec<(u32, String, &Member)> = current
+            .members
+            .iter()
+            .map(|(id, (member, _))| (id.get(), peers.address_of(id.get(), member), member))
             .collect();
         let round = async {
             let (own, others): (Vec<_>, Vec<_>) = members.iter().partition(|(id, ..)| *id == peers.local.node_id);
             peers.links.set_peer_count(others.len());
-            let checks = others.iter().flat_map(|(id, address, member)| {
-                STANDING.map(|class| check(&peers, *id, address, member.incarnation, class))
-            });
-            join_all(checks).await;
+            join_all(others.iter().map(|(id, address, member)| check_all(&peers, *id, address, member.incarnation)))
+                .await;
             for (id, address, _) in &others {
                 log_dns_failure(&peers, *id, address, &mut unresolved);
             }
             // A node listens on its own name by default, so a restart needs that address too.
             if let Some((id, address, member)) = own.first().filter(|_| !has_found_itself && !others.is_empty()) {
-                has_found_itself = check(&peers, *id, address, member.incarnation, ConnectionClass::Data).await;
+                has_found_itself =
+                    check(&peers, *id, address, member.incarnation, ConnectionClass::Data).await.is_some();
                 peers.links.close(address, ConnectionClass::Data);
             }
             if !members.is_empty() {
                 let is_member = |saved: &str| members.iter().any(|(_, address, _)| address == saved);
                 peers.links.address_book.save(&peers.file_access, is_member).await;
             }
-            tokio::time::sleep(ROUND_STALLS * peers.links.stall).await;
+            tokio::time::sleep(SHORT_PAUSE).await;
+            if peers.connectivity.problem(&current).is_none() {
+                let rest = (ROUND_STALLS * peers.links.stall).saturating_sub(SHORT_PAUSE);
+                let _ = tokio::time::timeout(rest, peers.connectivity.new_caller.notified()).await;
+            }
         };
         tokio::select! {
             () = round => {}
@@ -58,9 +69,20 @@ pub(crate) async fn keep_connected(peers: Peers, mut membership: watch::Receiver
     }
 }
 
-/// Opens a connection if it is closed, and replaces one that is of no use. Returns whether the member responded on it.
-async fn check(peers: &Peers, id: u32, address: &str, incarnation: u64, class: ConnectionClass) -> bool {
-    let Ok(link) = peers.links.get(address, class) else { return false };
+async fn check_all(peers: &Peers, id: u32, address: &str, incarnation: u64) {
+    let hellos = join_all(STANDING.map(|class| check(peers, id, address, incarnation, class))).await;
+    peers.connectivity.note(id, hellos.into_iter().reduce(Option::and).flatten());
+}
+
+/// Opens a connection if it is closed, and replaces one that is of no use. Returns the member's response on it.
+async fn check(
+    peers: &Peers,
+    id: u32,
+    address: &str,
+    incarnation: u64,
+    class: ConnectionClass,
+) -> Option<v1::HelloResponse> {
+    let link = peers.links.get(address, class).ok()?;
     let response = link.hello(peers.hello_request(id), peers.links.stall).await;
     if class == ConnectionClass::Control {
         match response.as_ref().ok().filter(|hello| (hello.node_id, hello.incarnation) == (id, incarnation)) {
@@ -68,37 +90,48 @@ async fn check(peers: &Peers, id: u32, address: &str, incarnation: u64, class: C
             None => peers.priorities.note_no_response(id),
         }
     }
-    peers.links.address_book.drop_outdated(address, &link.dialer);
-    if link.reached().is_some_and(|reached| link.dialer.is_outdated(reached.remote)) {
+    if let Some(moved) = find_at_new_address(peers, id, address, &link).await {
+        link.unpin();
         peers.links.close(address, class);
         peers.forget_other_process(id, None);
         // The member is the process at its address: see `identity`. If that is the same one, its streams may continue.
-        if let (Ok(old), Ok(moved)) = (response, peers.links.get(address, class))
-            && let Ok(new) = moved.hello(peers.hello_request(id), peers.links.stall).await
-            && new.process != old.process
-        {
+        if response.is_ok_and(|old| old.process != moved.process) {
             link.abort();
         }
-        return false;
+        return None;
     }
     match response {
         Ok(hello) if (hello.node_id, hello.incarnation) == (id, incarnation) => {
             peers.clear_failure(id);
             peers.forget_other_process(id, Some(hello.process));
-            peers.last_hellos.lock().insert(id, (hello, Moment::now()));
+            peers.last_hellos.lock().insert(id, (hello.clone(), Moment::now()));
             // Only one connection counts, or a name with several addresses would change the file in every round.
             if let Some(reached) = link.reached().filter(|_| class == ConnectionClass::Data) {
+                link.pin();
                 peers.links.address_book.record(address, reached);
             }
-            return true;
+            return Some(hello);
         }
         // The name may have moved since.
-        Ok(_) => peers.links.close(address, class),
+        Ok(_) => {
+            link.unpin();
+            peers.links.close(address, class);
+        }
         // Its pings may take long, so they are slow to find a dead connection. If it is only busy, its stream continues.
         Err(_) if class != ConnectionClass::Control => peers.links.close(address, class),
         Err(_) => {}
     }
-    false
+    peers.links.address_book.drop_outdated(address, &link.dialer);
+    None
+}
+
+/// The response of node `id` at the address that DNS lists, if `link` leads to another one.
+async fn find_at_new_address(peers: &Peers, id: u32, address: &str, link: &Link) -> Option<v1::HelloResponse> {
+    let old = link.reached().filter(|reached| link.dialer.is_outdated(reached.remote))?;
+    let listed = peers.links.unpinned(address).ok()?;
+    let hello = listed.hello(peers.hello_request(id), peers.links.stall).await.ok()?;
+    // The lookup for that connection may have come from another cache.
+    (listed.reached()?.remote != old.remote && !peers.is_stranger(id, &hello)).then_some(hello)
 }
 
 /// Logs once for each outage that a member is reached without DNS. `unresolved` has the members that were logged.

@@ -6,6 +6,7 @@ use std::fmt;
 use d_engine_proto::NodeId;
 
 use super::raft::StoredMembership;
+use crate::config::Profile;
 
 /// What the membership records of a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,6 +28,11 @@ impl Member {
     /// Whether a node has taken this member's place: see `membership::placement`.
     pub(crate) fn has_started(&self) -> bool {
         self.incarnation != 0
+    }
+
+    /// The peer address that the member still reports, if an operator has replaced it: see `membership::placement`.
+    pub(crate) fn moved_from(&self) -> Option<&str> {
+        Profile::parse(&self.application_address)?.moved_from
     }
 }
 

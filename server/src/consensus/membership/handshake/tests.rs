@@ -45,7 +45,8 @@ impl Situation {
         };
         let probes = (2..=3).map(|id| Probe { id, address: address(id), response: Ok(hello(id)) }).collect();
         let (members, position) = ((1..=3).map(member).collect(), position(5).map(log_id_from_wire));
-        let local_membership = LocalMembership { members, position, is_member: true, may_be_successor: false };
+        let local_membership =
+            LocalMembership { members, position, is_member: true, is_in_place: true, may_be_successor: false };
         Self { cluster_id: Some(7), initial_cluster, local_membership, stage: Stage::Starting, number: 0, probes }
     }
 
@@ -87,6 +88,17 @@ impl Situation {
         self
     }
 
+    /// Node 1 is not where its log says.
+    fn moved(&mut self) -> &mut Self {
+        (self.initial_cluster[0].address, self.local_membership.is_in_place) = (address(8), false);
+        self
+    }
+
+    /// Node 2 has committed a membership at this index that has node 1 elsewhere.
+    fn recorded_elsewhere(&mut self, index: u64) {
+        (self.hello().committed_address, self.hello().membership) = (address(7), position(index));
+    }
+
     fn decide(&self) -> Result<Verdict, MembershipRefused> {
         let members = self.local_membership.members.iter();
         let round = Round {
@@ -124,6 +136,9 @@ fn a_member_is_the_process_at_its_known_address() {
         ("one process has two addresses", |s| _ = s.second_address(2), "Ok(Expected"),
         ("its old address is silent", |s| s.second_address(9).probes[1].response = Err(String::new()), "Ok(Moved"),
         ("the original still runs", |s| _ = s.second_address(9), r#"Ok(Duplicate { original: "n2:9081""#),
+        ("this node was left behind", |s| s.recorded_elsewhere(6), "Err(InUse"),
+        ("node 2 has missed its move", |s| s.recorded_elsewhere(4), "Ok(Expected"),
+        ("this node moves on", |s| s.moved().recorded_elsewhere(6), "Ok(Expected"),
         ("this node is a copy too", |s| s.second_address(9).initial_cluster[0].address = address(8), "Err(InUse"),
     ]);
 }
@@ -135,7 +150,8 @@ fn an_unexpected_node_stops_only_a_node_that_may_be_misconfigured() {
         ("another cluster, and node 3 responds", |s| s.hello().cluster_id = 8, "Ok(AddressConflict"),
         ("node 3 may be starting", |s| s.stranger_and_silence(GRACE_ROUNDS - 1), "Ok(AddressConflict"),
         ("node 3 stays silent", |s| s.stranger_and_silence(GRACE_ROUNDS), "Err(OtherCluster"),
-        ("configured for another cluster", |s| s.second_address(9).hello().cluster_id = 8, "Err(OtherCluster"),
+        ("an outdated list", |s| s.second_address(9).hello().cluster_id = 8, "Ok(OutdatedList"),
+        ("configured for another cluster", |s| s.moved().second_address(9).hello().cluster_id = 8, "Err(OtherCluster"),
         ("this node is empty", |s| s.empty(0, 5).hello().node_id = 4, "Err(OtherNode"),
         ("an older protocol", |s| s.hello().protocol_version -= 1, "Err(OtherProtocol"),
         ("once confirmed", |s| (s.stage, s.hello().protocol_version) = (Stage::Confirmed, 0), "Ok(StaleAddress"),

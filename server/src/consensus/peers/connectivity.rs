@@ -1,0 +1,128 @@
+//! Keeps a node that has just started from being ready until it and the other voters reach each other.
+//!
+//! A pod restarts with a new IP address, and each DNS cache learns of that at its own time:
+//! ```text
+//! leader 1 reaches the new pod 3, and voter 2 still has its old address
+//! 3 is ready, so the rollout stops 1 ──► 2 and 3 elect nobody until that cache entry expires
+//! ```
+//! Every member therefore reports the processes to which it is connected. A voter that no member reports is down, and is
+//! not waited for.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use d_engine_common::quorum::Quorum;
+use d_engine_proto::{NodeId, v1};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::clock::Moment;
+use crate::consensus::types::Membership;
+
+/// Longer than a cluster's DNS caches keep an address. A link that is still broken then will not heal by itself.
+const WAIT_MAX: Duration = Duration::from_secs(120);
+
+/// Which members this node is connected to, and which they are connected to.
+pub(crate) struct Connectivity {
+    own: v1::MemberProcess,
+    started: Moment,
+    /// The last response of each member that has responded on all standing connections.
+    reached: Mutex<BTreeMap<u32, v1::HelloResponse>>,
+    /// Once set, it stays set: a link that breaks later must not take both of its ends out of service.
+    has_connected: AtomicBool,
+    /// Notified when a process calls that this node is not connected to.
+    pub(super) new_caller: Notify,
+}
+
+impl Connectivity {
+    pub(super) fn new(id: u32, process: u64) -> Self {
+        let (reached, has_connected, new_caller) = Default::default();
+        Self { own: v1::MemberProcess { id, process }, started: Moment::now(), reached, has_connected, new_caller }
+    }
+
+    /// `hello` is `None` unless the member has responded on all standing connections.
+    pub(super) fn note(&self, id: u32, hello: Option<v1::HelloResponse>) {
+        match hello {
+            Some(hello) => self.reached.lock().insert(id, hello),
+            None => self.reached.lock().remove(&id),
+        };
+    }
+
+    pub(super) fn keep_only(&self, is_member: impl Fn(u32) -> bool) {
+        self.reached.lock().retain(|id, _| is_member(*id));
+    }
+
+    /// The processes to which this one is connected, and itself, for the response to a hello.
+    pub(crate) fn report_to(&self, caller: &v1::Route) -> Vec<v1::MemberProcess> {
+        let reached = self.reached.lock();
+        let others = reached.iter().map(|(id, hello)| v1::MemberProcess { id: *id, process: hello.process });
+        let report: Vec<_> = others.chain([self.own]).collect();
+        if caller.cluster_id != 0 && report.iter().all(|known| known.process != caller.from_process) {
+            self.new_caller.notify_one();
+        }
+        report
+    }
+
+    /// Why a rolling restart must not stop the next member yet.
+    pub(crate) fn problem(&self, membership: &Membership) -> Option<String> {
+        if self.has_connected.load(Ordering::Relaxed) || membership.get(NodeId(self.own.id)).is_none() {
+            return None;
+        }
+        let has_names =
+            membership.members.values().any(|(member, _)| member.peer_address.parse::<SocketAddr>().is_err());
+        let voters: Vec<u32> = membership.voters().map(NodeId::get).collect();
+        let Some(link) =
+            self.missing_link(&voters).filter(|_| has_names && Moment::now().since(self.started) < WAIT_MAX)
+        else {
+            self.has_connected.store(true, Ordering::Relaxed);
+            return None;
+        };
+        Some(format!("{link} yet: a DNS cache may have an old address, or a firewall blocks the connection"))
+    }
+
+    fn missing_link(&self, voters: &[u32]) -> Option<String> {
+        let reached = self.reached.lock();
+        let known = voters.iter().filter(|id| **id == self.own.id || reached.contains_key(id)).count();
+        // Fewer voters than a quorum cannot tell that the others are down.
+        let is_down = |id: u32| {
+            Quorum::of(voters.len()).is_reached_by(known)
+                && reached.values().flat_map(|hello| &hello.connected).all(|other| other.id != id)
+        };
+        voters.iter().filter(|id| **id != self.own.id).find_map(|id| match reached.get(id) {
+            // Earlier releases report nothing.
+            Some(hello) if hello.connected.is_empty() || hello.connected.contains(&self.own) => None,
+            Some(_) => Some(format!("member {id} does not reach this node")),
+            None if is_down(*id) => None,
+            None => Some(format!("this node does not reach member {id}")),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// What process 10 of member 1 misses, if these members respond, each connected to these processes. The first digit of
+    /// a process is its member.
+    fn missing(responses: &[(u32, &[u32])]) -> Option<String> {
+        let connectivity = Connectivity::new(1, 10);
+        for (id, processes) in responses {
+            let connected =
+                processes.iter().map(|it| v1::MemberProcess { id: it / 10, process: (*it).into() }).collect();
+            connectivity.note(*id, Some(v1::HelloResponse { connected, ..Default::default() }));
+        }
+        connectivity.missing_link(&[1, 2, 3])
+    }
+
+    #[test]
+    fn a_node_waits_for_both_directions_of_the_link_to_each_running_voter() {
+        assert_eq!(missing(&[(2, &[10, 20, 30]), (3, &[10, 20, 30])]), None);
+        assert_eq!(missing(&[(2, &[10, 20]), (3, &[11, 30])]).unwrap(), "member 3 does not reach this node");
+        assert_eq!(missing(&[(2, &[10, 20, 30])]).unwrap(), "this node does not reach member 3");
+        assert_eq!(missing(&[]).unwrap(), "this node does not reach member 2");
+        assert_eq!(missing(&[(2, &[10, 20])]), None, "member 3 is down");
+        assert_eq!(missing(&[(2, &[]), (3, &[])]), None, "they run an earlier release");
+    }
+}

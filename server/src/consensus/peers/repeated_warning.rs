@@ -1,0 +1,22 @@
+//! Limits how often a warning is logged that every request of a peer would repeat.
+
+use parking_lot::Mutex;
+
+use crate::clock::Moment;
+use crate::limits::OTHER_CLUSTER_LOG_PAUSE;
+
+/// When one such warning may be logged next.
+#[derive(Default)]
+pub(crate) struct RepeatedWarning(Mutex<Moment>);
+
+impl RepeatedWarning {
+    /// Whether to log it now. If so, it is due again after [`OTHER_CLUSTER_LOG_PAUSE`].
+    pub(crate) fn is_due(&self) -> bool {
+        let (now, mut next) = (Moment::now(), self.0.lock());
+        let is_due = now >= *next;
+        if is_due {
+            *next = now + OTHER_CLUSTER_LOG_PAUSE;
+        }
+        is_due
+    }
+}
