@@ -222,7 +222,10 @@ impl Topology {
     /// Whether a call to `address` reaches the leader itself.
     pub(crate) fn leads_at(&self, address: &Address) -> bool {
         let is_direct = (!self.only_seeds || self.own.is_some()) && !self.may_be_balancer(address);
-        is_direct && self.leader_addresses().any(|known| known == address)
+        // After an old DNS answer, the leader's name may lead to the member that has taken over its previous IP address.
+        let responder = self.nodes.get(address).and_then(|node| node.id);
+        let is_other_member = responder.zip(self.leader()).is_some_and(|(id, leader)| id != leader.id);
+        is_direct && !is_other_member && self.leader_addresses().any(|known| known == address)
     }
 
     /// Whether the next connection or stream to `address` may lead to another member.

@@ -437,6 +437,17 @@ fn random_hints_never_move_the_leader_to_an_older_term() {
 }
 
 #[test]
+fn another_member_that_responds_at_the_leaders_address_is_asked_to_forward() {
+    let Fixture { mut topology, now, .. } = Fixture::three_members();
+    let n2 = address("n2:9081");
+    topology.hint(leader(2, 1), now);
+    for (responder, forwards) in [(1, true), (2, false)] {
+        topology.answered(&n2, &header(7, 0, responder), Duration::ZERO).unwrap();
+        assert_eq!(topology.route_to(&n2, None).forwards(ServedBy::Leader), forwards, "node {responder} responds");
+    }
+}
+
+#[test]
 fn an_address_that_the_leader_does_not_have_to_itself_is_asked_to_forward() {
     let Fixture { mut topology, now, .. } = Fixture::three_members();
     topology.hint(leader(1, 1), now);
