@@ -26,7 +26,7 @@ pub enum MembershipRefused {
         "node {node_id} is at {there}, and a copy of its data directory is in use at {here}: a member must not run \
          twice; run only the one at the address that `d-engine member list` shows, or replace the member if that data \
          is lost; wipe the other one, or turn it into a separate cluster with `d-engine snapshot restore \
-         --from-data-dir`"
+         --from-data-dir`; if there is only one data directory, keep it, and finish its move to that address"
     )]
     InUse {
         /// The member.

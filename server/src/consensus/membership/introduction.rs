@@ -81,7 +81,7 @@ impl MembershipTask {
             tracing::warn!(
                 member = news.id,
                 address,
-                "rejected a process that a member's move has left behind: wipe it"
+                "rejected a process that a member's move has left behind: wipe it once the member runs at its new address"
             );
             return None;
         }
