@@ -132,7 +132,9 @@ impl Cluster {
         }
         if matches!(error, NodeError::Consensus(StartError::Refused(_))) {
             machine.is_refused.set(true);
-            if self.machine(machine.id) != *machine && self.holder(machine.id).as_ref() != Some(machine) {
+            if let Some(retries @ 1..) = machine.retries.get() {
+                machine.retries.set(Some(retries - 1));
+            } else if self.machine(machine.id) != *machine && self.holder(machine.id).as_ref() != Some(machine) {
                 self.destroy(machine);
             }
         }
@@ -164,6 +166,8 @@ impl Cluster {
         let members = [(*self.members()).clone()].into_iter().chain(logged).find(|it| !it.members.is_empty())?;
         let member = members.get(NodeId(id))?;
         let copies = self.machines().into_iter().filter(|machine| machine.id == id && machine.is_in(&members));
+        // The cluster never accepts such a copy again, so the member must be replaced if it has no other.
+        let copies = copies.filter(|machine| !self.invariants.borrow().is_left_behind(machine));
         copies.max_by_key(|machine| (machine.peer_address() == member.peer_address, machine.has_to_move(member)))
     }
 

@@ -208,7 +208,12 @@ impl FaultModel {
                 let has_moved = machine.peer_address() != peer_address(machine.id) || was_cloned;
                 has_moved && !self.cloned.is_empty()
             }
-            MembershipRefused::InUse { .. } => was_cloned,
+            // A member never gives way to the machine that its move has left behind.
+            MembershipRefused::InUse { there, .. } => {
+                let has_come_back =
+                    |other: &Rc<Machine>| other.retries.get().is_some() && other.peer_address() == *there;
+                was_cloned && !cluster.machines().iter().any(|other| other != machine && has_come_back(other))
+            }
             MembershipRefused::DifferingLists { .. } => machine.cluster_id().is_none(),
             _ => false,
         }
@@ -268,8 +273,8 @@ impl FaultModel {
         }
     }
 
-    /// A node that starts with a member's former address in its configuration accepts a copy there. That matters once
-    /// the copy votes for that node, follows it, or leads.
+    /// A node that starts with a member's former address in its configuration accepts a copy there, unless the copy's
+    /// own log records that address. That matters once the copy votes for that node, follows it, or leads.
     fn observe_former_addresses(&mut self, cluster: &Cluster, machines: &[Rc<Machine>]) {
         let members = cluster.members();
         for copy in self.twins(machines) {
@@ -282,7 +287,7 @@ impl FaultModel {
                     let is_configured = other.placement.borrow().peers[&copy.id] == address;
                     other.id != copy.id && is_partner && is_configured && other.started_at.get() + START_TIME > until
                 };
-                if (entry, vote) != progress && machines.iter().any(has_accepted) {
+                if (entry, vote) != progress && !copy.records_own_address() && machines.iter().any(has_accepted) {
                     self.exceed("a node has started with a member's former address, where a copy takes part");
                 }
             }

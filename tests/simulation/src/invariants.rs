@@ -61,6 +61,15 @@ impl Invariants {
         since_added.next().is_none() || since_added.any(|members| !machine.is_in(members))
     }
 
+    /// Whether the machine is where its own log has it, while a later committed membership has its member elsewhere.
+    pub(crate) fn is_left_behind(&self, machine: &Machine) -> bool {
+        let member = self.memberships.last().and_then(|members| members.get(NodeId(machine.id)));
+        machine.records_own_address()
+            && machine.configuration().position < self.membership_position
+            && member
+                .is_some_and(|member| member.peer_address != machine.peer_address() && !machine.has_to_move(member))
+    }
+
     /// To be called after every step. Returns the first invariant that does not hold.
     pub(crate) fn check(&mut self, cluster: &Cluster, machines: &[Rc<Machine>]) -> Result<(), String> {
         let safety = self.check_safety(cluster, machines);

@@ -51,6 +51,8 @@ pub(crate) struct Machine {
     pub(crate) started_at: Cell<Duration>,
     /// Whether its node has ever stopped because the cluster refused it.
     pub(crate) is_refused: Cell<bool>,
+    /// Set if it has come back after its member had moved: how many more rejections its supervisor retries.
+    pub(crate) retries: Cell<Option<u32>>,
     /// Whether another node has stopped because it found both this machine and its copy.
     pub(crate) is_reported_as_copy: Cell<bool>,
     /// Whether its node has stopped because other members have lost entries that it has committed.
@@ -89,6 +91,7 @@ impl Machine {
             disturbance: Until::default(),
             started_at: Cell::new(clock::elapsed()),
             is_refused: Cell::new(false),
+            retries: Cell::new(None),
             is_reported_as_copy: Cell::new(false),
             has_log_conflict: Cell::new(false),
             configuration: RefCell::default(),
@@ -192,6 +195,16 @@ impl Machine {
     /// Whether connections to its peer address reach it.
     pub(crate) fn has_its_address(&self) -> bool {
         network::resolve(&self.peer_address()) == Some(self.host.number)
+    }
+
+    /// Whether the membership has its ID at its peer address.
+    pub(crate) fn is_recorded_in(&self, members: &Membership) -> bool {
+        members.get(NodeId(self.id)).is_some_and(|member| member.peer_address == self.peer_address())
+    }
+
+    /// Whether it has not moved, by its own log.
+    pub(crate) fn records_own_address(&self) -> bool {
+        self.is_recorded_in(&self.configuration().members)
     }
 
     /// Whether etcd's `MemberUpdate` has replaced this machine's address in the member's record.

@@ -78,6 +78,7 @@ pub(crate) const FAULTS: &[Action] = actions! {
     "impostor",           3, data::impostor;
     "move",               2, moves::move_one;
     "move-all",           1, moves::move_all;
+    "leave-behind",       3, moves::leave_behind;
     "etcd-update",        3, moves::update;
     "transfer",           8, operator::transfer;
     "add",                2, operator::add;

@@ -1,7 +1,10 @@
 //! An operator gives members new peer addresses, by `docs/operating/membership.md`.
 
+use std::time::Duration;
+
 use d_engine_client::NodeId;
 use d_engine_proto::etcdserverpb::{MemberUpdateRequest, cluster_client::ClusterClient};
+use d_engine_server::consensus::Membership;
 use d_engine_tests::wait;
 use tonic::Request;
 
@@ -9,8 +12,8 @@ use super::{Turn, unique};
 use crate::cluster::Cluster;
 use crate::fault_model::FaultModel;
 use crate::machine::Machine;
-use crate::settings::{PORT, time_between};
-use crate::{clock, network};
+use crate::settings::{PORT, Placement, time_between};
+use crate::{clock, network, trace};
 
 /// The other members are configured with the new address later, and restart only if their logs lack it by then.
 pub(super) async fn move_one(turn: Turn) {
@@ -21,6 +24,45 @@ pub(super) async fn move_one(turn: Turn) {
     change_address(cluster, victim, new_address());
     wait::pass(turn.remaining()).await;
     configure_others(cluster, &cluster.machine(victim.id));
+}
+
+/// A member moves by a copy of its directory. Once all members know of the move, the old machine comes back.
+pub(super) async fn leave_behind(Turn { cluster, victim, end }: Turn) {
+    if !FaultModel::allows_move(cluster, &victim) || victim.node().is_none() || !victim.records_own_address() {
+        return;
+    }
+    let Some(image) = victim.take_image() else { return };
+    let (placement, configuration) = (victim.placement.borrow().clone(), victim.configuration());
+    change_address(cluster, &victim, new_address());
+    let has_move = |members: &Membership| victim.is_recorded_in(members);
+    let is_known =
+        || has_move(&cluster.members()) && cluster.machines().iter().all(|it| has_move(&it.configuration().members));
+    while clock::elapsed() < end && !is_known() {
+        wait::pass(Duration::from_millis(50)).await;
+    }
+    configure_others(cluster, &cluster.machine(victim.id));
+    let is_allowed = FaultModel::allows_move(cluster, &victim)
+        && cluster.model.borrow().allows_clone(cluster, &victim)
+        && network::resolve(&placement.peers[&victim.id]).is_none();
+    // A member that is down may have been rolled back since its membership was last seen.
+    if !is_allowed || !is_known() || cluster.machines().iter().any(|machine| machine.node().is_none()) {
+        return;
+    }
+    // A later rollback must not undo what the members know.
+    cluster.machines().iter().for_each(|machine| drop(machine.image.take()));
+    cluster.model.borrow_mut().note_clone(&victim);
+    let old = cluster.add_machine(victim.id);
+    old.load_image(&image);
+    old.placement.replace(Placement { client_address: old.own_address(), ..placement });
+    old.configuration.replace(configuration);
+    old.settings.set(victim.settings.get());
+    old.retries.set(Some(fastrand::u32(1..=5)));
+    cluster.assign_peer_address(&old);
+    trace::count("machine left behind");
+    trace::say(&format!("{old} was left behind by the move of {victim}, and comes back"));
+    if fastrand::bool() {
+        victim.kill(end);
+    }
 }
 
 pub(super) async fn move_all(Turn { cluster, .. }: Turn) {
