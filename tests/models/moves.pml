@@ -189,11 +189,12 @@ active [PROCESSES] proctype process() {
     }
     :: d_step { ID(_pid) != 0 && stream[_pid] != known[_pid] -> stream[_pid] = known[_pid]; printf("%d reconnects\n", _pid) }
     /* `next_action`: a leader records its own address, leaves joint consensus, or records a hello from the other address.
-     * That demotes member 0 (`move_voter`), unless the leader may decide the move. */
+     * That demotes member 0 (`move_voter`), unless the leader may decide the move. A learner may abort its move. */
     :: d_step { MAY_CHANGE && IS_UNRECORDED -> change(voters[_pid], _pid) }
     :: d_step { MAY_CHANGE_VOTERS && IS_JOINT -> change(voters[_pid], recorded[_pid]) }
     :: d_step {
-        MAY_CHANGE && !IS_JOINT && has_clone && ID(_pid) != 0 && !IS_LEFT_BEHIND(_pid, OTHER(recorded[_pid])) ->
+        MAY_CHANGE && !IS_JOINT && has_clone && ID(_pid) != 0 &&
+        !(IS_LEFT_BEHIND(_pid, OTHER(recorded[_pid])) && HAS(voters[_pid], 0)) ->
         scratch = (MAY_DECIDE(_pid, voters[_pid], voters[_pid], OTHER(recorded[_pid])) -> 0 : ONLY(0));
         change(voters[_pid] & ~scratch, OTHER(recorded[_pid]))
     }

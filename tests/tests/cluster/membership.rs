@@ -214,7 +214,6 @@ async fn an_outdated_configuration_does_not_authorize_a_move_back() {
     node.move_by(20);
     node.start();
     until_voter_at(node.address.to_string()).await;
-    node.until_caught_up().await;
 
     node.stop().await;
     std::fs::write(node.config(), first_config).unwrap();

@@ -3,7 +3,7 @@
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::time::Duration;
 
-use d_engine_client::{Client, NodeId};
+use d_engine_client::{Client, MemberRole, NodeId};
 use d_engine_proto::etcd::PutRequest;
 use d_engine_tests::cluster::direct::DirectNode;
 use d_engine_tests::cluster::network::{self, End, PrivateNetwork};
@@ -267,6 +267,35 @@ fn leader_that_cannot_replicate_and_has_no_successor_is_not_ready() {
         cluster.network().unwrap().lose_large_packets(1, false);
         write(&cluster, "after", "the repair").await;
         cluster.start_all().await;
+    });
+}
+
+#[test]
+fn voter_can_give_up_a_move_until_it_has_caught_up() {
+    network::inside(|| async {
+        let mut cluster = Cluster::start_with(shape()).await;
+        cluster.node_mut(3).stop().await;
+        // The member responds at its new address, but gets neither this entry nor the move behind it.
+        write(&cluster, "large", &"x".repeat(3000)).await;
+        cluster.network().unwrap().lose_large_packets(3, true);
+        let client = cluster.client(ATTEMPT);
+        let until_listed = async |address: SocketAddr, role| {
+            wait::until("the member to be listed", wait::PATIENCE, || async {
+                let members = client.members().await.ok()?.members;
+                members.into_iter().find(|member| member.peer_address == address.to_string() && member.role == role)
+            })
+            .await;
+        };
+        let node = cluster.node_mut(3);
+        let (old_address, old_config) = (node.address, std::fs::read(node.config()).unwrap());
+        node.move_by(20);
+        node.start();
+        until_listed(node.address, MemberRole::Learner).await;
+        node.kill();
+        std::fs::write(node.config(), old_config).unwrap();
+        cluster.network().unwrap().lose_large_packets(3, false);
+        cluster.node_mut(3).start();
+        until_listed(old_address, MemberRole::Voter).await;
     });
 }
 

@@ -135,10 +135,16 @@ impl Bootstrap {
             state_machine: self.local.state_machine.to_owned(),
             applied_index: Some(metrics.last_applied.as_ref().map_or(0, |id| id.index())),
             unix_time_ms: crate::clock::milliseconds(crate::clock::unix_time()),
-            in_place_at: effective.log_id().as_ref().filter(|_| self.is_in_place(effective)).map(log_id_to_wire),
+            in_place_at: effective
+                .log_id()
+                .as_ref()
+                .filter(|_| self.is_in_place(effective, committed))
+                .map(log_id_to_wire),
             committed_address: committed
                 .get_node(&route.from)
-                .filter(|member| of_sender(member) && member.moved_from().is_none())
+                .filter(|member| {
+                    of_sender(member) && member.moved_from().is_none() && !may_abort_move(committed, route.from)
+                })
                 .map_or_else(String::new, |member| member.peer_address.clone()),
             former_incarnations: self.recoveries.former_incarnations.clone(),
             connected: Vec::new(),
@@ -371,10 +377,10 @@ impl Bootstrap {
         let own = members.get(&self.local.node_id);
         let is_member = own.is_some_and(|member| member.incarnation == self.local.incarnation);
         let is_voter = is_member && membership.voter_ids().any(|id| id == self.local.node_id);
+        let is_in_place = self.is_in_place(&membership, &committed);
         let committed = committed.membership().get_node(&self.local.node_id);
         let is_committed = committed.is_some_and(|member| member.incarnation == self.local.incarnation);
         let may_be_successor = self.self_replacement.is_enabled && !is_voter && !is_committed;
-        let is_in_place = self.is_in_place(&membership);
         Some(LocalMembership { members, position: *membership.log_id(), is_member, is_in_place, may_be_successor })
     }
 
@@ -400,10 +406,14 @@ impl Bootstrap {
         self.addresses().is_none_or(|own| own.peer == address)
     }
 
-    /// Whether this node has the peer address that it had when `membership` was written.
-    fn is_in_place(&self, membership: &StoredMembership) -> bool {
-        let own = membership.get_node(&self.local.node_id).filter(|own| own.incarnation == self.local.incarnation);
-        own.is_some_and(|own| self.is_configured(self.local.node_id, own.moved_from().unwrap_or(&own.peer_address)))
+    /// Whether this node runs where its log has it. A move that a later leader may still discard does not count.
+    fn is_in_place(&self, latest: &StoredMembership, committed: &StoredMembership) -> bool {
+        let is_here = |membership: &StoredMembership| {
+            let own =
+                membership.get_node(&self.local.node_id).filter(|own| own.incarnation == self.local.incarnation)?;
+            Some(self.is_configured(self.local.node_id, own.moved_from().unwrap_or(&own.peer_address)))
+        };
+        is_here(latest) == Some(true) && is_here(committed) != Some(false)
     }
 
     /// Whether this node hears no leader, or leads without a quorum.
@@ -683,4 +693,11 @@ pub(super) fn is_at(member: &Member, addresses: &v1::Addresses) -> bool {
         moved.is_some() && moved == Profile::parse(&member.application_address)
     };
     member.client_address == addresses.client && (is_recorded || was_replaced())
+}
+
+/// Whether a member that has moved has yet to get its vote back. It may then return without the entry that records the
+/// move, and has acknowledged nothing as a voter that its old data directory lacks.
+pub(super) fn may_abort_move(membership: &StoredMembership, id: u32) -> bool {
+    membership.get_node(&id).is_some_and(|member| member.promotable && member.moved_from().is_none())
+        && membership.get_joint_config().last().is_some_and(|voters| !voters.contains(&id))
 }

@@ -5,7 +5,7 @@ use d_engine_proto::v1;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 
-use super::bootstrap::{COPY_FOUND, is_at};
+use super::bootstrap::{COPY_FOUND, is_at, may_abort_move};
 use super::manager::MembershipTask;
 use crate::config::Profile;
 use crate::consensus::peers::RepeatedWarning;
@@ -76,7 +76,8 @@ impl MembershipTask {
             );
         }
         let hello = hello.ok()?;
-        if self.peers.addresses.current().is_left_behind(address, &hello) {
+        let is_left_behind = self.peers.addresses.current().is_left_behind(address, &hello);
+        if is_left_behind && !may_abort_move(&self.raft.metrics().borrow_watched().membership_config, news.id) {
             reached!("clone/left-behind");
             tracing::warn!(
                 member = news.id,
@@ -96,7 +97,7 @@ impl MembershipTask {
                     tracing::warn!(member = news.id, at = before, copy = address, "{COPY_FOUND}");
                     return None;
                 }
-                let is_accepted = self.peers.accept_move(news.id, member, address);
+                let is_accepted = !is_left_behind && self.peers.accept_move(news.id, member, address);
                 let is_leaderless =
                     !leads && self.leadership.leader_silent_for() > self.transfer.timings.liveness_timeout();
                 if !is_accepted && is_leaderless {

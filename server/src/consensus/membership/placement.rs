@@ -46,14 +46,16 @@ impl MembershipTask {
     }
 
     /// Whether a member runs at its recorded address, and has the entry that records it. openraft's progress proves
-    /// neither: after an update, it is that of the process at the old address for a while, and after a self-replacement,
+    /// neither: after a move, it is that of the process at the old address for a while, and after a self-replacement,
     /// it is that of the lost data directory until the successor has rejected an append.
     pub(super) async fn has_arrived(&self, view: &View, id: u32) -> bool {
-        let is_in_doubt =
-            |member: &&Member| member.moved_from().is_some() || self.bootstrap.self_replacement.is_enabled;
-        let Some(member) = view.members.get(&id).filter(is_in_doubt) else { return true };
-        let hello = self.peers.hello(id, &member.peer_address, Vec::new(), None).await;
-        hello.is_ok_and(|hello| (hello.node_id, hello.incarnation) == (id, member.incarnation) && hello.was_added)
+        let Some(member) = view.members.get(&id) else { return true };
+        let Ok(hello) = self.peers.hello(id, &member.peer_address, Vec::new(), None).await else { return false };
+        // An earlier release does not report its place, and a node without a configured address cannot.
+        let reports_place = !hello.connected.is_empty() && hello.initial_cluster.iter().any(|listed| listed.id == id);
+        (hello.node_id, hello.incarnation) == (id, member.incarnation)
+            && hello.was_added
+            && (hello.in_place_at.is_some() || !reports_place)
     }
 
     async fn relocate(&self, view: &View, id: u32, member: &Member, address: &str) -> Result<(), ChangeError> {

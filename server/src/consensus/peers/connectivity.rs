@@ -8,7 +8,7 @@
 //! Every member therefore reports the processes to which it is connected. A voter that no member reports is down, and is
 //! not waited for.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -30,6 +30,8 @@ pub(crate) struct Connectivity {
     started: Moment,
     /// The last response of each member that has responded on all standing connections.
     reached: Mutex<BTreeMap<u32, v1::HelloResponse>>,
+    /// Those of them that have called this node.
+    callers: Mutex<BTreeSet<u32>>,
     /// Once set, it stays set: a link that breaks later must not take both of its ends out of service.
     has_connected: AtomicBool,
     /// Notified when a process calls that this node is not connected to.
@@ -38,8 +40,15 @@ pub(crate) struct Connectivity {
 
 impl Connectivity {
     pub(super) fn new(id: u32, process: u64) -> Self {
-        let (reached, has_connected, new_caller) = Default::default();
-        Self { own: v1::MemberProcess { id, process }, started: Moment::now(), reached, has_connected, new_caller }
+        let (reached, callers, has_connected, new_caller) = Default::default();
+        Self {
+            own: v1::MemberProcess { id, process },
+            started: Moment::now(),
+            reached,
+            callers,
+            has_connected,
+            new_caller,
+        }
     }
 
     /// `hello` is `None` unless the member has responded on all standing connections.
@@ -52,11 +61,13 @@ impl Connectivity {
 
     pub(super) fn keep_only(&self, is_member: impl Fn(u32) -> bool) {
         self.reached.lock().retain(|id, _| is_member(*id));
+        self.callers.lock().retain(|id| is_member(*id));
     }
 
     /// The processes to which this one is connected, and itself, for the response to a hello.
     pub(crate) fn report_to(&self, caller: &v1::Route) -> Vec<v1::MemberProcess> {
         let reached = self.reached.lock();
+        self.callers.lock().extend(reached.contains_key(&caller.from).then_some(caller.from));
         let others = reached.iter().map(|(id, hello)| v1::MemberProcess { id: *id, process: hello.process });
         let report: Vec<_> = others.chain([self.own]).collect();
         if caller.cluster_id != 0 && report.iter().all(|known| known.process != caller.from_process) {
@@ -82,6 +93,14 @@ impl Connectivity {
         Some(format!("{link} yet: a DNS cache may have an old address, or a firewall blocks the connection"))
     }
 
+    fn is_reached_by(&self, id: u32, hello: &v1::HelloResponse) -> bool {
+        if hello.connected.is_empty() {
+            // 0.5.0 reports nothing, but calls regularly. A release without feature levels may do neither.
+            return hello.feature_level == 0 || self.callers.lock().contains(&id);
+        }
+        hello.connected.contains(&self.own)
+    }
+
     fn missing_link(&self, voters: &[u32]) -> Option<String> {
         let reached = self.reached.lock();
         let known = voters.iter().filter(|id| **id == self.own.id || reached.contains_key(id)).count();
@@ -91,8 +110,7 @@ impl Connectivity {
                 && reached.values().flat_map(|hello| &hello.connected).all(|other| other.id != id)
         };
         voters.iter().filter(|id| **id != self.own.id).find_map(|id| match reached.get(id) {
-            // Earlier releases report nothing.
-            Some(hello) if hello.connected.is_empty() || hello.connected.contains(&self.own) => None,
+            Some(hello) if self.is_reached_by(*id, hello) => None,
             Some(_) => Some(format!("member {id} does not reach this node")),
             None if is_down(*id) => None,
             None => Some(format!("this node does not reach member {id}")),

@@ -1,5 +1,6 @@
 //! An operator gives members new peer addresses, by `docs/operating/membership.md`.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use d_engine_client::NodeId;
@@ -10,6 +11,7 @@ use tonic::Request;
 
 use super::{Turn, unique};
 use crate::cluster::Cluster;
+use crate::configuration::Configuration;
 use crate::fault_model::FaultModel;
 use crate::machine::Machine;
 use crate::settings::{PORT, Placement, time_between};
@@ -26,7 +28,7 @@ pub(super) async fn move_one(turn: Turn) {
     configure_others(cluster, &cluster.machine(victim.id));
 }
 
-/// A member moves by a copy of its directory. Once all members know of the move, the old machine comes back.
+/// A member moves by a copy of its directory. Once all members know that it votes again, the old machine comes back.
 pub(super) async fn leave_behind(Turn { cluster, victim, end }: Turn) {
     if !FaultModel::allows_move(cluster, &victim) || victim.node().is_none() || !victim.records_own_address() {
         return;
@@ -34,9 +36,10 @@ pub(super) async fn leave_behind(Turn { cluster, victim, end }: Turn) {
     let Some(image) = victim.take_image() else { return };
     let (placement, configuration) = (victim.placement.borrow().clone(), victim.configuration());
     change_address(cluster, &victim, new_address());
-    let has_move = |members: &Membership| victim.is_recorded_in(members);
-    let is_known =
-        || has_move(&cluster.members()) && cluster.machines().iter().all(|it| has_move(&it.configuration().members));
+    let has_move =
+        |members: &Membership| victim.is_recorded_in(members) && members.voters().any(|voter| voter.get() == victim.id);
+    let knows = |known: Rc<Configuration>| has_move(&known.members) && known.voter_sets.len() == 1;
+    let is_known = || has_move(&cluster.members()) && cluster.machines().iter().all(|it| knows(it.configuration()));
     while clock::elapsed() < end && !is_known() {
         wait::pass(Duration::from_millis(50)).await;
     }
