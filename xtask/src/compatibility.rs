@@ -74,7 +74,7 @@ pub fn kubernetes_binaries(x: &Checkout) -> Result<PathBuf> {
 }
 
 /// Writes the files of the release in a commit into a directory.
-fn extract(x: &Checkout, commit: &str, directory: &Path) -> Result<()> {
+pub fn extract(x: &Checkout, commit: &str, directory: &Path) -> Result<()> {
     let archive = directory.join("source.tar");
     cmd!(x, "git archive --output {archive} {commit}")
         .run()
@@ -83,8 +83,8 @@ fn extract(x: &Checkout, commit: &str, directory: &Path) -> Result<()> {
     Ok(x.remove_path(archive)?)
 }
 
-/// Upgrades a cluster from the release in a commit, which is built once.
-pub fn upgrade(x: &Checkout, commit: &str) -> Result<()> {
+/// The binary in RELEASED_D_ENGINE, or else the server of the release in a commit, which is built once.
+pub fn released_server(x: &Checkout, commit: &str) -> Result<PathBuf> {
     let released = cached(x, "RELEASED_D_ENGINE", &format!("released/{commit}/d-engine"));
     if !released.exists() {
         let work = tempfile::tempdir()?;
@@ -99,6 +99,12 @@ pub fn upgrade(x: &Checkout, commit: &str) -> Result<()> {
         cmd!(x, "cargo build --locked --release --package d-engine-cli {profile...}").run()?;
         x.install(x.release().join("d-engine"), &released, 0o755)?;
     }
+    Ok(released)
+}
+
+/// Upgrades a cluster from the release in a commit.
+pub fn upgrade(x: &Checkout, commit: &str) -> Result<()> {
+    let released = released_server(x, commit)?;
     rust::build_binaries(x, &["d-engine"])?;
     let x = cargo::prepare(x, Rocksdb::Prebuilt)?.with("RELEASED_D_ENGINE", released);
     Ok(cmd!(x, "cargo test --workspace --test released upgrade -- --ignored").run()?)

@@ -7,6 +7,7 @@
 //! | [`languages`] | One module per language: how its client is built, checked and packaged |
 //! | [`conformance`], [`faults`], [`simulation`], [`models`], [`compatibility`], [`fuzz`] | The test suites that nextest does not run |
 //! | [`package`] | The server's packages, and a whole release |
+//! | [`vm`] | Tests of `deploy/` under systemd and a kubelet, in a virtual machine |
 //! | [`bench`](mod@bench), [`sources`] | Benchmarks; formatting, code generation and the documentation site |
 //! | [`cargo`], [`librocksdb`] | Cargo with a cached RocksDB |
 //! | [`checkout`], [`process`], [`platform`], [`debian`] | What the other modules are made of |
@@ -33,6 +34,7 @@ mod setup;
 mod simulation;
 mod sources;
 mod suite;
+mod vm;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -64,6 +66,9 @@ enum Task {
     /// Runs one stage for `test`
     #[command(hide = true)]
     Stage { name: String },
+    /// Runs the steps of the stage `systemd` or `kubelet`, inside its namespaces
+    #[command(hide = true)]
+    VmSteps(vm::Steps),
     /// Runs cargo with a cached RocksDB; without arguments, only prepares that
     Cargo(Forwarded),
     /// Runs cargo for ARM64 Linux, and its binaries under QEMU
@@ -198,6 +203,7 @@ fn run(x: &Checkout, task: Task) -> Result<()> {
         Task::Setup { purposes } => setup::run(x, &purposes),
         Task::Test(options) => suite::run(x, &options),
         Task::Stage { name } => suite::run_stage(x, &name),
+        Task::VmSteps(steps) => steps.run(x),
         Task::Cargo(Forwarded { args }) if args.is_empty() => cargo::prepare(x, cargo::Rocksdb::Prebuilt).map(drop),
         Task::Cargo(Forwarded { args }) => {
             cargo::prepare(x, cargo::Rocksdb::for_arguments(&args))?.at(&x.caller).cmd("cargo").args(args).exec()

@@ -91,7 +91,8 @@ fn check_version(x: &Checkout, name: &str, processor: &str, prefix: &Path) -> Re
     command.arg("--version").prints(&format!("{name} {}", x.version()?))
 }
 
-fn buildah<'a>(x: &'a Checkout, work: &Path) -> Cmd<'a> {
+/// Buildah, with its images below `work`.
+pub fn buildah<'a>(x: &'a Checkout, work: &Path) -> Cmd<'a> {
     cmd!(x, "buildah --root {work}/storage --runroot {work}/run --storage-driver vfs")
 }
 
@@ -99,12 +100,18 @@ fn run_in<'a>(x: &'a Checkout, work: &Path, container: &str) -> Cmd<'a> {
     buildah(x, work).args(["run", "--isolation", "chroot", container])
 }
 
+/// Creates a container with this machine's BusyBox, in place of the base image from the registry, and returns its name.
+pub fn busybox(x: &Checkout, work: &Path) -> Result<String> {
+    let base = buildah(x, work).args(["from", "scratch"]).read()?;
+    buildah(x, work).args(["copy", "--quiet", &base, "/bin/busybox", "/bin/busybox"]).read()?;
+    run_in(x, work, &base).args(["/bin/busybox", "--install", "-s", "/bin"]).run()?;
+    Ok(base)
+}
+
 fn build_images(x: &Checkout, work: &Path, packages: &Path, processors: &[&str]) -> Result<()> {
     let buildah = |args: &[&str]| buildah(x, work).args(args);
-    // In place of the base image from the registry. For another processor, only its size counts.
-    let base = buildah(&["from", "scratch"]).read()?;
-    buildah(&["copy", "--quiet", &base, "/bin/busybox", "/bin/busybox"]).read()?;
-    run_in(x, work, &base).args(["/bin/busybox", "--install", "-s", "/bin"]).run()?;
+    // For another processor, only its size counts.
+    let base = busybox(x, work)?;
     for processor in processors {
         let architecture = platform::architecture(processor);
         let platform = format!("--platform=linux/{architecture}");

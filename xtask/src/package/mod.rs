@@ -1,8 +1,8 @@
 //! Packages. This module makes a whole release; each client's part is the function `release` of its language.
 
-mod check;
+pub mod check;
 mod newcomer;
-mod server;
+pub mod server;
 
 use std::path::{Path, PathBuf};
 

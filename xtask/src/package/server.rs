@@ -43,8 +43,11 @@ pub const BINARIES: [Binary; 2] = [
 /// An upgrade restarts nothing: only one node of a cluster may restart at a time.
 const AFTER_INSTALLING: &str = "#!/bin/sh
 set -e
-if [ -d /run/systemd/system ]; then
+# Also while a machine image is built, when systemd is not running.
+if command -v systemd-sysusers >/dev/null; then
     systemd-sysusers
+fi
+if [ -d /run/systemd/system ]; then
     systemctl daemon-reload
 fi
 ";
@@ -91,7 +94,15 @@ pub fn build(x: &Checkout, to: &Path, targets: &[String]) -> Result<()> {
         let x = &cargo::prepare(&x.with("TARGET", target), Rocksdb::Compiled)?;
         let work = work.path().join(target);
         for binary in &BINARIES {
-            package(x, binary, target, &work.join(binary.name), to)?;
+            let Binary { name, directory, .. } = *binary;
+            let root = work.join(name);
+            // Alone, so that it has no features of the other crates.
+            cmd!(x, "cargo zigbuild --locked --release --package d-engine-{directory} --target {target}").run()?;
+            x.install(x.target.join(target).join("release").join(name), root.join("bin").join(name), 0o755)?;
+            let documentation = root.join("share/doc").join(name);
+            x.install_into(&["LICENSE"], &documentation)?;
+            languages::write_licences(x, directory, &documentation)?;
+            pack(x, binary, target, &root, to)?;
         }
         write_wheel(x, target, &work.join("d-engine"), &work.join("wheel"))?;
         cmd!(x, "{python}/bin/wheel pack --dest-dir {to} {work}/wheel").run()?;
@@ -99,19 +110,14 @@ pub fn build(x: &Checkout, to: &Path, targets: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Builds a binary, fills `root` with what belongs below a prefix, and packs that.
-fn package(x: &Checkout, binary: &Binary, target: &str, root: &Path, to: &Path) -> Result<()> {
-    let Binary { name, directory, summary, units } = *binary;
+/// Adds the documentation and the units to `root`, a prefix in which the binary is installed, and packs that.
+pub fn pack(x: &Checkout, binary: &Binary, target: &str, root: &Path, to: &Path) -> Result<()> {
+    let Binary { name, summary, units, .. } = *binary;
     let (version, architecture) = (x.version()?, platform::architecture(target));
-    // Alone, so that it has no features of the other crates.
-    cmd!(x, "cargo zigbuild --locked --release --package d-engine-{directory} --target {target}").run()?;
-    x.install(x.target.join(target).join("release").join(name), root.join("bin").join(name), 0o755)?;
     let documentation = root.join("share/doc").join(name);
-    x.install_into(&["LICENSE"], &documentation)?;
     for page in x.glob("docs", "**/*.md")? {
         x.install(&page, documentation.join(page.strip_prefix(x.path("docs"))?), 0o644)?;
     }
-    languages::write_licences(x, directory, &documentation)?;
     let archive = |system: &str| {
         cmd!(x, "tar --create --gzip --owner=0 --group=0 --sort=name --directory={root}")
             .arg(r"--transform=s|^\.|usr/local|")

@@ -1,6 +1,6 @@
 //! Installs the tools that go into the cache directory.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use xshell::cmd;
@@ -14,6 +14,7 @@ const NODE_NEEDED: &str = "20";
 const NODE_VERSION: &str = "22";
 const MDBOOK_VERSION: &str = "0.5.2";
 const HELM: &str = "helm.sh/helm/v4/cmd/helm@v4.3.2";
+const KUBERNETES: &str = "kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=4 coredns";
 
 /// Whether a version, after any prefix such as `v` or `go`, is at least the needed one.
 fn at_least(needed: &str, found: &str) -> bool {
@@ -86,12 +87,25 @@ fn debian_has(x: &Checkout, package: &str, needed: &str) -> bool {
     at_least(needed, packaged.split_once(':').map_or(packaged, |(_epoch, version)| version))
 }
 
-fn install_from_conda_forge(x: &Checkout, directory: &str, package: &str) -> Result<()> {
+fn install_from_conda_forge(x: &Checkout, directory: &str, packages: &str) -> Result<()> {
     let prefix = x.tools().join(directory);
-    println!("setup: installing {package} from conda-forge into {}", prefix.display());
+    println!("setup: installing {packages} from conda-forge into {}", prefix.display());
     x.remove_path(&prefix)?;
-    Ok(cmd!(x, "micromamba create --yes --quiet --prefix {prefix} --override-channels --channel conda-forge {package}")
+    Ok(cmd!(x, "micromamba create --yes --quiet --prefix {prefix} --override-channels --channel conda-forge")
+        .args(packages.split(' '))
         .run()?)
+}
+
+/// Installs all binaries of a Kubernetes cluster, and returns their directory. It stays off the PATH, because other tests
+/// build another version.
+pub fn install_kubernetes(x: &Checkout) -> Result<PathBuf> {
+    let installed = x.tools().join("kubernetes").join(KUBERNETES);
+    if !installed.exists() {
+        ensure!(x.has("micromamba"), "Kubernetes comes from conda-forge: install micromamba, and run this again");
+        install_from_conda_forge(x, "kubernetes", KUBERNETES)?;
+        x.write_file(&installed, "")?;
+    }
+    Ok(installed.with_file_name("bin"))
 }
 
 /// Builds Helm unless it is on the PATH. That takes minutes, so only the tasks that need it call this.

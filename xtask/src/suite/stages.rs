@@ -9,7 +9,7 @@ use super::BY_NAME;
 use crate::checkout::Checkout;
 use crate::languages::{self, c, go, kotlin, node, python, rust, swift};
 use crate::process::CmdExt as _;
-use crate::{adapters, compatibility, conformance, faults, fuzz, models, package, simulation, sources};
+use crate::{adapters, compatibility, conformance, faults, fuzz, models, package, simulation, sources, vm};
 
 /// Which command runs a stage.
 #[derive(Clone, Copy, PartialEq)]
@@ -114,6 +114,8 @@ pub const STAGES: &[Stage] = &[
     rotating("models", 5, &[&["tests/models", "xtask/src/models.rs"]], |x| models::run(x, &models::Options::default())),
     Stage { name: "packages", set: ByName, start: Alone, run: |x| package::release(x, None) },
     Stage { name: "release", set: ByName, start: Alone, run: rust::test_release },
+    Stage { name: "systemd", set: ByName, start: Alone, run: |x| vm::run(x, "systemd") },
+    Stage { name: "kubelet", set: ByName, start: Alone, run: |x| vm::run(x, "kubelet") },
 ];
 
 const fn rotating(
