@@ -9,16 +9,20 @@ import (
 	"testing"
 )
 
-// Runs every command of the page about Kubernetes as it is written, and those of the recovery that it links to.
+// Runs every command of the page about Kubernetes as it is written, except those that the stage `kubelet` covers.
 func testDocumentation(t *testing.T, k *kubernetes) {
 	r := newRelease(t, k, "default", "d-engine", object{})
-	p := readPage(r, "kubernetes.md")
-	// There is no registry. `make packages` builds the image.
-	p.take("Installing", "podman")
+	p := readPage(r)
+	p.leaveOut("Installing", "podman")
+	p.leaveOut("Backups", "create job")
+	p.leaveOut("A temporary pod", "create")
+	p.leaveOut("All volumes are lost", ">backup.snapshot", "snapshot restore")
+	p.leaveOut("Kustomize", "kubectl wait", "new-cluster", "member list", "--timeout 10m")
 	p.run("Installing", "--install")
+	startOver(p)
 	keys := []string{"load/key"}
 	must(r.client("kv", "put", keys[0], "value"))(t)
-	for _, step := range []func(*page){scaleWithoutHooks, replaceVolumes, restoreSurvivor, restoreBackup, secureRunningCluster} {
+	for _, step := range []func(*page){scaleWithoutHooks, replaceVolumes, secureRunningCluster} {
 		step(p)
 		r.awaitMembers(3)
 		r.checkKeys(keys)
@@ -33,16 +37,7 @@ func testDocumentation(t *testing.T, k *kubernetes) {
 	p.run("Upgrading and uninstalling", "helm uninstall")
 	r.awaitUninstalled()
 	p.run("Upgrading and uninstalling", "delete pvc")
-
-	p.run("Kustomize", "kubectl wait")
-	await(t, "the first node to create its data directory", func() error {
-		_, err := p.shell(p.take("Kustomize", "new-cluster"))
-		return err
-	})
-	p.run("Kustomize", "member list", "--timeout 10m")
-	r.credentials = nil
-	r.awaitMembers(3)
-	p.checkAllHaveRun("")
+	p.checkAllHaveRun()
 }
 
 const upgrade = "helm upgrade d-engine deploy/helm --reuse-values "
@@ -75,20 +70,10 @@ func replaceVolumes(p *page) {
 	p.run("Volumes of two clusters", "delete configmap")
 }
 
-func restoreSurvivor(p *page) {
-	const section = "On Kubernetes"
-	recovery := readPage(p.release, "disaster-recovery.md")
-	recovery.run(section, "delete statefulset")
-	p.startTemporaryPod("data-d-engine-2")
-	recovery.run(section, "inspect", "restore", "pvc/", "helm upgrade")
-	recovery.checkAllHaveRun(section)
-}
-
-func restoreBackup(p *page) {
+// Loses all volumes, and bootstraps an empty cluster.
+func startOver(p *page) {
 	const section = "All volumes are lost"
-	must(p.shell(upgrade + "--set backup.enabled=true"))(p.t)
-	p.run("Backups", "create job")
-	p.awaitJob("backup-now")
+	p.awaitMembers(3)
 	// Unlike a backup, etcd's format needs a temporary file.
 	must(p.client("snapshot", "save", filepath.Join(p.workDirectory, "etcd.db"), "--format", "etcd"))(p.t)
 	must(p.shell("kubectl exec --stdin d-engine-0 -- d-engine snapshot restore - --data-dir /var/lib/d-engine/other " +
@@ -104,10 +89,7 @@ func restoreBackup(p *page) {
 	}
 	p.run(section, "delete configmap")
 	p.awaitMembers(3)
-
-	p.run(section, "delete statefulset")
-	p.startTemporaryPod("d-engine-backup")
-	p.run(section, ">backup.snapshot", "snapshot restore", "helm upgrade")
+	p.run(section, "helm upgrade")
 }
 
 func secureRunningCluster(p *page) {

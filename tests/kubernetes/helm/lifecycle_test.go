@@ -6,8 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -80,7 +78,7 @@ func lifecycle(r *release) {
 	if _, metrics := r.pod(0).get("/metrics"); !strings.Contains(metrics, fmt.Sprintln("d_engine_store_max_bytes", (3<<30-400<<20)/3)) {
 		t.Error("the quota does not follow the sizing guide")
 	}
-	r.exec(0, nil, "status")
+	r.exec(0, "status")
 	stopLoad := r.startLoad()
 	r.scale(3)
 	r.scale(5, "--wait")
@@ -112,7 +110,6 @@ func lifecycle(r *release) {
 	written := stopLoad()
 	t.Log(len(written), "keys were written")
 	r.checkKeys(written)
-	backup := saveBackup(r)
 
 	t.Log("reinstalling over the volumes, of which the first is lost")
 	uninstall(r)
@@ -129,19 +126,6 @@ func lifecycle(r *release) {
 	}
 	r.manage("rollback", "1", "--no-hooks")
 	r.awaitNoBootstrap()
-
-	t.Log("restoring the backup, as the documentation says")
-	must(r.kubectl("", "delete", "statefulset", r.name, "--namespace", r.space, "--cascade=foreground"))(t)
-	selector := "app.kubernetes.io/instance=" + r.helmName + ",app.kubernetes.io/component=server"
-	must(r.kubectl("", "delete", "pvc", "--namespace", r.space, "--selector", selector))(t)
-	must(r.helm("upgrade", "--reuse-values", "--no-hooks"))(t)
-	r.awaitNoBootstrap()
-	address := fmt.Sprintf("%s.%s.%s.svc:9081", r.podName(0), r.name, r.space)
-	r.exec(0, backup, "snapshot", "restore", "-", "--data-dir", "/var/lib/d-engine/data", "--node-id", "1", "--address", address)
-	r.restart(0)
-	must(r.helm("upgrade", "--reuse-values"))(t)
-	r.awaitMembers(3)
-	r.checkKeys(written)
 }
 
 func uninstall(r *release) {
@@ -200,21 +184,6 @@ func testTwoClusters(t *testing.T, k *kubernetes) {
 	must(r.kubectl("", "delete", "configmap", r.name+"-cluster", "--namespace", r.space))(t)
 	r.awaitMembers(3)
 	r.checkKeys([]string{"load/old"})
-}
-
-// Runs the CronJob's Job, and opens the file that it has saved.
-func saveBackup(r *release) *os.File {
-	must(r.kubectl("", "create", "job", "backup", "--namespace", r.space, "--from", "cronjob/"+r.name+"-backup"))(r.t)
-	r.awaitJob("backup")
-	var claim struct{ Metadata metadata }
-	check(r.t, r.request("GET", core(r.space, "persistentvolumeclaims", r.name+"-backup"), nil, &claim))
-	files := must(filepath.Glob(filepath.Join(r.directory, "volumes", claim.Metadata.UID, "*.snapshot")))(r.t)
-	if len(files) != 1 {
-		r.t.Fatalf("the backups are %v", files)
-	}
-	file := must(os.Open(files[0]))(r.t)
-	r.t.Cleanup(func() { _ = file.Close() })
-	return file
 }
 
 // As Argo CD does, every sync renders the chart as for an installation, and runs all hooks. The cluster has one pod, and

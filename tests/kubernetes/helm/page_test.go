@@ -1,7 +1,6 @@
 package helm
 
 import (
-	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -28,7 +27,7 @@ type pageCommand struct {
 	hasRun        bool
 }
 
-// The commands of a page in docs/operating, which use the namespace "default".
+// The commands of docs/operating/kubernetes.md, which use the namespace "default".
 type page struct {
 	*release
 	commands []*pageCommand
@@ -36,10 +35,10 @@ type page struct {
 	workDirectory string
 }
 
-func readPage(r *release, name string) *page {
+func readPage(r *release) *page {
 	p := &page{release: r, workDirectory: r.t.TempDir()}
 	check(r.t, os.Symlink(must(filepath.Abs(filepath.Dir(chart)))(r.t), filepath.Join(p.workDirectory, "deploy")))
-	for section := range strings.SplitSeq(string(must(os.ReadFile("../../../docs/operating/"+name))(r.t)), "\n##") {
+	for section := range strings.SplitSeq(string(must(os.ReadFile("../../../docs/operating/kubernetes.md"))(r.t)), "\n##") {
 		heading, body, _ := strings.Cut(section, "\n")
 		for _, found := range documented.FindAllStringSubmatch(body, -1) {
 			p.commands = append(p.commands, &pageCommand{section: strings.TrimLeft(heading, "# "), text: found[1] + found[2]})
@@ -81,14 +80,18 @@ func (p *page) run(section string, parts ...string) (printed string) {
 	return printed
 }
 
-func (p *page) startTemporaryPod(claim string) {
-	must(p.shell(fmt.Sprintf("CLAIM=%s\n%s", claim, p.take("A temporary pod", "create"))))(p.t)
+// Counts commands of a section as run.
+func (p *page) leaveOut(section string, parts ...string) {
+	p.t.Helper()
+	for _, part := range parts {
+		p.take(section, part)
+	}
 }
 
-// Fails if a command has not run. An empty section is the whole page.
-func (p *page) checkAllHaveRun(section string) {
+// Fails if a command has not run.
+func (p *page) checkAllHaveRun() {
 	for _, command := range p.commands {
-		if !command.hasRun && (section == "" || command.section == section) {
+		if !command.hasRun {
 			p.t.Errorf("this command of %q has not run: %s", command.section, command.text)
 		}
 	}

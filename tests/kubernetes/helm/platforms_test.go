@@ -55,7 +55,7 @@ func testIPv6(t *testing.T, k *kubernetes) {
 	r := newRelease(t, k, ipv6Namespace, "db", object{"config": longLease})
 	must(r.helm("install"))(t)
 	r.awaitMembers(3)
-	r.exec(1, nil, "kv", "put", "load/key", "value", "--timeout", "60s")
+	r.exec(1, "kv", "put", "load/key", "value", "--timeout", "60s")
 	r.checkKeys([]string{"load/key"})
 }
 

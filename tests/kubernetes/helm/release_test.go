@@ -88,15 +88,13 @@ func (r *release) client(arguments ...string) (string, error) {
 	return output(command)
 }
 
-// Runs d-engine in a pod, as `kubectl exec --stdin` would.
-func (r *release) exec(ordinal int, input *os.File, arguments ...string) {
+// Runs d-engine in a pod, as `kubectl exec` would.
+func (r *release) exec(ordinal int, arguments ...string) {
 	r.t.Helper()
 	running := r.pod(ordinal)
 	c := must(r.container(running.pod, running.network))(r.t)
 	c.Args = append([]string{"d-engine"}, arguments...)
-	command := c.command()
-	command.Stdin = input
-	must(output(command))(r.t)
+	must(output(c.command()))(r.t)
 }
 
 // Waits until exactly this many pods exist, all of them are ready, and they are the voters and the only members.

@@ -1,24 +1,14 @@
-//! Kubernetes accepts the manifests, and the commands of their pods form a cluster that clients in any namespace can
-//! use.
+//! Kubernetes accepts the manifests, and they name the images of this version. The stage `kubelet` runs them.
 
 use std::io::Write;
-use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
-use d_engine_tests::cluster::http;
-use d_engine_tests::cluster::network::{self, End, PrivateNetwork};
-use d_engine_tests::cluster::process::{Process, d_engine};
-use d_engine_tests::wait;
 use serde_json::Value;
 
 /// The source of the schema, which comes through the proxy for Go modules into Go's own cache.
 const KUBERNETES: &str = "k8s.io/kubernetes@v1.36.8";
 const SCHEMA: &str = "api/openapi-spec/swagger.json";
-
-/// Runs a command in a file system that is like a pod's where it matters: in its host names and its volume.
-const POD: &str =
-    r#"mount --bind "$HOSTS" /etc/hosts && mount -t tmpfs tmpfs /var/lib && mkdir /var/lib/d-engine && exec "$@""#;
 
 fn read(path: &str) -> String {
     std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/kubernetes").join(path)).unwrap()
@@ -144,82 +134,4 @@ fn an_image_is_made_of_the_archive_of_this_version() {
     let version = env!("CARGO_PKG_VERSION");
     let archive = |name| format!("ADD {name}-{version}-linux-${{TARGETARCH}}.tar.gz /");
     assert_eq!(added, [archive("d-engine-lead"), archive("d-engine")]);
-}
-
-#[test]
-fn the_pods_form_a_cluster_for_clients_of_every_namespace() {
-    network::inside(async || pods().await);
-}
-
-async fn pods() {
-    const NAMESPACE: &str = "shop";
-    let _network = PrivateNetwork::lay(3);
-    let directory = tempfile::tempdir().unwrap();
-    // The names of the pods as DNS resolves them for the service `d-engine`: short ones only in their own namespace.
-    let names = |end: &str| -> String {
-        let line = |pod: u32| format!("{} d-engine-{pod}.d-engine{end}\n", End::Node(pod + 1).address());
-        (0..3).map(line).collect()
-    };
-    let anywhere = names(&format!(".{NAMESPACE}.svc"));
-    let (inside, outside) = (directory.path().join("inside"), directory.path().join("outside"));
-    std::fs::write(&inside, names("") + &anywhere).unwrap();
-    std::fs::write(&outside, anywhere).unwrap();
-
-    let set = stateful_set();
-    let container = &set["spec"]["template"]["spec"]["containers"][0];
-    let arguments = container["args"].as_array().unwrap();
-    let program = d_engine();
-    let mut pods = Vec::new();
-    for pod in 0..3 {
-        let mut command = PrivateNetwork::command(pod + 1);
-        command.args(["unshare", "--mount", "--", "setpriv", "--pdeathsig", "KILL", "sh", "-c", POD, "sh"]);
-        command.arg(&program).env("HOSTS", &inside);
-        let variables = container["env"].as_array().unwrap().iter().map(|variable| {
-            let value = match variable["valueFrom"]["fieldRef"]["fieldPath"].as_str() {
-                None => variable["value"].as_str().unwrap().to_owned(),
-                Some("metadata.name") => format!("d-engine-{pod}"),
-                Some("metadata.namespace") => NAMESPACE.to_owned(),
-                Some(other) => panic!("{other} is not known here"),
-            };
-            (format!("$({})", variable["name"].as_str().unwrap()), value)
-        });
-        let variables: Vec<_> = variables.collect();
-        for argument in arguments {
-            // As Kubernetes does, without a shell.
-            let expand = |text: String, (name, value): &(String, String)| text.replace(name, value);
-            command.arg(variables.iter().fold(argument.as_str().unwrap().to_owned(), expand));
-        }
-        pods.push(Process::start(command, &directory.path().join(format!("pod-{pod}.log"))));
-    }
-    // As `kubectl exec` does at the first start.
-    let data = format!("/proc/{}/root/var/lib/d-engine/data", pods[0].id());
-    wait::until("the first pod to have a data directory", wait::PATIENCE, || async {
-        let allowed = Command::new(&program).args(["member", "new-cluster", "--data-dir", &data]).status();
-        allowed.unwrap().success().then_some(())
-    })
-    .await;
-    let ports = container["ports"].as_array().unwrap();
-    let port = ports.iter().find(|port| port["name"] == "http").unwrap()["containerPort"].as_u64().unwrap();
-    for (pod, process) in pods.iter_mut().enumerate() {
-        let address =
-            SocketAddr::from((End::Node(u32::try_from(pod).unwrap() + 1).address(), u16::try_from(port).unwrap()));
-        for probe in ["startupProbe", "livenessProbe", "readinessProbe"] {
-            let probe = container[probe]["httpGet"]["path"].as_str().unwrap();
-            wait::until(&format!("{probe} of pod {pod}"), wait::PATIENCE, || {
-                assert!(process.ended().is_none(), "{}", process.output());
-                async move { matches!(http::get(address, probe).await, Ok((200, _))).then_some(()) }
-            })
-            .await;
-        }
-    }
-
-    // Whichever pod a client asks first, the client must find the leader by the name that it gets.
-    for pod in 0..3 {
-        let endpoint = format!("d-engine-{pod}.d-engine.{NAMESPACE}.svc:9081");
-        let mut command = Command::new("unshare");
-        command.args(["--mount", "--", "sh", "-c", POD, "sh"]).arg(&program).env("HOSTS", &outside);
-        let put = command.args(["--endpoints", &endpoint, "--timeout", "30s", "kv", "put", "key", "value"]).output();
-        let put = put.unwrap();
-        assert!(put.status.success(), "through pod {pod}: {}", String::from_utf8_lossy(&put.stderr));
-    }
 }

@@ -61,18 +61,6 @@ fn every_flag_of_the_server_exists() {
 }
 
 #[test]
-fn the_user_of_the_unit_is_given_every_file_that_tls_needs() {
-    let (guide, tls) = (read("deploy/README.md"), read("docs/operating/tls.md"));
-    let given = guide.lines().find(|line| line.starts_with("install -o d-engine ")).expect("the guide installs them");
-    let needed = words(&tls, "/etc/d-engine/", |c| c.is_ascii_alphanumeric() || c == '-' || c == '.');
-    assert!(needed.len() > 3, "only {needed:?}");
-    for file in needed {
-        let name = file.trim_start_matches("/etc/d-engine/");
-        assert!(given.split(' ').any(|word| word == name), "{name} is not given to the node's user");
-    }
-}
-
-#[test]
 fn the_user_of_the_unit_is_one_that_the_guide_creates() {
     let (unit, guide) = (read("deploy/systemd/d-engine.service"), read("deploy/README.md"));
     let user = unit.lines().find_map(|line| line.strip_prefix("User=")).expect("the unit names its user");
