@@ -119,10 +119,14 @@ fn tidy_up(cluster: &Cluster, id: u32) {
     for other in cluster.machines().iter().filter(|other| other.id == id && **other != machine) {
         let known = other.configuration();
         let has_voted = other.is_in(&known.members) && known.will_vote(id);
-        // A clone learns where its original has moved only from a member that it knows.
+        // A clone learns where its original has moved only from a member that it knows, and whose address it has.
+        let can_ask = |peer: &Machine| {
+            let is_configured = other.placement.borrow().peers[&peer.id] == peer.peer_address();
+            peer.is_in(&known.members) && (is_configured || peer.is_recorded_in(&known.members))
+        };
         let cannot_find_original = other.incarnation() == machine.incarnation()
             && known.member(id).is_some_and(|member| member.peer_address != machine.peer_address())
-            && cluster.ids().all(|peer| peer == id || !cluster.machine(peer).is_in(&known.members));
+            && cluster.ids().all(|peer| peer == id || !can_ask(&cluster.machine(peer)));
         let is_reported = other.is_reported_as_copy.get() && machine.is_reported_as_copy.get();
         if other.cluster_id().is_none()
             || is_reported
