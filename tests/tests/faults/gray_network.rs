@@ -67,7 +67,17 @@ fn stale_saved_addresses_do_no_harm() {
         let stale = format!("n1.test:{port} {one} {own}\nn2.test:{port} {three} {own}\nn3.test:{port} {two} {own}\n");
         std::fs::write(cluster.node(1).data().join("PEER_ADDRESSES"), stale).unwrap();
         // The other two elect a leader, which reaches node 1.
-        cluster.start_all().await;
+        for id in 1..=3 {
+            cluster.node_mut(id).start();
+        }
+        for id in [2, 3] {
+            cluster.node_mut(id).ready().await;
+        }
+        wait::until("node 1 to miss its connections", wait::PATIENCE, || async {
+            let (_, body) = http::get(cluster.node(1).http_address, "/ready").await.ok()?;
+            body.contains("does not reach member 2").then_some(())
+        })
+        .await;
         cluster.publish_names();
         cluster.node_mut(2).kill();
         write(&cluster, "needs", "node 1").await;

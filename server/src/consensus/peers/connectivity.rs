@@ -111,6 +111,8 @@ impl Connectivity {
         };
         voters.iter().filter(|id| **id != self.own.id).find_map(|id| match reached.get(id) {
             Some(hello) if self.is_reached_by(*id, hello) => None,
+            // It reaches nobody, and must not keep all others from being ready after a restart of the cluster.
+            Some(hello) if hello.connected.len() == 1 => None,
             Some(_) => Some(format!("member {id} does not reach this node")),
             None if is_down(*id) => None,
             None => Some(format!("this node does not reach member {id}")),
@@ -141,6 +143,7 @@ mod tests {
         assert_eq!(missing(&[(2, &[10, 20, 30])]).unwrap(), "this node does not reach member 3");
         assert_eq!(missing(&[]).unwrap(), "this node does not reach member 2");
         assert_eq!(missing(&[(2, &[10, 20])]), None, "member 3 is down");
+        assert_eq!(missing(&[(2, &[10, 20, 30]), (3, &[30])]), None, "member 3 reaches nobody");
         assert_eq!(missing(&[(2, &[]), (3, &[])]), None, "they run an earlier release");
     }
 }

@@ -360,7 +360,7 @@ async fn a_member_that_moved_gets_the_snapshot_that_it_needs() {
     let leader = cluster.leader().await;
     let node = &cluster.nodes[2];
     until("it goes on with the log", || node.list.commands() == leader.list.commands()).await;
-    assert_eq!(node.consensus.membership().voters().count(), 3);
+    until("it votes again", || voters(node).len() == 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
