@@ -107,7 +107,8 @@ inline before_send() {
     skip
 }
 
-/* `verify_candidate`. `extra` is the address in the candidate's log. Nothing checks where an append comes from. */
+/* `verify_candidate`. `extra` is the address in the candidate's log. Nothing checks where an append comes from.
+ * The code also ignores a configured address that a third one has replaced, which two addresses cannot show. */
 #define IS_VERIFIED(m) (m.extra == recorded[m.to] || WITHOUT(candidate_address) -> \
     m.from == known[m.to] : m.from == m.extra || IS_CONFIGURED(m.to, m.from))
 
