@@ -41,6 +41,15 @@ pub fn catch_interrupts() -> Result<()> {
     Ok(())
 }
 
+/// Makes the first Ctrl-C or SIGTERM end this process, without waiting for its command. This suits the first process of
+/// a PID namespace, with which all others end.
+pub fn exit_on_interrupt() -> Result<()> {
+    for signal in [SIGINT, SIGTERM] {
+        signal_hook::flag::register_conditional_shutdown(signal, 1, Arc::new(true.into()))?;
+    }
+    Ok(())
+}
+
 /// Unwinds after an interrupt. An error would not do: some tasks go on after a command has failed.
 pub fn stop_if_interrupted() {
     if INTERRUPTED.load(Ordering::SeqCst) {

@@ -116,7 +116,10 @@ fn kustomize(m: &Machine) -> Result<()> {
         "sed -i 's|newName: |&localhost/|' deploy/kubernetes/kustomization.yaml
         cat tests/patches.yaml >>deploy/kubernetes/kustomization.yaml",
     )?;
-    follow(m, KUSTOMIZE, &["kubectl wait", "new-cluster", "member list"])?;
+    follow(m, KUSTOMIZE, &["kubectl wait"])?;
+    // The node may not have created its data directory yet.
+    m.host.until(&KUSTOMIZE.code(&m.x, "new-cluster")?)?;
+    follow(m, KUSTOMIZE, &["member list"])?;
     start_client(m, "sed /D_ENGINE_TLS/d")?;
     m.host.run("sed -i s/log-format=json/log-format=text/ deploy/kubernetes/statefulset.yaml")?;
     follow(m, KUSTOMIZE, &["--timeout 10m"])?;
@@ -138,7 +141,8 @@ fn controller(m: &Machine) -> Result<()> {
         "kubectl create --filename tests/application.yaml; kubectl rollout status statefulset/my-app
         kubectl rollout status --namespace lead deployment/d-engine-lead",
     )?;
-    follow(m, CONTROLLER, &["kubectl annotate"])?;
+    // The second command fails until the controller has reacted.
+    m.host.until(&CONTROLLER.code(&m.x, "kubectl annotate")?)?;
     served_by("my-app-0")?;
     m.host.run("kubectl delete pod my-app-0; kubectl rollout status statefulset/my-app")?;
     served_by("my-app-1")?;

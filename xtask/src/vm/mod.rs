@@ -57,6 +57,7 @@ pub struct Steps {
 impl Steps {
     pub fn run(self, x: &Checkout) -> Result<()> {
         let Self { stage, work, from } = self;
+        process::exit_on_interrupt()?;
         let machine = Machine::new(x, &work);
         let (steps, diagnosis) = if stage == "kubelet" {
             (kubelet::STEPS, kubelet::DIAGNOSIS)
