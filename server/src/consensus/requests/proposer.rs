@@ -228,12 +228,6 @@ impl Batcher {
                 () = self.shared.changed.notified() => {}
                 changed = self.leader.changed(), if has_queued => changed.ok()?,
             }
-            // Tokio runs a woken task before all others, so each unary or forwarded write would get an entry of its own
-            // until the window is full. Under load, the tasks that are already runnable add their commands first.
-            let is_busy = !self.shared.state.lock().unapplied.is_empty();
-            if is_busy && !has_queued {
-                tokio::task::yield_now().await;
-            }
         }
     }
 
