@@ -250,7 +250,7 @@ async fn old_members_stop_for_a_forced_member_but_not_for_a_forced_copy() {
         members.running.clear();
     }
 
-    shell(&members, "rm m[23].etcd/member/CLUSTER_REPLACED");
+    shell(&members, "rm $(find m[23].etcd -name CLUSTER_REPLACED)");
     for n in [2, 3] {
         members.start(n, &list);
     }
