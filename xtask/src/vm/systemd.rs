@@ -141,13 +141,15 @@ fn power_cut(m: &Machine) -> Result<()> {
     follow(m, BACKUPS, &["enable --now"])?;
     // As if the node had a large store to load.
     m.guest.write("/etc/systemd/system/d-engine.service.d/override.conf", "[Service]\nExecStartPre=sleep 20")?;
-    // Without periodic writeback, only a sync saves data. The file that is not synced is the control.
+    // Without periodic writeback, only a sync saves data.
     m.guest.run(
         "touch --date '2 days ago' /var/lib/systemd/timers/stamp-d-engine-backup.timer
-        sync; echo 0 >/proc/sys/vm/dirty_writeback_centisecs; echo unsynced >/var/lib/d-engine/control",
+        sync; echo 0 >/proc/sys/vm/dirty_writeback_centisecs",
     )?;
     m.host.run(&format!("setsid sh -c 'echo $$ >writer.pid; while {CLIENT} kv incr count; do :; done' &>counts &"))?;
     m.host.until("grep -x 100 counts")?;
+    // The control, which the cut must lose. Written right after the `sync`, it sometimes reaches the disk.
+    m.guest.run("echo unsynced >/var/lib/d-engine/control")?;
     m.cut_power()?;
     let acknowledged: u64 = m.host.run("kill -KILL -- -$(cat writer.pid); tail -n 1 counts")?.parse()?;
     m.boot()?;
