@@ -11,6 +11,7 @@ pub const STEPS: &[Step] = &[
     ("upgrade_package", upgrade_package),
     ("upgrade_with_private_disk", upgrade_with_private_disk),
     ("install", install),
+    ("sandbox", sandbox),
     ("reload_and_crash", reload_and_crash),
     ("agent", agent),
     ("power_cut", power_cut),
@@ -24,9 +25,12 @@ const SETUP: Section = Section("deploy/README.md", "systemd");
 const TLS: Section = Section("docs/operating/tls.md", "Configuring a node");
 const AUDIT: Section = Section("docs/operating/audit-log.md", "Enabling it");
 const RESTART: Section = Section("docs/operating/upgrading.md", "Rolling restart");
+const OLDER_RELEASES: Section = Section(RESTART.0, "Notes for older releases");
 const BACKUPS: Section = Section("docs/operating/backups.md", "Scheduling backups");
 const RECOVERY: Section = Section("docs/operating/disaster-recovery.md", "Recovering from quorum loss");
 const AGENT: Section = Section("docs/guides/lead-agent.md", "As a service");
+
+const PROCESS: &str = "systemctl show --value --property MainPID d-engine";
 
 /// Clients on the host.
 const PLAIN_CLIENT: &str = "d-engine --endpoints 10.0.0.1:9081 --timeout 2m";
@@ -40,7 +44,6 @@ fn boot(m: &Machine) -> Result<()> {
 
 /// An upgrade restarts nothing, and neither the next restart nor removing the package loses data.
 fn upgrade_package(m: &Machine) -> Result<()> {
-    const PROCESS: &str = "systemctl show --value --property MainPID d-engine";
     configure(m, "")?;
     m.guest.run("apt install /payload/released/*.deb")?;
     bootstrap(m)?;
@@ -71,15 +74,18 @@ fn upgrade_with_private_disk(m: &Machine) -> Result<()> {
     m.guest
         .run("systemctl disable --now d-engine; rm /etc/systemd/system/d-engine.service; systemctl daemon-reload")?;
     follow(m, SETUP, &["systemd-sysusers"])?;
-    m.guest.fails("systemctl start d-engine", "Assertion failed")?;
-    m.guest.run(
-        "rm /var/lib/d-engine; umount /dev/vdb; mount --mkdir /dev/vdb /var/lib/d-engine; systemctl start d-engine",
-    )?;
+    for mount_point in ["/var/lib/private", "/var/lib/private/d-engine", "/var/lib/private/d-engine/data"] {
+        m.guest.run(&format!("umount /dev/vdb; mount --mkdir /dev/vdb {mount_point}"))?;
+        m.guest.fails("systemctl start d-engine", "Assertion failed")?;
+    }
+    follow(m, OLDER_RELEASES, &["disable --now", "rm /var"])?;
+    m.guest.run("umount /dev/vdb; mount --mkdir /dev/vdb /var/lib/d-engine")?;
+    follow(m, OLDER_RELEASES, &["enable --now"])?;
     m.host.prints(&format!("{PLAIN_CLIENT} kv get --raw kept"), "yes")?;
 
     m.guest.run(
-        "systemctl stop d-engine; userdel d-engine
-        rm -r /var/lib/d-engine/data /var/log/d-engine /usr/local/{bin,lib}/*
+        "systemctl disable --now d-engine; userdel d-engine
+        rm -r /var/lib/private/d-engine /var/lib/d-engine/data /var/log/d-engine /usr/local/{bin,lib}/*
         chown -R root: /var/lib/d-engine; umount /dev/vdb",
     )?;
     Ok(())
@@ -104,8 +110,22 @@ fn install(m: &Machine) -> Result<()> {
     Ok(())
 }
 
+/// The node is as restricted as a dynamic user would be.
+fn sandbox(m: &Machine) -> Result<()> {
+    let process = m.guest.run(PROCESS)?;
+    m.guest.prints(&format!("stat --format %U /proc/{process}"), "d-engine")?;
+    let privileges = format!("grep -E '^(CapBnd|NoNewPrivs):' /proc/{process}/status | xargs");
+    m.guest.prints(&privileges, "CapBnd: 0000000000000000 NoNewPrivs: 1")?;
+    m.guest.fails(&format!("touch /proc/{process}/root/var/lib/other"), "Read-only")?;
+    for file in ["/tmp/other", "/home/other"] {
+        m.guest.fails(&format!("touch {file}; ls /proc/{process}/root{file}"), "ls: cannot access")?;
+    }
+    Ok(())
+}
+
 fn reload_and_crash(m: &Machine) -> Result<()> {
     m.guest.run("systemctl reload d-engine")?;
+    m.guest.until("journalctl --unit d-engine --grep 'reloading the TLS certificates'")?;
     m.host.prints(&format!("{CLIENT} kv get --raw kept"), "yes")?;
     m.guest.run("systemctl kill --signal KILL d-engine")?;
     m.host.prints(&format!("{CLIENT} kv get --raw kept"), "yes")?;
