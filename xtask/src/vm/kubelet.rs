@@ -17,6 +17,7 @@ pub const STEPS: &[Step] = &[
     ("uninstall", uninstall),
     ("install_released", install_released),
     ("upgrade", upgrade),
+    ("back_up_without_tls", back_up_without_tls),
     ("kustomize", kustomize),
     ("controller", controller),
 ];
@@ -65,8 +66,7 @@ fn lose_volume(m: &Machine) -> Result<()> {
 
 fn back_up(m: &Machine) -> Result<()> {
     m.host.run(&format!("{CLI} kv put kept in-the-backup"))?;
-    follow(m, Section(PAGE, "Backups"), &["create job"])?;
-    run(m, "kubectl wait job/backup-now --for condition=Complete --timeout 5m")?;
+    run_backup_job(m)?;
     m.host.run(&format!("{CLI} kv put kept after-the-backup"))?;
     stop_client(m)
 }
@@ -111,6 +111,12 @@ fn upgrade(m: &Machine) -> Result<()> {
     uninstall(m)
 }
 
+fn back_up_without_tls(m: &Machine) -> Result<()> {
+    run_helm_install(m, "deploy/helm --set replicas=1,tls.enabled=false,auth.enabled=false")?;
+    run_backup_job(m)?;
+    uninstall(m)
+}
+
 fn kustomize(m: &Machine) -> Result<()> {
     m.host.run(
         "sed -i 's|newName: |&localhost/|' deploy/kubernetes/kustomization.yaml
@@ -152,10 +158,19 @@ fn controller(m: &Machine) -> Result<()> {
 
 /// Installs a chart with TLS and authentication, and starts the client.
 fn install_chart(m: &Machine, chart: &str) -> Result<()> {
-    let command = INSTALLING.code(&m.x, "--install")?;
-    run(m, &command.replace("deploy/helm", &format!("{chart} --values tests/values.yaml")))?;
+    run_helm_install(m, chart)?;
     m.host.run(&format!("{CLI} user add shop --no-password --role root"))?;
     start_client(m, "cat")
+}
+
+fn run_helm_install(m: &Machine, arguments: &str) -> Result<()> {
+    let command = INSTALLING.code(&m.x, "--install")?;
+    run(m, &command.replace("deploy/helm", &format!("{arguments} --values tests/values.yaml")))
+}
+
+fn run_backup_job(m: &Machine) -> Result<()> {
+    follow(m, Section(PAGE, "Backups"), &["create job"])?;
+    run(m, "kubectl wait job/backup-now --for condition=Complete --timeout 5m")
 }
 
 fn check_authentication(m: &Machine) -> Result<()> {
