@@ -265,6 +265,8 @@ async fn a_lease_does_not_hold_back_the_trace_of_who_opened_it() {
     let nodes = cluster(1);
     let client = builder(&[&nodes[0]], PATIENCE).build().unwrap();
     let spans = Spans::default();
+    // While tracing knows only one subscriber, a test on another thread can disable a callsite for all threads.
+    let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
     let _told = tracing::subscriber::set_default(spans.clone());
     let _keeper = client.keep_lease(PATIENCE).await.unwrap();
     let spans = spans.0.lock();

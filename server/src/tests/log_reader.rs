@@ -1,8 +1,8 @@
 //! What the server logs, for tests that read it as an operator does.
 
 use tokio::sync::watch;
-use tracing::subscriber::DefaultGuard;
-use tracing::{Event, Level, Metadata, Subscriber, span};
+use tracing::subscriber::{DefaultGuard, NoSubscriber};
+use tracing::{Dispatch, Event, Level, Metadata, Subscriber, span};
 
 /// Gathers a line for each event.
 struct LogReader(watch::Sender<String>);
@@ -10,6 +10,8 @@ struct LogReader(watch::Sender<String>);
 /// The log of all that runs on this thread until the guard is dropped.
 pub(crate) fn read_log() -> (watch::Receiver<String>, DefaultGuard) {
     let (log, logged) = watch::channel(String::new());
+    // While tracing knows only one subscriber, a test on another thread can disable a callsite for all threads.
+    let _second = Dispatch::new(NoSubscriber::new());
     (logged, tracing::subscriber::set_default(LogReader(log)))
 }
 

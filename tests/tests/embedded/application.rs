@@ -438,6 +438,8 @@ async fn keys_without_effect_in_an_embedded_engine_are_named() {
     let log = Log::default();
     let writer = log.clone();
     let subscriber = tracing_subscriber::fmt().with_writer(move || writer.clone()).finish();
+    // While tracing knows only one subscriber, a test on another thread can disable a callsite for all threads.
+    let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
     let _guard = tracing::subscriber::set_default(subscriber);
     let engine = EmbeddedEngine::start_with(&path).await.unwrap();
     engine.stop().await.unwrap();

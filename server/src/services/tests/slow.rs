@@ -2,25 +2,29 @@
 
 use d_engine_proto::v1::operation::Request as Asked;
 use d_engine_proto::v1::pipeline_client::PipelineClient;
-use tokio::sync::watch;
 
 use super::*;
 use crate::limits::SLOW_CALL;
 use crate::log_reader::read_log;
 
-/// Waits for a line that has all of `parts`.
-async fn is_told(logged: &mut watch::Receiver<String>, parts: &[&str]) {
-    let is_it = |line: &str| parts.iter().all(|part| line.contains(part));
-    let told = tokio::time::timeout(PATIENCE, logged.wait_for(|said| said.lines().any(is_it))).await.is_ok();
-    assert!(told, "{parts:?} in\n{}", *logged.borrow());
-}
-
 #[tokio::test]
 async fn the_log_tells_who_sends_slow_calls_by_themselves_or_in_a_pipeline() {
-    let (mut logged, _reading) = read_log();
+    let (logged, _reading) = read_log();
     let node = Node::start().await;
+    let is_told =
+        |method: &str| logged.borrow().lines().any(|line| line.contains(method) && line.contains("from: 127.0.0.1:"));
+    // The nodes of other tests in this process share the rate limit of these lines.
+    let called = tokio::time::timeout(PATIENCE, async {
+        while !(is_told("\"Kv/Range\"") && is_told("\"Kv/GetMany\"")) {
+            make_slow_calls(&node).await;
+        }
+    });
+    assert!(called.await.is_ok(), "{}", *logged.borrow());
+}
+
+async fn make_slow_calls(node: &Node) {
     let (mut kv, mut pipelines) = (node.kv().await, PipelineClient::new(node.channel().await));
-    kv.put(put("key", "v")).await.unwrap();
+    let next = kv.put(put("key", "v")).await.unwrap().into_inner().header.unwrap().revision + 1;
 
     // The range and the get wait for a write, and the write for a call that runs into its deadline.
     let read = |min_revision| Some(v1::ReadOptions { min_revision, ..Default::default() });
@@ -32,8 +36,8 @@ async fn the_log_tells_who_sends_slow_calls_by_themselves_or_in_a_pipeline() {
         writer.put(put("other", "v")).await.unwrap();
     };
     let range = Some(v1::KeyRange { start: "k".into(), end: "l".into() });
-    let range = kv.range(v1::RangeRequest { range, read: read(2), ..Default::default() });
-    let get = Asked::GetMany(v1::GetManyRequest { keys: vec!["key".into()], read: read(2) });
+    let range = kv.range(v1::RangeRequest { range, read: read(next), ..Default::default() });
+    let get = Asked::GetMany(v1::GetManyRequest { keys: vec!["key".into()], read: read(next) });
     let operations = vec![v1::Operation { id: 1, request: Some(get), ..Default::default() }];
     let exchange = async {
         let batch = v1::OperationBatch { operations };
@@ -42,6 +46,4 @@ async fn the_log_tells_who_sends_slow_calls_by_themselves_or_in_a_pipeline() {
     };
     let (found, answered, ()) = within(async { tokio::join!(range, exchange, write) }).await;
     assert_eq!((found.unwrap().into_inner().kvs.len(), answered.answers.len()), (1, 1));
-    is_told(&mut logged, &["\"Kv/Range\"", "from: 127.0.0.1:"]).await;
-    is_told(&mut logged, &["\"Kv/GetMany\"", "from: 127.0.0.1:"]).await;
 }
