@@ -3,6 +3,8 @@
 XTASK := scripts/xtask
 # Where `make install` puts the binary: for all users if it may, else for this one.
 PREFIX ?= $(if $(filter 0,$(shell id -u)),/usr/local,$(HOME)/.local)
+# Between quotation marks, the shell would not expand a leading ~.
+QUOTED_PREFIX = "$(patsubst ~/%,$(HOME)/%,$(PREFIX:~=~/))"
 
 .DEFAULT_GOAL := help
 .PHONY: help setup demo check test test-all build install example soak simulate guard-update figures bench bench-quick bench-languages
@@ -28,7 +30,7 @@ test-all: setup-all ## Runs everything that CI runs: also the other clients, the
 	@$(XTASK) test --all
 
 install: setup-demo ## Installs `d-engine` into /usr/local/bin, or ~/.local/bin unless you are root; PREFIX=... overrides
-	@$(XTASK) install $(PREFIX)
+	@$(XTASK) install $(QUOTED_PREFIX)
 
 example: setup-demo ## Runs a single-binary example: NAME=quick-start-embedded, ARGS="..."
 	@$(XTASK) example $(NAME) $(ARGS)
@@ -59,10 +61,10 @@ build: setup-install ## Builds `d-engine`, the server and the command line, as i
 	@$(XTASK) cargo build --release --package d-engine-cli
 
 install-lead: setup-compiler ## Installs `d-engine-lead`, which routes traffic to the active replica; PREFIX as for install
-	@$(XTASK) install-lead $(PREFIX)
+	@$(XTASK) install-lead $(QUOTED_PREFIX)
 
 install-c: setup-library ## Installs the C client: the header, the library and d_engine.pc; PREFIX as for install
-	@$(XTASK) c install $(PREFIX)
+	@$(XTASK) c install $(QUOTED_PREFIX)
 
 go: setup-library ## Builds the native library of the Go client
 	@$(XTASK) go build
@@ -72,29 +74,32 @@ packages: setup-arm64 ## Builds and tests all packages from the last commit; TO=
 
 ## Tests of one client, with its part of the conformance suite
 
+prepare-%: setup-%
+	@$(XTASK) build-for-clients
+
 .PHONY: test-c test-go test-kotlin test-node test-python test-swift
-test-c: setup-c ## C
-	@$(XTASK) test build c_client
+test-c: prepare-c ## C
+	@$(XTASK) test c_client
 	@$(XTASK) conformance --built --language=c --language=c_blocking
 
-test-go: setup-go ## Go
-	@$(XTASK) test build go_client
+test-go: prepare-go ## Go
+	@$(XTASK) test go_client
 	@$(XTASK) conformance --built --language=go
 
-test-kotlin: setup-kotlin ## Kotlin and Java
-	@$(XTASK) test build kotlin
+test-kotlin: prepare-kotlin ## Kotlin and Java
+	@$(XTASK) test kotlin
 	@$(XTASK) conformance --built --language=kotlin --language=java
 
-test-node: setup-node ## Node.js
-	@$(XTASK) test build node
+test-node: prepare-node ## Node.js
+	@$(XTASK) test node
 	@$(XTASK) conformance --built --language=node
 
-test-python: setup-python ## Python
-	@$(XTASK) test build python
+test-python: prepare-python ## Python
+	@$(XTASK) test python
 	@$(XTASK) conformance --built --language=python --language=python_aio
 
-test-swift: setup-swift ## Swift; as root, it installs the compiler, which takes 2.7 GB
-	@$(XTASK) test build swift
+test-swift: prepare-swift ## Swift; as root, it installs the compiler, which takes 2.7 GB
+	@$(XTASK) test swift
 
 ## Further tests
 

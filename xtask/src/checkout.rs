@@ -2,6 +2,7 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::ops::Deref;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -33,6 +34,14 @@ impl Deref for Checkout {
     }
 }
 
+/// jemalloc's `configure` rejects a path with a space, so such a checkout gets its own build directory in the cache.
+fn default_target(root: &Path, cache: &Path) -> PathBuf {
+    if !root.to_string_lossy().contains(' ') {
+        return root.join("target");
+    }
+    cache.join(format!("builds/{:016x}", BuildHasherDefault::<DefaultHasher>::new().hash_one(root)))
+}
+
 impl Checkout {
     /// The checkout whose `scripts/xtask` started this program. One binary serves all checkouts with the same xtask.
     pub fn from_environment() -> Result<Self> {
@@ -43,7 +52,7 @@ impl Checkout {
         let caller = variable("PWD").filter(|path| path.canonicalize().is_ok_and(|path| path == physical));
         let caller = caller.unwrap_or(physical);
         let (root, cache) = (required("XTASK_CHECKOUT")?, caller.join(required("XTASK_CACHE")?));
-        let target = caller.join(variable("CARGO_TARGET_DIR").unwrap_or_else(|| root.join("target")));
+        let target = caller.join(variable("CARGO_TARGET_DIR").unwrap_or_else(|| default_target(&root, &cache)));
         let x = Self { shell: Shell::new()?, root, cache, target, caller };
         // What `setup` installed because the machine had nothing new enough comes first.
         x.at(&x.root).with_target(&x.target).with_path(x.tools().join("bin"))

@@ -4,7 +4,7 @@ use anyhow::Result;
 use xshell::Cmd;
 
 use crate::checkout::Checkout;
-use crate::languages::{self, c, go, kotlin, node, python, rust, swift};
+use crate::languages::{self, c, go, kotlin, node, python, swift};
 
 type Step = fn(&Checkout) -> Result<()>;
 
@@ -34,8 +34,7 @@ pub fn command<'a>(x: &'a Checkout, args: &[String]) -> Result<Cmd<'a>> {
         |language: &str| named.is_empty() || named.iter().any(|name| name.split('_').next() == Some(language));
     let clients = || CLIENTS.iter().filter(|(languages, ..)| languages.iter().any(|language| is_wanted(language)));
     if !is_built {
-        rust::build_binaries(x, &["d-engine-faulty", "d-engine-conformance", "d-engine-driver-rust"])?;
-        languages::build_test_libraries(x)?;
+        languages::build_for_clients(x)?;
         clients().try_for_each(|(_, prepare, _)| prepare(x))?;
         if with_swift {
             swift::build(x, &[])?;

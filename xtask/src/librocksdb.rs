@@ -82,7 +82,10 @@ pub fn prebuilt(x: &Checkout) -> Result<PathBuf> {
     let [directory, lock, failed, work] = ["", ".lock", ".failed", ".unfinished"].map(|suffix| cached(x, name, suffix));
     let _lock = x.lock(lock)?;
     if directory.exists() {
-        return wanted.verify(x, &directory).map(|()| directory);
+        wanted
+            .verify(x, &directory)
+            .with_context(|| format!("to download it again, delete {}", directory.display()))?;
+        return Ok(directory);
     }
     ensure!(x.has("mvn"), "downloading the prebuilt RocksDB needs Maven");
     if failed.metadata().and_then(|it| it.modified()).is_ok_and(|at| at.elapsed().unwrap_or_default() < RETRY_AFTER) {
@@ -103,7 +106,7 @@ pub fn prebuilt(x: &Checkout) -> Result<PathBuf> {
     .with_context(|| format!("Maven could not download RocksDB {version}"))?;
     wanted.verify(&x, &work)?;
     // The library has no SONAME, so a binary records the path by which it was linked, and finds the library there.
-    x.write_file("librocksdb.so", format!("INPUT({})\n", directory.join(library).display()))?;
+    x.write_file("librocksdb.so", format!("INPUT(\"{}\")\n", directory.join(library).display()))?;
     fs::rename(work, &directory)?;
     fs::remove_file(failed)?;
     Ok(directory)

@@ -85,6 +85,8 @@ enum Task {
         #[arg(required = true)]
         names: Vec<String>,
     },
+    /// Builds the servers and native libraries that the tests of the other languages use
+    BuildForClients,
     /// Builds and runs an example that is a single binary
     #[command(disable_help_flag = true)]
     Example {
@@ -212,6 +214,7 @@ fn run(x: &Checkout, task: Task) -> Result<()> {
         Task::Rocksdb => librocksdb::compiled(&x.at(&x.caller)).map(|path| println!("{}", path.display())),
         Task::RocksdbPrebuilt => librocksdb::prebuilt(&x.at(&x.caller)).map(|path| println!("{}", path.display())),
         Task::Demo => rust::demo(x),
+        Task::BuildForClients => languages::build_for_clients(x),
         Task::Binaries { names } => rust::build_binaries(x, &Vec::from_iter(names.iter().map(String::as_str))),
         Task::Example { name, rest } => rust::example(x, &name, &rest.args),
         Task::Install { prefix } => rust::install(x, &prefix),

@@ -80,6 +80,7 @@ fn sudo_needs_consent_except_in_ci() {
         (in_terminal, "\n", false),
         (in_terminal, "no\n", false),
         (in_terminal, " Yes \n", true),
+        ("CI=false xtask setup install", "", false),
         ("CI=true xtask setup install", "", true),
     ] {
         let (succeeded, printed) = machine.run(line, answer);

@@ -117,7 +117,7 @@ fn failed_download_leaves_no_library_and_is_retried_after_a_day() {
     age(&machine.at("cache/rocksdb/9.9.9-prebuilt.failed"));
     let directory = printed(machine.run("rocksdb-prebuilt"));
     let linker_script = fs::read_to_string(directory.join("librocksdb.so")).unwrap();
-    let library = linker_script.trim().strip_prefix("INPUT(").unwrap().strip_suffix(')').unwrap();
+    let library = linker_script.trim().strip_prefix("INPUT(\"").unwrap().strip_suffix("\")").unwrap();
     assert_eq!(fs::read_to_string(library).unwrap(), "code\n");
     let called_in = fs::read_to_string(directory.join("called-in")).unwrap();
     assert!(called_in.contains("/cache/rocksdb/"), "Maven leaves marks in {called_in}");
@@ -263,4 +263,19 @@ fn long_stages_run_by_their_inputs_and_the_remaining_time_and_the_report_names_t
     assert!(!machine.run("test uniffi").status.success());
     machine.write("bin/cargo", &working_cargo);
     assert!(after(0, "0").contains("\nuniffi  "), "a failure takes back the earlier pass");
+}
+
+#[test]
+fn each_checkout_with_a_space_in_its_path_has_a_build_directory_without_one() {
+    let machine = Machine::new();
+    machine.program("cargo", "echo \"$CARGO_TARGET_DIR\"");
+    let [first, again, second] = ["my first", "my first", "my second"].map(|checkout| {
+        machine.write(&format!("{checkout}/Cargo.lock"), "");
+        let mut build = machine.xtask("binaries d-engine");
+        let output = build.env("XTASK_CHECKOUT", machine.at(checkout)).env("ROCKSDB_LIB_DIR", "none").output();
+        String::from_utf8(output.unwrap().stdout).unwrap()
+    });
+    assert!(!first.contains(' '), "{first}");
+    assert_eq!(first, again);
+    assert_ne!(first, second);
 }

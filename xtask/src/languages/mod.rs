@@ -134,6 +134,12 @@ pub fn profile(x: &Checkout) -> String {
     x.setting("PROFILE").unwrap_or_else(|| "release".to_owned())
 }
 
+/// Builds the part of the stage `build` that the tests of the clients and the conformance suite use.
+pub fn build_for_clients(x: &Checkout) -> Result<()> {
+    rust::build_binaries(x, &["d-engine", "d-engine-faulty", "d-engine-conformance", "d-engine-driver-rust"])?;
+    build_test_libraries(x)
+}
+
 /// Builds the native libraries of all clients as the stage `build` does, for a task that runs without that stage.
 pub fn build_test_libraries(x: &Checkout) -> Result<()> {
     let x = cargo::prepare(x, Rocksdb::Prebuilt)?;

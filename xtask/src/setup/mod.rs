@@ -16,6 +16,7 @@ pub use self::toolchains::{install_helm, install_kubernetes, virtual_environment
 pub use self::tools::Purpose;
 use self::tools::{MAVEN, PIP, Tool, VENV};
 use crate::checkout::Checkout;
+use crate::languages::swift;
 use crate::librocksdb;
 use crate::process::{CmdExt as _, Reported};
 
@@ -37,6 +38,7 @@ pub fn run(x: &Checkout, purposes: &[Purpose]) -> Result<()> {
         Tool::Environment { directory, requirements } => toolchains::install_environment(x, directory, requirements),
         Tool::Go => toolchains::install_go(x),
         Tool::Node => toolchains::install_node(x),
+        Tool::Swift => swift::command(x).map(drop),
         Tool::Mdbook => toolchains::install_mdbook(x),
     })
 }
@@ -52,7 +54,7 @@ fn missing_package(x: &Checkout, tool: Tool) -> Option<&'static str> {
         Tool::RocksdbDownloader if librocksdb::needs_download(x) => missing_package(x, MAVEN),
         Tool::Wheel { .. } => missing_package(x, PIP),
         Tool::Environment { .. } => missing_package(x, VENV),
-        Tool::RocksdbDownloader | Tool::Go | Tool::Node | Tool::Mdbook => None,
+        Tool::RocksdbDownloader | Tool::Go | Tool::Node | Tool::Swift | Tool::Mdbook => None,
     }
 }
 

@@ -31,7 +31,7 @@ pub enum Purpose {
     Node,
     /// The tests of the client for Python
     Python,
-    /// The tests of the client for Swift, which install its compiler themselves
+    /// The tests of the client for Swift
     Swift,
     /// The conformance suite
     Conformance,
@@ -78,6 +78,7 @@ pub enum Tool {
     },
     Go,
     Node,
+    Swift,
     Mdbook,
 }
 
@@ -141,7 +142,7 @@ impl Purpose {
             Kotlin => (&[Demo], &[OPENSSL, PYTHON, PS, JDK, MAVEN]),
             Node => (&[Demo], &[OPENSSL, Tool::Node]),
             Python => (&[Demo, Postgres], &[OPENSSL, PYTHON_TOOLS]),
-            Swift => (&[Demo], &[OPENSSL, PYTHON, PKG_CONFIG]),
+            Swift => (&[Demo], &[OPENSSL, PYTHON, PKG_CONFIG, Tool::Swift]),
             Conformance => (&[Kotlin, Node], &[PKG_CONFIG, JANSSON, PYTHON_TOOLS, Tool::Go]),
             Generate => (&[Demo], &[PYTHON]),
             Format => (&[], &[MAVEN, PYTHON_TOOLS, Tool::Go, Tool::Node]),
