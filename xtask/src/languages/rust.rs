@@ -137,7 +137,7 @@ pub fn test_release(x: &Checkout) -> Result<()> {
 pub fn guard(x: &Checkout, args: &[&str]) -> Result<()> {
     let (x, release) = (cargo::prepare(x, Rocksdb::Prebuilt)?, x.release());
     cmd!(x, "cargo build --release --package=d-engine-bench --bin=d-engine-guard").run()?;
-    // It takes half a minute.
+    // It takes about two minutes.
     Ok(cmd!(x, "timeout --foreground --kill-after=10 900 {release}/d-engine-guard {args...}").run()?)
 }
 

@@ -18,25 +18,30 @@ const DUMPED: &str = "d_engine_guard::callgrind::dumped*";
 const SAME_PROCESSOR: &str =
     "glibc.cpu.hwcaps=-AVX512F,-AVX512VL,-AVX512BW,-AVX2,-AVX,-AVX_Fast_Unaligned_Load,-ERMS,-FSRM,-RTM,-SSSE3";
 
-/// How often a path is counted, and how much the median may exceed the kept number.
+/// How often a path is counted, which percentile of the counts is its result, and how much that may exceed the kept
+/// number.
 pub(crate) struct Way {
     counts: usize,
+    percentile: usize,
     /// In percent.
     allowed: u32,
 }
 
 /// For paths on one thread: twice the greatest difference seen between runs (0.9 %), and less than one more copy of
 /// every value adds to the longest of these paths (3.7 %).
-pub(crate) const ALONE: Way = Way { counts: 1, allowed: 2 };
+pub(crate) const ALONE: Way = Way { counts: 1, percentile: 50, allowed: 2 };
 /// For paths through a running node, whose own tasks interfere now and then: three runs differed by 2.6 %.
-pub(crate) const IN_A_NODE: Way = Way { counts: 5, allowed: 6 };
+pub(crate) const IN_A_NODE: Way = Way { counts: 5, percentile: 50, allowed: 6 };
 /// For paths with a socket: the number of reads per answer varies.
-pub(crate) const OVER_A_SOCKET: Way = Way { counts: 15, allowed: 8 };
+pub(crate) const OVER_A_SOCKET: Way = Way { counts: 15, percentile: 50, allowed: 8 };
+/// For paths through a cluster. On a busy machine, its timers add to most counts, and raise the median by a tenth. The
+/// low counts depend only on when the disk threads finish: five runs differed by 3.5 %.
+pub(crate) const IN_A_CLUSTER: Way = Way { counts: 101, percentile: 10, allowed: 6 };
 
 /// Counts the instructions of `work`, which does something `operations` times. The caller has to run it once before, so
 /// that one-time work is not counted.
 pub(crate) fn count(path: &str, operations: usize, way: &Way, mut work: impl FnMut()) {
-    println!("{path}\t{operations}\t{}\t{}", way.counts, way.allowed);
+    println!("{path}\t{operations}\t{}\t{}\t{}", way.counts, way.percentile, way.allowed);
     (0..way.counts).for_each(|_| dumped(&mut work));
 }
 
@@ -78,10 +83,11 @@ pub(crate) fn run() -> Vec<Count> {
         let mut columns = line.split('\t');
         let path = columns.next().expect("a path").to_owned();
         let mut number = || columns.next().and_then(|column| column.parse::<u32>().ok()).expect("a number");
-        let (operations, counts, allowed) = (u64::from(number()), number() as usize, number());
+        let (operations, counts, percentile, allowed) =
+            (u64::from(number()), number() as usize, number() as usize, number());
         let mut counts: Vec<_> = totals.by_ref().take(counts).collect();
         counts.sort_unstable();
-        let total = counts[counts.len() / 2];
+        let total = counts[counts.len() * percentile / 100];
         assert!(total > operations, "{path:?} took {total} instructions for {operations} operations");
         Count { path, instructions: total.div_ceil(operations), allowed }
     });

@@ -20,6 +20,7 @@
 //! | `node, frame to frame: … get` | one of 64 gets in a frame | the bytes of the request's body, those of the answer's, without HTTP/2 below |
 //! | `client, 64 at a time: …` | one of 64 calls that begin together | the call, its answer; with HTTP/2 and the socket, against a node in the same process |
 //! | `… of a user` | the same | the same, with users switched on: each call is checked |
+//! | `three nodes, …: forwarded etcd put` | a put of etcd's API that a follower receives | the request in the socket, the response in the socket; with the tasks of all nodes, but without the client and the disk threads |
 //!
 //! The allocator is the C library's: the server's own, jemalloc, maintains its thread caches by the clock, and two runs
 //! with it differed by 2.5 % on a short path. `gungraun`, the harness made for this, is not used: it keeps its numbers
@@ -32,6 +33,7 @@
 )]
 
 mod callgrind;
+mod cluster;
 mod data;
 mod kept;
 mod node;
@@ -63,6 +65,7 @@ fn main() -> ExitCode {
     if arguments.paths {
         store::count();
         node::count();
+        cluster::count();
         return ExitCode::SUCCESS;
     }
     if !cfg!(all(target_arch = "x86_64", target_os = "linux")) {
