@@ -8,7 +8,7 @@
 //!
 //! Instructions are not time: a path that waits, or misses the cache, takes longer without more of them.
 //!
-//! Every path goes over 10 000 keys of 8 bytes with values of 256 bytes, the same ones in every run:
+//! Keys have 8 bytes and values 256, the same ones in every run. Each store has 10 000 keys, but the cluster only 64.
 //!
 //! | path | an operation is | from, to |
 //! | --- | --- | --- |
