@@ -3,8 +3,8 @@
 XTASK := scripts/xtask
 # Where `make install` puts the binary: for all users if it may, else for this one.
 PREFIX ?= $(if $(filter 0,$(shell id -u)),/usr/local,$(HOME)/.local)
-# Between quotation marks, the shell would not expand a leading ~.
-QUOTED_PREFIX = "$(patsubst ~/%,$(HOME)/%,$(PREFIX:~=~/))"
+# Escapes spaces. Between quotation marks, the shell would not expand a leading ~.
+ESCAPED_PREFIX = $(subst $() ,\ ,$(PREFIX))
 
 .DEFAULT_GOAL := help
 .PHONY: help setup demo check test test-all build install example soak simulate guard-update figures bench bench-quick bench-languages
@@ -30,7 +30,7 @@ test-all: setup-all ## Runs everything that CI runs: also the other clients, the
 	@$(XTASK) test --all
 
 install: setup-demo ## Installs `d-engine` into /usr/local/bin, or ~/.local/bin unless you are root; PREFIX=... overrides
-	@$(XTASK) install $(QUOTED_PREFIX)
+	@$(XTASK) install $(ESCAPED_PREFIX)
 
 example: setup-demo ## Runs a single-binary example: NAME=quick-start-embedded, ARGS="..."
 	@$(XTASK) example $(NAME) $(ARGS)
@@ -61,10 +61,10 @@ build: setup-install ## Builds `d-engine`, the server and the command line, as i
 	@$(XTASK) cargo build --release --package d-engine-cli
 
 install-lead: setup-compiler ## Installs `d-engine-lead`, which routes traffic to the active replica; PREFIX as for install
-	@$(XTASK) install-lead $(QUOTED_PREFIX)
+	@$(XTASK) install-lead $(ESCAPED_PREFIX)
 
 install-c: setup-library ## Installs the C client: the header, the library and d_engine.pc; PREFIX as for install
-	@$(XTASK) c install $(QUOTED_PREFIX)
+	@$(XTASK) c install $(ESCAPED_PREFIX)
 
 go: setup-library ## Builds the native library of the Go client
 	@$(XTASK) go build

@@ -130,7 +130,8 @@ pub fn install_from(x: &Checkout, library: &Path, prefix: &Path) -> Result<()> {
         x.link(&file, to.join("lib").join(&soname))?;
         x.link(&soname, to.join("lib/libd_engine.so"))?;
     }
-    let template = x.read_file("bindings/c/d_engine.pc.in")?.replace("@PREFIX@", &prefix.to_string_lossy());
+    let escaped_prefix = prefix.to_string_lossy().replace(' ', r"\ ");
+    let template = x.read_file("bindings/c/d_engine.pc.in")?.replace("@PREFIX@", &escaped_prefix);
     let description = template.replace("@VERSION@", &version).replace("@PRIVATE@", &private);
     x.write_file(to.join("lib/pkgconfig/d_engine.pc"), description)?;
     x.install_into(&["LICENSE"], to.join("share/doc/d_engine"))?;
