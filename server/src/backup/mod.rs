@@ -31,13 +31,18 @@ use crate::consensus::ReplayError;
 use crate::refusal;
 use crate::storage::StorageError;
 
-const CHECK_THE_DISK: &str = "check the disk and its free space, then try again";
+fn remedy(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::ConnectionAborted => "try again, and check that nothing blocks the client's output",
+        _ => "check the disk and its free space, then try again",
+    }
+}
 
 /// Why a backup cannot be made or used. Each names the place and the remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// The operating system refused.
-    #[error("{action} {}: {}", text::path(path), refusal::explain(path, r#source, CHECK_THE_DISK))]
+    #[error("{action} {}: {}", text::path(path), refusal::explain(path, r#source, remedy(r#source)))]
     Io {
         /// What was tried.
         action: &'static str,

@@ -206,7 +206,10 @@ impl Sender {
             sent = self.stopped.run_until_cancelled(self.pieces.send(Ok(piece))) => {
                 sent.and_then(Result::ok).ok_or_else(|| io::Error::from(io::ErrorKind::BrokenPipe))
             }
-            () = stalled => Err(io::Error::other("the client has stopped reading, and another backup is waiting")),
+            () = stalled => {
+                let cause = "the client has stopped reading, and another backup is waiting";
+                Err(io::Error::new(io::ErrorKind::ConnectionAborted, cause))
+            }
         }
     }
 }
