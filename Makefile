@@ -26,7 +26,7 @@ check: setup-check ## Runs the unit tests and in-process clusters of the server 
 test: setup-test ## Tests the server, the CLI and the Rust client, with real clusters
 	@$(XTASK) test
 
-test-all: setup-all ## Runs everything that CI runs: also the other clients, the linters and the simulation
+test-all: setup-all ## Runs every stage of CI, and skips none: also the other clients, the linters and the simulation
 	@$(XTASK) test --all
 
 install: setup-demo ## Installs `d-engine` into /usr/local/bin, or ~/.local/bin unless you are root; PREFIX=... overrides
@@ -120,7 +120,7 @@ models: setup-compiler ## Checks the protocol models; WHAT=reads: only that mode
 
 # On two cores, it compiles for a quarter of an hour, and runs for 40 minutes.
 arm64: setup-arm64 ## Runs the tests of server, client and clusters on ARM64, under QEMU
-	@$(XTASK) arm64 nextest run $(addprefix --package d-engine-,server client cli tests) --lib \
+	@$(XTASK) arm64 nextest run $(addprefix --package d-engine-,server client cli tests embedded-tests) --lib \
 		$(addprefix --test ,client commands calls cluster embedded faults) $(ARGS)
 
 upgrade: setup-test ## Upgrades a cluster of the last release, and runs that release's tests; RELEASED=f600031 only upgrades from that one

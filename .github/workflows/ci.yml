@@ -25,7 +25,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-          # The upgrade test builds the last release, and the rotation compares with the previous commit.
+          # The upgrade test builds the last release.
           fetch-depth: 0
       # The checkout belongs to another user than the container's root.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
@@ -37,5 +37,4 @@ jobs:
           cache: false
       - run: .ci/run
         env:
-          BASE: ${{ github.event.pull_request.base.sha || github.event.before }}
           LIMIT_MINUTES: 240

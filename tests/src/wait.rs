@@ -41,6 +41,12 @@ pub async fn pass(time: Duration) {
     tokio::time::sleep(time).await; // tidy: the one exemption
 }
 
+/// The wall clock, as the time since 1970.
+#[must_use]
+pub fn unix_time() -> Duration {
+    std::time::UNIX_EPOCH.elapsed().unwrap_or_default()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

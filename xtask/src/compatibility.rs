@@ -79,7 +79,8 @@ pub fn extract(x: &Checkout, commit: &str, directory: &Path) -> Result<()> {
     cmd!(x, "git archive --output {archive} {commit}")
         .run()
         .context("the release must be in this clone's history: run `git fetch --unshallow`")?;
-    cmd!(x, "tar --extract --file {archive} --directory {directory}").run()?;
+    // With their old modification times, cargo would take the build of another release for theirs.
+    cmd!(x, "tar --extract --touch --file {archive} --directory {directory}").run()?;
     Ok(x.remove_path(archive)?)
 }
 
@@ -92,12 +93,13 @@ pub fn released_server(x: &Checkout, commit: &str) -> Result<PathBuf> {
         extract(x, commit, source)?;
         // The release needs the version of RocksDB that this checkout has. It is built in its own directory, because
         // cargo would otherwise read the configuration of this checkout.
-        let x = cargo::prepare(x, Rocksdb::Prebuilt)?.at(source).with_target(&source.join("target"));
-        // The test gives the servers little work, except for hashing passwords.
-        let profile = ["opt-level=0", "codegen-units=16", "package.bcrypt.opt-level=3", "package.blowfish.opt-level=3"];
-        let profile = profile.map(|setting| format!("--config=profile.release.{setting}"));
-        cmd!(x, "cargo build --locked --release --package d-engine-cli {profile...}").run()?;
-        x.install(x.release().join("d-engine"), &released, 0o755)?;
+        let release = cargo::prepare(x, Rocksdb::Prebuilt)?.at(source).with_target(&source.join("target"));
+        // It reuses the dependencies that this checkout has compiled. Its own crates have an older version, which keeps
+        // them apart from this checkout's.
+        cmd!(release, "cargo build --locked --workspace --bin d-engine")
+            .env("CARGO_BUILD_BUILD_DIR", &x.target)
+            .run()?;
+        x.install(release.debug().join("d-engine"), &released, 0o755)?;
     }
     Ok(released)
 }
@@ -106,8 +108,8 @@ pub fn released_server(x: &Checkout, commit: &str) -> Result<PathBuf> {
 pub fn upgrade(x: &Checkout, commit: &str) -> Result<()> {
     let released = released_server(x, commit)?;
     rust::build_binaries(x, &["d-engine"])?;
-    let x = cargo::prepare(x, Rocksdb::Prebuilt)?.with("RELEASED_D_ENGINE", released);
-    Ok(cmd!(x, "cargo test --workspace --test released upgrade -- --ignored").run()?)
+    let tests = ["--package=d-engine-tests", "--test=released", "--run-ignored=only"];
+    rust::nextest(&x.with("RELEASED_D_ENGINE", released), tests, "test(upgrade)")
 }
 
 /// Runs Kubernetes' storage tests, a kube-apiserver on three servers whose leaders are killed, and the Helm chart.

@@ -17,8 +17,9 @@ const CLIENTS: [(&[&str], Step, Step); 5] = [
     (&["kotlin", "java"], kotlin::prepare_tests, kotlin::write_driver),
 ];
 
-/// The stage `conformance`, which uses what earlier stages have built.
+/// The stage `conformance`, which uses what the stage `build` has built.
 pub fn test(x: &Checkout) -> Result<()> {
+    CLIENTS.iter().try_for_each(|(_, prepare, _)| prepare(x))?;
     Ok(command(x, &["--built".to_owned()])?.run()?)
 }
 

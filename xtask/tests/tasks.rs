@@ -219,50 +219,89 @@ fn guard_of_a_model_must_be_marked_in_the_code() {
     assert!(String::from_utf8_lossy(&output.stdout).contains("in the code: quorum."), "{output:?}");
 }
 
-#[test]
-fn long_stages_run_by_their_inputs_and_the_remaining_time_and_the_report_names_the_others() {
+/// A machine whose checkout is in git, and on which the stages that need only cargo pass.
+fn ci_machine() -> Machine {
     let machine = Machine::new();
     for program in ["go", "mvn", "npm", "rustup", "unshare", "swift"] {
         machine.program(program, "exit 1");
     }
     machine.write("cache/swift/installed", "");
     machine.write("checkout/kotlin/src/Client.kt", "");
-    let commit = "git init -q && git add . && git -c user.name=test -c user.email=test@test commit -qm first";
-    assert!(Command::new("sh").args(["-c", commit]).current_dir(machine.at("checkout")).status().unwrap().success());
-    let after = |minutes: u64, seed: &str| {
-        let outcomes = format!(r#"[["tests", {}, [], [], []]]"#, minutes * 60);
-        machine.write("checkout/target/test-logs/outcomes.json", &outcomes);
-        let output = machine.xtask("test --remaining").envs([("SEED", seed), ("BASE", "HEAD")]).output().unwrap();
-        String::from_utf8(output.stdout).unwrap()
-    };
-    let starts_first = |text: &str, first: &str, second: &str| {
-        text.find(&format!("\n{first}  ")).unwrap() < text.find(&format!("\n{second}  ")).unwrap()
-    };
+    assert!(Command::new("git").args(["init", "-q"]).current_dir(machine.at("checkout")).status().unwrap().success());
+    machine
+}
 
-    let late = after(78, "0");
-    for stage in ["uniffi", "upgrade", "etcd", "guard", "fuzz"] {
-        assert!(late.contains(&format!("{stage}: not run: it does not fit")), "{late}");
-    }
-    assert!(late.contains(", 11 left out"), "{late}");
-    let tight = after(52, "5");
-    assert!(tight.contains("\nfuzz  ") && tight.contains("guard: not run: it does not fit"), "{tight}");
-    fs::remove_dir_all(machine.at("cache/passed")).unwrap();
-    let early = after(0, "0");
-    assert!(starts_first(&early, "uniffi", "targets") && starts_first(&early, "targets", "swift"), "{early}");
-    let again = after(0, "2");
-    assert!(again.contains("uniffi: not run: its inputs have not changed"), "{again}");
-    assert!(starts_first(&again, "swift", "targets"), "stages that skipped their work run again: {again}");
+/// The output of CI, if it has this many seconds until only ten minutes of its limit are left.
+fn ci(machine: &Machine, seconds: u32) -> String {
+    let mut run = machine.xtask(&format!("test --remaining --elapsed-seconds {}", 80 * 60 - seconds));
+    String::from_utf8(run.env("ROCKSDB_LIB_DIR", "none").output().unwrap().stdout).unwrap()
+}
+
+/// Those of the stages that a run has started, in its order.
+fn started(output: &str, stages: &str) -> String {
+    let names = output.lines().filter_map(|line| Some(line.split_once("  ")?.0));
+    names.filter(|name| stages.split(' ').any(|stage| stage == *name)).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn late_ci_checks_the_guarantees_and_names_the_suites_that_it_leaves_out() {
+    let output = ci(&ci_machine(), 0);
+    let stages = "simulation models upgrade conformance python swift guard";
+    assert_eq!(started(&output, stages), "simulation models upgrade conformance");
+    assert!(output.contains("python: not run: the time was up"), "{output}");
+}
+
+#[test]
+fn only_ci_skips_a_stage_and_only_if_it_has_passed_with_the_same_inputs() {
+    let machine = ci_machine();
+    assert!(machine.run("test uniffi targets").status.success());
+    let output = ci(&machine, 3600);
+    assert!(output.contains("uniffi: not run: its inputs have not changed"), "{output}");
+    assert!(output.contains("etcd: not run: its tests need"), "{output}");
+    assert_eq!(started(&output, "uniffi targets"), "targets", "it had skipped its work");
+
+    let all = String::from_utf8(machine.run("test --all").stdout).unwrap();
+    assert!(
+        started(&all, "uniffi") == "uniffi" && !all.contains("etcd: not run") && !all.contains("left out"),
+        "{all}"
+    );
+
     machine.write("checkout/kotlin/src/Client.kt", "changed");
-    let changed = after(0, "2");
-    assert!(starts_first(&changed, "simulation", "uniffi") && starts_first(&changed, "uniffi", "swift"), "{changed}");
-
-    assert!(changed.contains("etcd: not run: its tests need") && changed.contains("upgrade: not run"), "{changed}");
-    assert!(!machine.run("test etcd").status.success() && !machine.run("test upgrade").status.success());
-    let working_cargo = fs::read_to_string(machine.at("bin/cargo")).unwrap();
-    machine.program("cargo", "exit 1");
+    assert_eq!(started(&ci(&machine, 3600), "uniffi"), "uniffi");
+    machine.program("cargo", "[ $1 != test ]");
     assert!(!machine.run("test uniffi").status.success());
-    machine.write("bin/cargo", &working_cargo);
-    assert!(after(0, "0").contains("\nuniffi  "), "a failure takes back the earlier pass");
+    assert_eq!(started(&ci(&machine, 3600), "uniffi"), "uniffi", "a failure takes back the earlier pass");
+}
+
+#[test]
+fn rotating_stages_go_last_and_the_oldest_pass_first() {
+    let machine = ci_machine();
+    machine.write("cache/passed/etcd", "other inputs");
+    machine.write("cache/passed/guard", "other inputs");
+    age(&machine.at("cache/passed/guard"));
+    assert_eq!(started(&ci(&machine, 3600), "etcd guard fuzz python upgrade"), "upgrade python fuzz guard etcd");
+}
+
+#[test]
+fn stage_that_outlasts_the_time_is_left_out_and_stays_due() {
+    let machine = ci_machine();
+    machine.program("cargo", "case $* in *uniffi*) exec tail -f /dev/null ;; esac");
+    for seconds in [15, 0] {
+        let output = ci(&machine, seconds);
+        assert!(output.contains("uniffi: not run: the time was up"), "{output}");
+    }
+}
+
+#[test]
+fn running_stage_shows_its_progress() {
+    let machine = Machine::new();
+    machine.program("cargo", "echo 'PASS [ 0.1s] (7/9) a_test'; exec tail -f /dev/null");
+    let mut runner = machine.xtask("test").spawn().unwrap();
+    let progress =
+        BufReader::new(runner.stdout.take().unwrap()).lines().take(30).any(|it| it.unwrap().contains("(7/9)"));
+    runner.kill().unwrap();
+    runner.wait().unwrap();
+    assert!(progress);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use d_engine::prelude::EmbeddedEngine;
 use d_engine::server::config::PersistenceStrategy;
-use d_engine_tests::cluster::embedded::Fleet;
+use d_engine_embedded_tests::Fleet;
 use d_engine_tests::cluster::process::{Process, bound_to_this_thread};
 use d_engine_tests::wait::PATIENCE;
 

@@ -9,8 +9,8 @@ use d_engine::prelude::*;
 use d_engine::proto::{NodeId, v1};
 use d_engine::server::consensus::MemberChange;
 use d_engine::server::storage::LogPosition;
+use d_engine_embedded_tests::Fleet;
 use d_engine_example_custom_state_machine::{Answer, Command, JobQueue, Question};
-use d_engine_tests::cluster::embedded::Fleet;
 use d_engine_tests::cluster::process::{Process, bound_to_this_thread};
 use d_engine_tests::wait::{self, PATIENCE};
 

@@ -111,7 +111,7 @@ async fn wait_for_zone(client: &EmbeddedClient, patience: Duration) -> Result<()
 
 #[cfg(test)]
 mod tests {
-    use d_engine_tests::cluster::embedded::Fleet;
+    use d_engine_embedded_tests::Fleet;
 
     use super::*;
 

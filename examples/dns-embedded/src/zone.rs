@@ -143,7 +143,7 @@ fn parse(name: &Name, kind: RecordType, value: &[u8]) -> Result<RecordSet, Strin
 #[cfg(test)]
 mod tests {
     use d_engine_client::{Client, Op, Txn};
-    use d_engine_tests::cluster::embedded::Fleet;
+    use d_engine_embedded_tests::Fleet;
     use d_engine_tests::wait::PATIENCE;
 
     use super::*;

@@ -7,8 +7,8 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::time::Instant;
 
+use d_engine_embedded_tests::Fleet;
 use d_engine_example_orchestrator::{Entry, Ledger, Token};
-use d_engine_tests::cluster::embedded::Fleet;
 use d_engine_tests::cluster::process::{Process, bound_to_this_thread};
 use d_engine_tests::wait::{self, PATIENCE};
 

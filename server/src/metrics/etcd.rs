@@ -233,7 +233,7 @@ mod tests {
         let all = metrics(true, 1 << 30);
         let method = GrpcMethod::at("etcdserverpb.KV/Put").unwrap();
         all.etcd().unwrap().call_ended(method, 0, Duration::ZERO);
-        let document = include_str!("../../../docs/reference/etcd-metrics.md");
+        let document = std::fs::read_to_string("../docs/reference/etcd-metrics.md").unwrap();
         let exported = document.split("\n## ").find(|section| section.starts_with("Exported")).unwrap();
         let documented = exported.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next());
         assert_eq!(names(&all), documented.map(str::to_owned).collect());

@@ -113,7 +113,7 @@ fn the_document_lists_exactly_the_metrics_there_are() {
         .filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '))
         .map(|(name, kind)| format!("{name}{} {kind}", counters(kind)))
         .collect();
-    let document = include_str!("../../../docs/reference/metrics.md");
+    let document = std::fs::read_to_string("../docs/reference/metrics.md").unwrap();
     let documented: BTreeSet<String> = document
         .lines()
         .filter_map(|line| line.strip_prefix("| `"))

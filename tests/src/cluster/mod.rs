@@ -2,7 +2,6 @@
 
 pub mod balancer;
 pub mod direct;
-pub mod embedded;
 pub mod endpoints;
 pub mod http;
 pub mod network;

@@ -58,7 +58,7 @@ pub struct Shape {
     /// Whether each node has a wall clock of its own.
     pub wall_clocks: bool,
     /// Whether each node is an application that embeds the engine, and prints when it believed to lead: see
-    /// [`crate::cluster::embedded::Claim`].
+    /// [`crate::judge::claim::Claim`].
     pub embedding: bool,
 }
 

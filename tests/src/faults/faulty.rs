@@ -3,12 +3,23 @@
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
-use std::process::{ChildStdin, ChildStdout};
+use std::path::Path;
+use std::process::{ChildStdin, ChildStdout, Command};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::mpsc;
 
+use crate::cluster::process::built;
 use crate::wait;
+
+/// Flips one bit in the state directory of a stopped node, with valid checksums.
+///
+/// # Panics
+/// When the directory holds no value.
+pub fn alter_newest_value(state: &Path) {
+    let status = Command::new(built("d-engine-faulty")).arg("alter").arg(state).status().expect("it starts");
+    assert!(status.success(), "cannot alter {}", state.display());
+}
 
 /// See the module's description. For one run of one node.
 #[derive(Debug)]

@@ -1,5 +1,6 @@
 //! The judges. They see only what was recorded, never the cluster.
 
+pub mod claim;
 pub mod history;
 pub mod lifetime;
 pub mod once;

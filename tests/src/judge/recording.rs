@@ -10,7 +10,6 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use d_engine_server::clock::unix_time;
 use serde_json::json;
 
 use crate::cluster::{Cluster, http};
@@ -149,7 +148,7 @@ fn series<'a>(text: &'a str, target: &'a str) -> impl Iterator<Item = (String, f
         let mut value: f64 = value.parse().expect("a number");
         // For `promtool` it is 1970: times in the future are converted to that clock.
         if name.ends_with("_expiry_seconds") && value > 0.0 {
-            value -= unix_time().as_secs_f64();
+            value -= crate::wait::unix_time().as_secs_f64();
         }
         (format!("{name}{{{target}{comma}{labels}"), value)
     })

@@ -3,10 +3,8 @@
 use std::time::Duration;
 
 use d_engine_client::{Client, Compare, Consistency, ErrorKind, Op, Outcome, Txn, TxnResult, WatchEvent};
-use d_engine_proto::ErrorCode;
 use d_engine_proto::etcd::{self, kv_client::KvClient};
 use d_engine_proto::v1::{self, AccessMode, access_change::Change, password::Form};
-use d_engine_tests::cluster::embedded::Fleet;
 use d_engine_tests::cluster::{Cluster, Shape};
 use d_engine_tests::wait::{self, PATIENCE};
 use futures_util::future::join_all;
@@ -148,14 +146,4 @@ async fn an_increment_needs_both_read_and_write_permission() {
         assert!(app.txn(Txn::new().then(Op::increment(key, 1))).await.unwrap_err().is_permission_denied(), "{key}");
         assert!(root.get(key).await.unwrap().kv.is_none());
     }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_embedded_client_increments() {
-    let fleet = Fleet::alone().await;
-    let client = fleet.leader().await.client();
-    assert_eq!(client.increment("n", -2).await.unwrap(), -2);
-    assert_eq!(client.increment("n", i64::MIN).await.unwrap_err().code(), ErrorCode::CounterOverflow);
-    assert_eq!(client.increment("n", 5).await.unwrap(), 3);
-    fleet.stop().await;
 }

@@ -5,13 +5,12 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Arc;
 
 use d_engine_client::{CheckFinding, Client, MemberRole};
 use d_engine_proto::v1::Consistency;
-use d_engine_server::storage::versions::{Change, KeyVersion, ScanOrder, Submission, VersionStore};
 use d_engine_tests::cluster::transports::Transport;
 use d_engine_tests::cluster::{Cluster, LONG_LEASE, Node, Shape};
+use d_engine_tests::faults::faulty::alter_newest_value;
 use d_engine_tests::faults::nemesis;
 use d_engine_tests::load::callers::Load;
 use d_engine_tests::wait;
@@ -314,18 +313,6 @@ async fn a_member_is_replaced_although_the_leaders_snapshot_is_corrupt() {
     assert_ne!(successor, leader);
     cluster.node(successor).until_logged("its snapshot is corrupt").await;
     every_node_shows(&cluster, "key", "value").await;
-}
-
-/// Flips one bit in the state of a stopped node, with valid checksums.
-fn alter_newest_value(state: &Path) {
-    let versions = VersionStore::open(state).unwrap();
-    let recovered = versions.recovered().clone();
-    let found = versions.scan(b"", None, recovered.revision, ScanOrder::Descending).advance().unwrap().unwrap();
-    let mut value = found.value().to_vec();
-    value[0] ^= 1;
-    let change = Change::put(KeyVersion::new(found.key(), &value, *found), None);
-    versions.submit(Submission { changes: Arc::new(vec![change]), records: Vec::new(), state: recovered }).unwrap();
-    versions.flush().unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

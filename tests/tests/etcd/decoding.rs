@@ -7,7 +7,6 @@ use bytes::Bytes;
 use d_engine_proto::fields::put_bytes;
 use d_engine_proto::v1::{self, Outcome, answer::Reply, operation::Request as Asked};
 use d_engine_proto::{DetailedStatus, ETCD_DESCRIPTOR_SET, EncodedCodec, ErrorCode, FILE_DESCRIPTOR_SET, etcd};
-use d_engine_server::limits::{LIST_ENTRIES_MAX, UNAUTHENTICATED_BYTES_MAX};
 use d_engine_tests::cluster::{Cluster, Shape};
 use prost::Message;
 use prost_reflect::DescriptorPool;
@@ -22,6 +21,10 @@ use super::access::switch_on;
 use super::audit::line_with;
 use super::gateway::post;
 use super::{Client, Token};
+
+// Released limits, on which clients rely.
+const LIST_ENTRIES_MAX: usize = 8192;
+const UNAUTHENTICATED_BYTES_MAX: usize = 16 * 1024;
 
 const NO_USER: &str = "etcdserver: user name is empty";
 const TOO_MANY: &str = "etcdserver: too many operations in txn request";

@@ -7,13 +7,10 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-use d_engine_proto::NodeId;
 use d_engine_proto::etcd::{self, permission::Type, request_op, watch_request::RequestUnion};
-use d_engine_server::clock::unix_time;
-use d_engine_server::migration::{EtcdData, RestoreOptions};
 use d_engine_tests::cluster::process::d_engine;
 use d_engine_tests::cluster::{Cluster, Shape};
-use d_engine_tests::wait;
+use d_engine_tests::wait::{self, unix_time};
 use serde_json::{Value, json};
 use tokio_stream::StreamExt;
 use tonic::{Code, Status};
@@ -464,25 +461,34 @@ async fn no_change_of_a_byte_causes_a_panic() {
     let writable = File::options().write(true).open(&file).unwrap();
     let write = |offset: usize, byte: u8| writable.write_all_at(&[byte], offset as u64);
     let mut random = fastrand::Rng::with_seed(1);
+    let accepts = |command: &mut Command| {
+        let output = command.arg("--skip-hash-check").output().unwrap();
+        let message = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            matches!(output.status.code(), Some(0 | 5)) && !message.contains("panic"),
+            "{}: {message}",
+            output.status
+        );
+        output.status.success()
+    };
     let (mut rejected, mut accepted) = (0, 0);
     for _ in 0..1000 {
         let within = [64, 1024][random.usize(..2)];
         let offset = pages[random.usize(..pages.len())] + random.usize(..within);
         write(offset, random.u8(..)).unwrap();
-        match EtcdData::open(File::open(&file).unwrap(), &file, false, &mut |_, _, _| {}) {
-            Err(_) => rejected += 1,
-            Ok(data) => {
-                accepted += 1;
-                if accepted <= 3 {
-                    let members = [(NodeId(1), "127.0.0.1:1".to_owned())].into();
-                    let options = RestoreOptions::new(directory.path().join(accepted.to_string()), NodeId(1), members);
-                    drop(data.restore(&options, &mut |_, _, _| {}));
-                }
+        if accepts(&mut snapshot_command("inspect", &file)) {
+            accepted += 1;
+            if accepted <= 3 {
+                let data = directory.path().join(accepted.to_string());
+                let member = ["--name", "m1", "--initial-cluster", "m1=http://127.0.0.1:1"];
+                accepts(snapshot_command("restore", &file).args(member).arg("--data-dir").arg(data));
             }
+        } else {
+            rejected += 1;
         }
         write(offset, intact[offset]).unwrap();
     }
-    assert!(rejected > 0);
+    assert!(rejected > 0 && accepted > 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,27 +3,14 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine_client::{CheckFinding, NodeId};
-use d_engine_server::storage::versions::{Change, KeyVersion, ScanOrder, Submission, VersionStore};
 use d_engine_tests::cluster::process::d_engine;
 use d_engine_tests::cluster::{Cluster, LONG_LEASE, Shape};
+use d_engine_tests::faults::faulty::alter_newest_value;
 use d_engine_tests::judge::recording::Recording;
 use d_engine_tests::wait;
-
-/// Alters the newest value in the state directory of a stopped node.
-fn alter(state: &std::path::Path) {
-    let versions = VersionStore::open(state).unwrap();
-    let recovered = versions.recovered().clone();
-    let found = versions.scan(b"", None, recovered.revision, ScanOrder::Descending).advance().unwrap().unwrap();
-    let mut value = found.value().to_vec();
-    value[0] ^= 1;
-    let change = Change::put(KeyVersion::new(found.key(), &value, *found), None);
-    versions.submit(Submission { changes: Arc::new(vec![change]), records: Vec::new(), state: recovered }).unwrap();
-    versions.flush().unwrap();
-}
 
 async fn prepared(nodes: u32, extra: &str) -> Cluster {
     let cluster = Cluster::start_with(Shape { nodes, extra: format!("{extra}{LONG_LEASE}"), ..Shape::default() }).await;
@@ -40,7 +27,7 @@ async fn corrupt_a_follower(cluster: &mut Cluster) -> u32 {
     let victim = cluster.nodes().iter().map(|node| node.id).find(|id| *id != leader).unwrap();
     cluster.node(victim).until_caught_up().await;
     cluster.node_mut(victim).stop().await;
-    alter(&cluster.node(victim).data().join("state"));
+    alter_newest_value(&cluster.node(victim).data().join("state"));
     cluster.node_mut(victim).start();
     victim
 }

@@ -6,7 +6,6 @@ use std::net::SocketAddr;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use d_engine_proto::v1::{self, HelloRequest, Route};
-use d_engine_server::limits::MEMBER_CONNECTIONS_RESERVED;
 use d_engine_tests::cluster::http;
 use d_engine_tests::cluster::{Cluster, Node, Shape};
 use d_engine_tests::load::steady::{self, Steady};
@@ -16,6 +15,9 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::codegen::http::Request;
+
+/// The connections beyond its limit that a server keeps for the other members.
+const MEMBER_CONNECTIONS_RESERVED: usize = 32;
 
 /// Long leases, so that a busy machine deposes no leader.
 const PATIENT: &str = "[raft.read_consistency]\nlease_duration_ms = 2000\n";

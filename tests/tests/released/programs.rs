@@ -1,54 +1,14 @@
-//! Programs that a release showed its users, the examples of its documentation, compile as they are and do what they did.
+//! Records the examples in a release's documentation. They link the server, so `released_programs.rs` of the test binary
+//! `embedded` runs them.
 
 use std::fmt::Write as _;
 use std::fs;
-use std::process::Command;
 
-use d_engine_tests::cluster::{Cluster, network};
-
-use super::folder::{self, Release, files_below, repository};
+use super::folder::{Release, files_below, repository};
 
 const FILE: &str = "programs.rs";
 /// Where the documentation of the crates that users depend on lies.
 const SOURCES: [&str; 3] = ["src", "client-rust/src", "server/src"];
-/// Names the servers to the programs.
-const ENDPOINTS: &str = "D_ENGINE_ENDPOINTS";
-
-/// A program's name tells where it stood, as file and line.
-type Program = (&'static str, fn());
-
-include!("../../../client-rust/tests/support/example.rs");
-
-/// How a program ends.
-trait Ended {
-    fn well(self) -> bool;
-}
-
-impl Ended for () {
-    fn well(self) -> bool {
-        true
-    }
-}
-
-impl<E: std::fmt::Debug> Ended for Result<(), E> {
-    fn well(self) -> bool {
-        self.inspect_err(|error| eprintln!("{error:?}")).is_ok()
-    }
-}
-
-macro_rules! releases {
-    ($($name:ident = $commit:literal),*) => {
-        $(
-            #[allow(unused, unreachable_pub, clippy::all, clippy::pedantic, reason = "kept as they were")]
-            mod $name {
-                use super::{Ended, run};
-                include!(concat!("../../released/", $commit, "/programs.rs"));
-            }
-        )*
-        const ALL: &[&[Program]] = &[$($name::ALL),*];
-    };
-}
-releases!(v0_1 = "f600031", v0_2 = "dd2df5d3", v0_3 = "c2d6f1e9", v0_4 = "795dfbb8", v0_5 = "7b35e835");
 
 /// Copies every example out of the documentation of this checkout that is not as it was in an earlier release.
 pub(crate) fn record(release: &Release) {
@@ -105,26 +65,4 @@ fn uncommented<'a>(line: &'a str, comment: Option<&str>) -> &'a str {
     let Some(comment) = comment else { return line };
     let line = line.trim_start();
     line.strip_prefix(comment).or_else(|| line.strip_prefix(comment.trim_end())).unwrap_or(line)
-}
-
-#[test]
-fn programs_of_released_documentation_do_what_they_did() {
-    network::inside(async || {
-        let cluster = Cluster::start_stable(3).await;
-        let this = module_path!().split_once("::").unwrap().1;
-        let mut programs = Command::new(std::env::current_exe().unwrap());
-        programs.args(["--ignored", "--exact", &format!("{this}::every_program"), "--nocapture"]);
-        programs.env(ENDPOINTS, cluster.addresses().join(","));
-        let said = tokio::task::spawn_blocking(move || folder::run(&mut programs)).await.unwrap();
-        assert!(said.contains("1 passed"), "no program was run:\n{said}");
-    });
-}
-
-#[test]
-#[ignore = "started by the test above, which has the servers for it"]
-fn every_program() {
-    for (name, program) in ALL.iter().copied().flatten() {
-        println!("{name}");
-        program();
-    }
 }

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 
 use super::client_alone::tree;
 
+const FEATURES: &str = "tests/support/features/Cargo.toml";
+
 /// The crates that a selection of packages needs, each with its features.
 fn crates(selection: &str) -> BTreeSet<String> {
     tree(&selection.split(' ').chain(["--format", "{p} with {f}"]).collect::<Vec<_>>())
@@ -18,23 +20,43 @@ fn not_shared(first: &str, second: &str) -> Vec<String> {
 #[test]
 fn tests_reuse_what_the_demo_has_compiled() {
     let in_selection = |packages: &str| {
-        not_shared(&format!("{packages} --features=d-engine-tests/fault-points --edges=no-dev"), packages)
+        not_shared(&format!("{packages} --features=d-engine-embedded-tests/fault-points --edges=no-dev"), packages)
     };
     // The demo has the features of the whole workspace, but does not build what only the generator needs.
     let beside_generator = in_selection("--workspace --exclude=d-engine-proto-generate");
     let mut again = in_selection("--workspace");
     let name = |line: &str| line.split(" with").next().map(str::to_owned);
     again.retain(|line| beside_generator.iter().any(|other| name(other) == name(line)));
-    assert!(again.is_empty(), "ask in tests/Cargo.toml, under [dependencies], for what the tests add to {again:#?}");
+    assert!(again.is_empty(), "ask in {FEATURES} for what the tests add to {again:#?}");
 }
 
 #[test]
-fn the_workspace_reuses_what_make_test_has_compiled() {
-    let again = not_shared(
-        "-p d-engine -p d-engine-cli -p d-engine-client -p d-engine-server -p d-engine-tests",
-        "--workspace",
-    );
-    assert!(again.is_empty(), "ask at the end of tests/Cargo.toml for what other packages add to {again:#?}");
+fn the_tests_of_one_package_reuse_what_the_workspace_has_compiled() {
+    let workspace = crates("--workspace");
+    let dependents = tree(&["--workspace", "--invert=d-engine-test-features", "--depth=1"]);
+    let mut packages: BTreeSet<&str> = dependents.iter().filter_map(|line| line.split(' ').next()).collect();
+    packages.remove("d-engine-test-features");
+    packages.extend(["d-engine-cli", "d-engine-client", "d-engine-server", "d-engine-tests"]);
+    for package in packages {
+        let features = if ["d-engine-client", "d-engine-server"].contains(&package) { " --all-features" } else { "" };
+        let again = &crates(&format!("-p {package}{features}")) - &workspace;
+        assert!(
+            again.is_empty(),
+            "ask in {FEATURES} or in the dev-dependencies of {package} for what others add to {again:#?}"
+        );
+    }
+}
+
+#[test]
+fn users_do_not_get_the_features_of_the_tests() {
+    let dependents = tree(&["--workspace", "--edges=no-dev", "--invert=d-engine-test-features"]);
+    assert_eq!(dependents.len(), 1, "it must only be a development dependency: {dependents:#?}");
+}
+
+#[test]
+fn the_cluster_tests_do_not_link_the_server() {
+    let is_linked = crates("-p d-engine-tests").iter().any(|line| line.starts_with("d-engine-server "));
+    assert!(!is_linked, "move what needs the server's code to tests/embedded");
 }
 
 #[test]

@@ -14,9 +14,4 @@ mod sessions;
 mod tidy;
 mod troubleshooting;
 
-use std::path::Path;
-
-/// The checkout that this is part of.
-fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate lies in the workspace")
-}
+use d_engine_tests::source::root;

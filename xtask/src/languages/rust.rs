@@ -18,13 +18,14 @@ const OTHER_PLATFORMS: [&str; 3] = ["aarch64-apple-darwin", "aarch64-unknown-lin
 
 /// The packages that `make check` and `make test` build: the server, the CLI, the Rust client and their test harness.
 /// tests/tests/repository/builds.rs checks that they share all crates with the workspace.
-const CORE: [&str; 9] = [
+const CORE: [&str; 10] = [
     "d-engine",
     "d-engine-cli",
     "d-engine-cli-common",
     "d-engine-client",
     "d-engine-common",
     "d-engine-console",
+    "d-engine-embedded-tests",
     "d-engine-proto",
     "d-engine-server",
     "d-engine-tests",
@@ -58,7 +59,7 @@ pub fn build(x: &Checkout) -> Result<()> {
 pub fn build_binaries(x: &Checkout, binaries: &[&str]) -> Result<()> {
     let x = cargo::prepare(x, Rocksdb::Prebuilt)?;
     let binaries = binaries.iter().flat_map(|binary| ["--bin", binary]);
-    Ok(cmd!(x, "cargo build --workspace --features d-engine-tests/fault-points {binaries...}").run()?)
+    Ok(cmd!(x, "cargo build --workspace --features d-engine-embedded-tests/fault-points {binaries...}").run()?)
 }
 
 /// Builds as for shipping or measuring.
@@ -109,12 +110,14 @@ fn core_filter() -> String {
 }
 
 /// All runs write the same report, so no two stages may call this at the same time.
-fn nextest(x: &Checkout, targets: impl IntoIterator<Item: AsRef<OsStr>>, filter: &str) -> Result<()> {
+pub fn nextest(x: &Checkout, targets: impl IntoIterator<Item: AsRef<OsStr>>, filter: &str) -> Result<()> {
     let x = cargo::prepare(x, Rocksdb::Prebuilt)?;
     // Most of the time, a test waits for a timeout or for another process.
     let threads = (process::cores() * if suite::is_ci(&x) { 4 } else { 6 }).to_string();
     x.remove_path(NEXTEST_REPORT)?;
-    let result = cmd!(x, "cargo nextest run {targets...} --test-threads {threads} --filterset {filter}").run();
+    let result =
+        cmd!(x, "cargo nextest run {targets...} --status-level pass --test-threads {threads} --filterset {filter}")
+            .run();
     if let Ok(xml) = x.read_binary_file(NEXTEST_REPORT) {
         match junit::describe(&String::from_utf8_lossy(&xml)) {
             Ok(description) => println!("{description}"),

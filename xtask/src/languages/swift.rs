@@ -104,7 +104,7 @@ pub fn build(x: &Checkout, args: &[String]) -> Result<()> {
 
 /// The stage `swift`. A machine that cannot get the compiler fails it only if it was asked for by name.
 pub fn test(x: &Checkout) -> Result<()> {
-    if x.setting(suite::BY_NAME).is_none()
+    if x.setting(suite::MAY_SKIP).is_some()
         && let Err(error) = command(x).and_then(|enter| Ok(enter.arg("true").run()?))
     {
         println!("Swift: not run: there is no compiler: {}", error.to_string().lines().next().unwrap_or_default());

@@ -1,11 +1,25 @@
 //! Reads the JUnit report of nextest.
 
-use std::collections::BTreeSet;
-
 use anyhow::Result;
 use roxmltree::{Document, Node};
 
-/// Describes a run: the slowest tests, what passing tests could not check, and one line for each failed test.
+/// What a test prints, with the reason, if it cannot run on this machine. Rust has no other way to skip a running test.
+const NOT_RUN: &str = "not run: ";
+
+/// How many tests have passed, have failed and were skipped.
+pub type Counts = [usize; 3];
+
+pub fn format_counts([passed, failed, skipped]: Counts) -> String {
+    format!("tests: {passed} passed, {failed} failed, {skipped} skipped")
+}
+
+/// Reads a line of [`format_counts`].
+pub fn parse_counts(line: &str) -> Option<Counts> {
+    let numbers = line.strip_prefix("tests: ")?.split(' ').filter_map(|word| word.parse().ok());
+    numbers.collect::<Vec<_>>().try_into().ok()
+}
+
+/// Describes a run: the slowest tests, one line for each skipped and each failed test, and the counts.
 pub fn describe(xml: &str) -> Result<String> {
     let xml = without_invalid_characters(xml);
     let document = Document::parse(&xml)?;
@@ -16,16 +30,24 @@ pub fn describe(xml: &str) -> Result<String> {
 
     let mut lines = vec!["the slowest tests, in seconds:".to_owned()];
     lines.extend(tests.iter().take(10).map(|test| format!("{:7.1}  {}", seconds(test), name(*test))));
-    let output = tests.iter().flat_map(Node::children).filter_map(|stream| stream.text()).flat_map(str::lines);
-    let notices: BTreeSet<&str> = output.filter(|line| line.contains("not run: ")).map(str::trim).collect();
-    lines.extend(notices.into_iter().map(str::to_owned));
-    lines.extend(tests.iter().filter_map(|test| Some(format!("FAILED {}: {}", name(*test), failure(*test)?))));
+    let skipped: Vec<_> =
+        tests.iter().filter_map(|&test| Some(format!("SKIPPED {}: {}", name(test), skip(test)?))).collect();
+    let failed: Vec<_> =
+        tests.iter().filter_map(|&test| Some(format!("FAILED {}: {}", name(test), failure(test)?))).collect();
+    let counts = [tests.len() - failed.len() - skipped.len(), failed.len(), skipped.len()];
+    lines.extend(skipped.into_iter().chain(failed).chain([format_counts(counts)]));
     Ok(lines.join("\n"))
 }
 
 /// Tests may print characters that XML does not allow.
 pub fn without_invalid_characters(xml: &str) -> String {
     xml.replace(|c| matches!(c, '\0'..='\x08' | '\x0b' | '\x0c' | '\x0e'..='\x1f' | '\u{fffe}' | '\u{ffff}'), "")
+}
+
+/// Why a test that did not fail has not run.
+fn skip<'a>(test: Node<'a, '_>) -> Option<&'a str> {
+    let mut output = test.children().filter_map(|stream| stream.text()).flat_map(str::lines);
+    output.find(|line| line.contains(NOT_RUN)).map(str::trim).filter(|_| failure(test).is_none())
 }
 
 /// Why a test failed, in one line: its panic, or else how its process ended.
@@ -44,9 +66,9 @@ fn failure(test: Node) -> Option<String> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn failures_and_notices_are_found() {
+    fn test_that_did_not_run_is_skipped_and_not_passed() {
         let xml = r#"<testsuites><testsuite name="calls">
-            <testcase name="passes" classname="calls" time="0.5"><system-err>disks: not run: needs root</system-err></testcase>
+            <testcase name="mounts" classname="calls" time="0.5"><system-err>disks: not run: needs root</system-err></testcase>
             <testcase name="panics" classname="calls" time="2">
                 <failure type="test failure">thread &apos;panics&apos; (7) panicked at a.rs:1:2:
 1 &lt; 2
@@ -56,8 +78,9 @@ stack backtrace:
             </testcase>
             <testcase name="hangs" classname="calls" time="1200"><failure type="test timeout"/></testcase>
         </testsuite></testsuites>"#;
-        let expected = "the slowest tests, in seconds:\n 1200.0  calls hangs\n    2.0  calls panics\n    0.5  calls passes\n\
-            disks: not run: needs root\nFAILED calls hangs: test timeout\nFAILED calls panics: a.rs:1:2: 1 < 2 left: 1";
+        let expected = "the slowest tests, in seconds:\n 1200.0  calls hangs\n    2.0  calls panics\n    0.5  calls mounts\n\
+            SKIPPED calls mounts: disks: not run: needs root\nFAILED calls hangs: test timeout\n\
+            FAILED calls panics: a.rs:1:2: 1 < 2 left: 1\ntests: 0 passed, 2 failed, 1 skipped";
         assert_eq!(super::describe(xml).unwrap(), expected);
     }
 }

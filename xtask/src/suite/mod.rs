@@ -3,13 +3,14 @@
 //! Each stage is a child process of this program, in a process group of its own. Its output goes to a log, which is
 //! printed if the stage fails.
 
+mod ci;
 pub mod junit;
+mod passes;
 mod report;
-mod rotation;
 mod running;
 mod stages;
 
-use std::path::Path;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
@@ -17,14 +18,15 @@ use clap::Args;
 use clap::builder::PossibleValuesParser;
 use xshell::cmd;
 
+use self::passes::LastPass;
 use self::report::Outcome;
 use self::running::Running;
 use self::stages::{BUILD, STAGES, Set, Stage, Start};
 use crate::checkout::Checkout;
 use crate::process::{self, Reported};
 
-/// Set for stages that the user asked for by name.
-pub const BY_NAME: &str = "XTASK_BY_NAME";
+/// Set in CI, where a stage that this machine cannot run says so instead of failing.
+pub const MAY_SKIP: &str = "XTASK_MAY_SKIP";
 
 /// What `make test` says at its end.
 const LEFT_OUT: &str = "\
@@ -35,8 +37,9 @@ This run covers the server, the CLI and the Rust client. It leaves out:
 
 const LOGS: &str = "target/test-logs";
 
-/// After this time without output, a line says which stages are running.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(180);
+/// After this time without output, the last line of each running stage is shown.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+const PROGRESS_INTERVAL_IN_CI: Duration = Duration::from_secs(120);
 
 #[derive(Args)]
 pub struct Options {
@@ -46,9 +49,12 @@ pub struct Options {
     /// Runs the stages of `make test-all`
     #[arg(long, conflicts_with = "stages")]
     all: bool,
-    /// Continues the last run with the stages that only `make test-all` has, and reports on both runs
+    /// Continues the last run with the stages that are due in CI, and reports on both runs
     #[arg(long, conflicts_with_all = ["stages", "all"])]
     remaining: bool,
+    /// How much of the time limit of CI has passed
+    #[arg(long, requires = "remaining", default_value_t = 0)]
+    elapsed_seconds: u32,
     /// Also prints the output of stages that pass
     #[arg(long, short)]
     verbose: bool,
@@ -62,7 +68,7 @@ impl Options {
             _ if !self.stages.is_empty() => self.stages.iter().any(|name| name == stage.name),
             Set::Check => self.check,
             Set::Test => !self.remaining && !self.check,
-            Set::TestAll | Set::Rotating { .. } => self.all || self.remaining,
+            Set::Always | Set::Guarantee(_) | Set::OnChange(_) | Set::Rotating(_) => self.all || self.remaining,
             Set::ByName => false,
         }
     }
@@ -81,35 +87,24 @@ impl Options {
 pub fn run(x: &Checkout, options: &Options) -> Result<()> {
     let seed = seed(x);
     let x = &x.with("SEED", &seed).with("PROPTEST_RNG_SEED", &seed);
-    x.set_var(BY_NAME, if options.stages.is_empty() { "" } else { "1" });
     let seed_line = format!("seed {seed}: `SEED={seed} {}` repeats this run", options.command());
     println!("{seed_line}\nthe output of each stage goes to {LOGS}");
 
-    let budget = rotation::Budget::new(x)?;
-    let logs = x.create_dir(LOGS)?;
-    let saved = logs.join("outcomes.json");
+    let saved = x.create_dir(LOGS)?.join("outcomes.json");
     let mut outcomes = if options.remaining { report::load(&saved) } else { Vec::new() };
     outcomes.retain(|outcome| !STAGES.iter().any(|stage| stage.name == outcome.stage && options.selects(stage)));
     x.remove_path(&saved)?;
-    let (earlier, started) = (outcomes.iter().map(Outcome::duration).sum::<Duration>(), Instant::now());
-    let selected = STAGES.iter().filter(|stage| options.selects(stage));
-    let (rotating, fixed): (Vec<_>, _) = selected.partition(|stage| matches!(stage.set, Set::Rotating { .. }));
-    let candidates = rotation::candidates(x, &rotating, seed.parse().unwrap_or_default())?;
-    if !has_no_build(&outcomes) {
-        outcomes.extend(schedule(x, fixed, &logs, options.verbose)?);
-    }
-    for candidate in if has_no_build(&outcomes) { Vec::new() } else { candidates } {
-        if options.stages.is_empty()
-            && let Some(reason) = candidate.reason_to_leave_out(earlier + started.elapsed(), &budget)
-        {
-            outcomes.push(Outcome::left_out(candidate.stage.name, reason));
-            continue;
-        }
-        outcomes.extend(schedule(x, vec![candidate.stage], &logs, options.verbose)?);
-        candidate.record(x, outcomes.last().is_some_and(Outcome::passed_in_full))?;
+    let started = Instant::now();
+    let selected: Vec<&Stage> = STAGES.iter().filter(|stage| options.selects(stage)).collect();
+    if options.remaining {
+        outcomes.extend(ci::run(x, &selected, options)?);
+    } else {
+        let passes: BTreeMap<_, _> = selected.iter().map(|stage| (stage.name, LastPass::of(x, stage))).collect();
+        outcomes = schedule(x, selected, None, options.verbose)?;
+        outcomes.iter().try_for_each(|outcome| passes[outcome.stage.as_str()].record(x, outcome))?;
     }
     report::save(&saved, &outcomes)?;
-    let seconds = started.elapsed().as_secs();
+    let seconds = started.elapsed().as_secs() + u64::from(options.elapsed_seconds);
     println!("\nin all {} min {} s", seconds / 60, seconds % 60);
     if options.command() == "make test" {
         println!("{LEFT_OUT}");
@@ -118,19 +113,25 @@ pub fn run(x: &Checkout, options: &Options) -> Result<()> {
     if outcomes.iter().any(Outcome::failed) { Err(Reported.into()) } else { Ok(()) }
 }
 
-/// Runs each of the stages as soon as it may start.
-fn schedule(x: &Checkout, mut waiting: Vec<&'static Stage>, logs: &Path, verbose: bool) -> Result<Vec<Outcome>> {
+/// Runs each of the stages as soon as it may start. Those that still run at the `end` are left out.
+fn schedule(
+    x: &Checkout,
+    mut waiting: Vec<&'static Stage>,
+    end: Option<Instant>,
+    verbose: bool,
+) -> Result<Vec<Outcome>> {
     let mut running: Vec<Running> = Vec::new();
     // Where no person waits, it matters more that no compiler or other stage starves a test's server.
     let one_at_a_time = is_ci(x);
-    let (mut outcomes, started, mut printed) = (Vec::new(), Instant::now(), Instant::now());
+    let interval = if is_ci(x) { PROGRESS_INTERVAL_IN_CI } else { PROGRESS_INTERVAL };
+    let (mut outcomes, mut printed) = (Vec::new(), Instant::now());
     while !(waiting.is_empty() && running.is_empty()) {
         if has_no_build(&outcomes) {
             println!("the other stages need a build: stopping here");
             break;
         }
         while let Some(index) = next(&waiting, &running.iter().map(|it| it.stage).collect::<Vec<_>>(), one_at_a_time) {
-            running.push(Running::start(x, waiting.remove(index), logs)?);
+            running.push(Running::start(x, waiting.remove(index), &x.path(LOGS), end)?);
         }
         process::pause();
         if let Some(index) = running.iter().position(Running::is_over) {
@@ -141,14 +142,8 @@ fn schedule(x: &Checkout, mut waiting: Vec<&'static Stage>, logs: &Path, verbose
             println!("{}", outcome.line());
             outcomes.push(outcome);
             printed = Instant::now();
-        } else if printed.elapsed() > PROGRESS_INTERVAL {
-            let names: Vec<&str> = running.iter().map(|it| it.stage.name).collect();
-            println!("  after {} min, running: {}", started.elapsed().as_secs() / 60, names.join(", "));
-            // CI may end a hung run before the stage's deadline, and keeps no logs.
-            for name in names.iter().filter(|_| one_at_a_time) {
-                let log = x.read_binary_file(logs.join(format!("{name}.log"))).unwrap_or_default();
-                println!("{}", process::tail(&String::from_utf8_lossy(&log), 5));
-            }
+        } else if printed.elapsed() > interval {
+            running.iter().for_each(|stage| println!("  {}", stage.progress()));
             printed = Instant::now();
         }
     }
@@ -214,8 +209,8 @@ mod tests {
 
     #[test]
     fn stages_run_together_once_their_inputs_are_built() {
-        let names = "build rustdoc tests go_client c_client python node conformance lint";
-        let expected = ["build", "rustdoc", "tests go_client python", "c_client node", "conformance", "lint"];
+        let names = "build conformance go_client c_client python node adapters";
+        let expected = ["build", "conformance", "go_client python", "c_client node", "adapters"];
         assert_eq!(rounds(names, false), expected);
         assert_eq!(rounds("c_client node", false), ["c_client node"]);
     }

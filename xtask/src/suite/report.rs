@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::Result;
+
+use super::junit::{self, Counts};
 
 /// The lines that the failures of all stages share.
 const FAILURE_LINES: usize = 20;
@@ -27,6 +28,8 @@ pub struct Outcome {
     pub stage: String,
     /// None if the stage was left out.
     seconds: Option<u64>,
+    /// Of its tests in Rust.
+    counts: Counts,
     /// What the stage could not check on this machine.
     notices: Vec<String>,
     /// One line for each failed test.
@@ -40,8 +43,15 @@ impl Outcome {
         let lines: Vec<&str> = output.lines().filter(|line| !line.trim().is_empty()).collect();
         let notices = lines.iter().filter(|line| line.contains("not run:") || line.contains("not checked"));
         let notices = notices.map(|line| line.trim().to_owned()).collect();
-        let mut outcome =
-            Self { stage: stage.to_owned(), seconds: Some(seconds), notices, tests: Vec::new(), ending: Vec::new() };
+        let counts = lines.iter().rev().find_map(|line| junit::parse_counts(line)).unwrap_or_default();
+        let mut outcome = Self {
+            stage: stage.to_owned(),
+            seconds: Some(seconds),
+            counts,
+            notices,
+            tests: Vec::new(),
+            ending: Vec::new(),
+        };
         if !passed {
             outcome.tests = failed_tests(&lines);
             outcome.ending =
@@ -58,8 +68,8 @@ impl Outcome {
         Self { seconds: None, ..Self::new(stage, 0, true, &notice) }
     }
 
-    pub fn duration(&self) -> Duration {
-        Duration::from_secs(self.seconds.unwrap_or_default())
+    pub fn has_run(&self) -> bool {
+        self.seconds.is_some()
     }
 
     /// Whether the stage passed and skipped nothing.
@@ -73,8 +83,9 @@ impl Outcome {
 
     /// The progress line.
     pub fn line(&self) -> String {
+        let Some(seconds) = self.seconds else { return format!("{:<16} left out", self.stage) };
         let result = if self.failed() { "FAILED" } else { "passed" };
-        format!("{:<16} {result} {:>5} s", self.stage, self.duration().as_secs())
+        format!("{:<16} {result} {seconds:>5} s", self.stage)
     }
 
     /// At most `count` lines on the failure: the failed tests, or else the end of the output.
@@ -126,21 +137,25 @@ pub fn summary(outcomes: &[Outcome], seed_line: &str) -> String {
     }
     let names: Vec<&str> = failed.iter().map(|outcome| outcome.stage.as_str()).collect();
     let names = if names.is_empty() { String::new() } else { format!(" ({})", names.join(" ")) };
-    let ran = outcomes.iter().filter(|outcome| outcome.seconds.is_some()).count();
+    let ran = outcomes.iter().filter(|outcome| outcome.has_run()).count();
     let left_out = if ran == outcomes.len() { String::new() } else { format!(", {} left out", outcomes.len() - ran) };
     lines.push(format!("stages: {} passed, {} failed{names}{left_out}", ran - failed.len(), failed.len()));
+    let counts = std::array::from_fn(|kind| outcomes.iter().map(|outcome| outcome.counts[kind]).sum());
+    lines.extend((counts != Counts::default()).then(|| junit::format_counts(counts)));
     lines.iter().flat_map(|line| line.chars().take(LINE_CHARACTERS).chain(['\n'])).collect()
 }
 
 pub fn save(path: &Path, outcomes: &[Outcome]) -> Result<()> {
-    let rows: Vec<_> = outcomes.iter().map(|it| (&it.stage, it.seconds, &it.notices, &it.tests, &it.ending)).collect();
+    let rows: Vec<_> =
+        outcomes.iter().map(|it| (&it.stage, it.seconds, it.counts, &it.notices, &it.tests, &it.ending)).collect();
     Ok(fs::write(path, serde_json::to_vec(&rows)?)?)
 }
 
 /// The outcomes of the last run, or none if it did not finish.
 pub fn load(path: &Path) -> Vec<Outcome> {
     let rows: Vec<_> = serde_json::from_slice(&fs::read(path).unwrap_or_default()).unwrap_or_default();
-    let outcome = |(stage, seconds, notices, tests, ending)| Outcome { stage, seconds, notices, tests, ending };
+    let outcome =
+        |(stage, seconds, counts, notices, tests, ending)| Outcome { stage, seconds, counts, notices, tests, ending };
     rows.into_iter().map(outcome).collect()
 }
 
@@ -154,7 +169,12 @@ mod tests {
         let many: String = (0..50).map(|n| format!("FAILED calls test_{n}: wrong value\n")).collect();
         let outcomes = [
             Outcome::new("format", 1, true, "advisories: not checked (database unreachable)"),
-            Outcome::new("tests", 1, false, &format!("thread 'x' panicked\n{many}")),
+            Outcome::new(
+                "tests",
+                1,
+                false,
+                &format!("thread 'x' panicked\n{many}tests: 7 passed, 50 failed, 1 skipped"),
+            ),
             Outcome::new("go_client", 1, false, &format!("--- FAIL: TestPut (1s)\n    put_test.go:7: got 2\n{noise}")),
             Outcome::new("faults", 1, false, &format!("{noise}a write was lost")),
             Outcome::new("swift", 1, false, ""),
@@ -169,7 +189,7 @@ mod tests {
             "tests: and 46 more: FAILED calls test_4; ",
             "go_client: --- FAIL: TestPut (1s) put_test.go:7: got 2",
             "faults: a write was lost\n",
-            "stages: 1 passed, 4 failed (tests go_client faults swift)\n",
+            "stages: 1 passed, 4 failed (tests go_client faults swift)\ntests: 7 passed, 50 failed, 1 skipped\n",
         ] {
             assert!(summary.contains(expected), "{expected} is not in:\n{summary}");
         }

@@ -12,23 +12,28 @@ use anyhow::Result;
 use rustix::process::{self, Pid, Signal, WaitId, WaitIdOptions};
 
 use super::report::Outcome;
-use super::stages::Stage;
+use super::stages::{Set, Stage};
 use crate::checkout::Checkout;
 
 /// How long processes get to end after SIGTERM. Nextest gives its own tests ten seconds.
 const GRACE_PERIOD: Duration = Duration::from_secs(20);
+
+/// A suite or linter that has run for this long when the time is up has hung, and is not merely left out.
+const HUNG_SUITE: Duration = Duration::from_mins(30);
 
 pub struct Running {
     pub stage: &'static Stage,
     /// Not reaped before the last signal is sent, so that no other process group can get its id.
     child: Option<Child>,
     started: Instant,
+    /// When the time of continuous integration is up for it.
+    end: Option<Instant>,
     log: PathBuf,
     copier: JoinHandle<io::Result<u64>>,
 }
 
 impl Running {
-    pub fn start(x: &Checkout, stage: &'static Stage, logs: &Path) -> Result<Self> {
+    pub fn start(x: &Checkout, stage: &'static Stage, logs: &Path, end: Option<Instant>) -> Result<Self> {
         let log = logs.join(format!("{}.log", stage.name));
         let mut file = File::create(&log)?;
         // Through a pipe, because a program that opens /dev/stderr would truncate a file.
@@ -40,23 +45,42 @@ impl Running {
             .stderr(writer)
             .spawn()?;
         let copier = thread::spawn(move || io::copy(&mut reader, &mut file));
-        Ok(Self { stage, child: Some(child), started: Instant::now(), log, copier })
+        Ok(Self { stage, child: Some(child), started: Instant::now(), end, log, copier })
     }
 
-    /// Whether the stage has ended or missed its deadline.
+    /// Whether the stage has ended, has missed its deadline, or is out of time.
     pub fn is_over(&self) -> bool {
-        self.has_exited() || self.started.elapsed() > self.stage.deadline()
+        self.has_exited() || self.started.elapsed() > self.stage.deadline() || self.is_out_of_time()
+    }
+
+    /// The stage's time so far, and its last line of output: the crate being compiled, or the count of finished tests.
+    pub fn progress(&self) -> String {
+        let (seconds, log) = (self.started.elapsed().as_secs(), fs::read(&self.log).unwrap_or_default());
+        let log = String::from_utf8_lossy(&log);
+        let line = log.trim_end().lines().next_back().unwrap_or_default().trim();
+        format!("{} {}:{:02}  {line:.160}", self.stage.name, seconds / 60, seconds % 60)
     }
 
     /// Ends whatever is left of the stage, and returns its outcome and its output.
     pub fn finish(mut self) -> Result<(Outcome, String)> {
-        let (is_hung, seconds) = (!self.has_exited(), self.started.elapsed().as_secs());
-        let passed = self.end() && !is_hung;
-        let mut output = String::from_utf8_lossy(&fs::read(&self.log)?).into_owned();
-        if is_hung {
+        let (is_unfinished, seconds) = (!self.has_exited(), self.started.elapsed().as_secs());
+        let passed = self.end() && !is_unfinished;
+        let log = fs::read(&self.log)?;
+        let is_progress = |line: &str| line.trim_start().starts_with("PASS [");
+        let mut output: String =
+            String::from_utf8_lossy(&log).split_inclusive('\n').filter(|line| !is_progress(line)).collect();
+        let may_need_longer = matches!(self.stage.set, Set::Rotating(_)) || seconds < HUNG_SUITE.as_secs();
+        if is_unfinished && self.is_out_of_time() && may_need_longer {
+            return Ok((Outcome::left_out(self.stage.name, &format!("the time was up after {seconds} s")), output));
+        }
+        if is_unfinished {
             output += &format!("\nxtask: the stage was terminated at its deadline, after {seconds} s\n");
         }
         Ok((Outcome::new(self.stage.name, seconds, passed, &output), output))
+    }
+
+    fn is_out_of_time(&self) -> bool {
+        self.end.is_some_and(|end| Instant::now() >= end)
     }
 
     fn has_exited(&self) -> bool {

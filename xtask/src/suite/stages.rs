@@ -3,30 +3,31 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use xshell::cmd;
 
-use super::BY_NAME;
+use super::MAY_SKIP;
 use crate::checkout::Checkout;
+use crate::compatibility::{LAST_RELEASE, released_tests};
 use crate::languages::{self, c, go, kotlin, node, python, rust, swift};
-use crate::process::CmdExt as _;
 use crate::{adapters, compatibility, conformance, faults, fuzz, models, package, simulation, sources, vm};
 
-/// Which command runs a stage.
+/// The paths that a stage tests or is made of, as git's pathspecs.
+pub type Inputs = &'static [&'static [&'static str]];
+
+/// Which command runs a stage. `make test-all` runs all sets but the first and the last.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Set {
     /// `make check`. The other commands cover these stages with longer ones.
     Check,
-    /// `make test` and `make test-all`.
+    /// `make test`, with which CI begins.
     Test,
-    /// `make test-all`.
-    TestAll,
-    /// `make test-all`, if the [rotation](super::rotation) chooses it.
-    Rotating {
-        /// How long it takes on a new machine with two cores.
-        minutes: u64,
-        /// The paths that it tests or is made of.
-        inputs: &'static [&'static [&'static str]],
-    },
+    /// Every run of CI.
+    Always,
+    /// CI, whenever the inputs have changed, and however long it takes.
+    Guarantee(Inputs),
+    /// CI, whenever the inputs have changed, until its time is up.
+    OnChange(Inputs),
+    /// CI, if the inputs have changed, in the time that is left. The stage whose last pass is oldest goes first.
+    Rotating(Inputs),
     /// None. Run it before a release, and after work on what it tests.
     ByName,
 }
@@ -54,99 +55,83 @@ impl Stage {
     }
 }
 
-use Set::{ByName, Check, Rotating, Test, TestAll};
+use Set::{Always, ByName, Check, Guarantee, OnChange, Rotating, Test};
 use Start::{After, Alone};
 
 /// If this stage fails, those below it are skipped.
 pub const BUILD: &str = "build";
 
-/// The rotating stage that always gets the first turn, because it finds the faults that matter most.
-pub const SIMULATION: &str = "simulation";
-
-/// The stages that build the clients, and `tests`.
-const TESTS_AND_CLIENTS: Start = After(&["tests", "go_client", "c_client", "python", "node", "kotlin"]);
-
 const COMMON: &[&str] = &[".cargo", "Cargo.lock", "Cargo.toml", "common", "proto", "xtask/src"];
 const SERVER: &[&str] = &["server", "cli", "client-rust", "src"];
-const HARNESS: &[&str] = &["tests/Cargo.toml", "tests/src", "tests/support"];
-const SIMULATED: &[&[&str]] = &[COMMON, SERVER, HARNESS, &["tests/simulation", "tests/linearizability"]];
-const CLIENT: &[&str] = &["client-rust", "bindings"];
-const RELEASED_TESTS: &[&str] = &["bindings", "go", "node", "python", "tests/released"];
-const SWIFT: &[&str] = &["Package.swift", "*swift*", "tests/conformance", "docs/guides/clients.md"];
+const HARNESS: &[&str] = &[".config", "tests/Cargo.toml", "tests/embedded", "tests/src", "tests/support"];
+const RELEASES: &[&str] = &["tests/released", "tests/tests/released"];
+const SIMULATED: Inputs = &[COMMON, SERVER, HARNESS, RELEASES, &["tests/simulation", "tests/linearizability"]];
+/// What all clients share. The server is not among it: `conformance` tests the clients against each new server.
+const CLIENT: &[&str] = &["client-rust", "bindings", "docs/guides/clients.md", "tests/released"];
+const GO: &[&str] = &["go", "examples/*-go/*", "docs/guides/go.md"];
+const PYTHON: &[&str] = &["*python*"];
+const NODE: &[&str] = &["node", "package.json", "examples/*-typescript/*", "docs/guides/node.md"];
+const KOTLIN: &[&str] = &["*kotlin*", "*java*"];
+const SWIFT: &[&str] = &["*swift*", "tests/conformance"];
+const ADAPTERS: Inputs = &[COMMON, CLIENT, GO, PYTHON, NODE, KOTLIN, &["tests/adapters", "docs/guides"]];
+const LINTED: Inputs = &[COMMON, CLIENT, GO, PYTHON, NODE, KOTLIN, &["*.go", "*.mjs", "*.py", "scripts/docs"]];
 
-/// The stages, in the order in which they start. Only two clients are tested at a time, because each compiler uses the
-/// whole machine.
+/// The stages, in the order in which they start. So when CI runs out of time, it leaves out those at the end. Only two
+/// clients are tested at a time, because each compiler uses the whole machine.
 pub const STAGES: &[Stage] = &[
-    Stage { name: "quick_tests", set: Check, start: Alone, run: rust::test_quickly },
-    Stage { name: "quick_simulation", set: Check, start: Alone, run: simulation::test_if_built },
-    Stage { name: "format", set: TestAll, start: Alone, run: sources::check_format },
-    Stage { name: BUILD, set: TestAll, start: Alone, run: rust::build },
-    Stage { name: "rustdoc", set: TestAll, start: Alone, run: rust::test_with_rustdoc },
-    Stage { name: "tests", set: Test, start: After(&[]), run: rust::test },
-    Stage { name: "go_checker", set: TestAll, start: After(&[]), run: go::test_checker },
-    Stage { name: "go_client", set: TestAll, start: After(&[]), run: go::test },
-    Stage { name: "c_client", set: TestAll, start: After(&["go_client"]), run: c::test },
-    Stage { name: "python", set: TestAll, start: After(&[]), run: python::test },
-    Stage { name: "node", set: TestAll, start: After(&["python"]), run: node::test },
-    Stage { name: "kotlin", set: TestAll, start: After(&["python", "node"]), run: kotlin::test },
-    // Also waits for `tests`, because it starts dozens of servers.
-    Stage { name: "conformance", set: TestAll, start: TESTS_AND_CLIENTS, run: conformance::test },
+    alone("quick_tests", Check, rust::test_quickly),
+    alone("quick_simulation", Check, simulation::test_if_built),
+    alone("format", Always, sources::check_format),
+    alone(BUILD, Always, rust::build),
+    alone("tests", Test, rust::test),
+    alone("rustdoc", Always, rust::test_with_rustdoc),
+    alone("go_checker", Always, go::test_checker),
     // Its unoptimised servers have production timeouts, and keep no leader if other stages take the processors.
-    Stage { name: "faults", set: TestAll, start: Alone, run: faults::test },
-    Stage { name: "integrations", set: TestAll, start: Alone, run: rust::test_integrations },
-    Stage { name: "adapters", set: TestAll, start: Alone, run: adapters::test },
-    Stage { name: "dependencies", set: TestAll, start: Alone, run: sources::check_dependencies },
-    Stage { name: "lint", set: TestAll, start: Alone, run: lint },
-    Stage { name: "client_lint", set: TestAll, start: Alone, run: languages::lint },
-    Stage { name: "xtask", set: TestAll, start: Alone, run: sources::test_xtask },
-    Stage { name: "go_benchmarks", set: TestAll, start: Alone, run: go::test_benchmarks },
-    Stage { name: "model_guards", set: TestAll, start: Alone, run: models::check_guards },
-    rotating("uniffi", 3, &[COMMON, &["bindings/uniffi", "kotlin/src", "swift"]], kotlin::check_generated),
-    rotating("targets", 8, &[COMMON, CLIENT, SERVER, &["lead"]], |x| rust::check_targets(x, &[])),
-    rotating("swift", 6, &[COMMON, CLIENT, SWIFT], swift::test),
-    rotating("released_tests", 6, &[COMMON, SERVER, HARNESS, RELEASED_TESTS], released_tests),
-    rotating("upgrade", 11, &[COMMON, SERVER, HARNESS, &["tests/released", "tests/tests/released"]], upgrade),
-    rotating("etcd", 15, &[COMMON, SERVER, &["tests/etcd"]], etcd),
-    rotating("guard", 25, &[COMMON, SERVER, HARNESS, &["bench"]], |x| rust::guard(x, &[])),
-    rotating("fuzz", 10, &[COMMON, SERVER, &["tests/fuzz"]], |x| fuzz::run(x, 10, &[])),
-    rotating(SIMULATION, 11, SIMULATED, simulation::test),
-    rotating("simulation_lint", 3, SIMULATED, simulation::lint),
-    rotating("models", 5, &[&["tests/models", "xtask/src/models.rs"]], |x| models::run(x, &models::Options::default())),
-    Stage { name: "packages", set: ByName, start: Alone, run: |x| package::release(x, None) },
-    Stage { name: "release", set: ByName, start: Alone, run: rust::test_release },
-    Stage { name: "systemd", set: ByName, start: Alone, run: |x| vm::run(x, "systemd") },
-    Stage { name: "kubelet", set: ByName, start: Alone, run: |x| vm::run(x, "kubelet") },
+    alone("faults", Always, faults::test),
+    alone("simulation", Guarantee(SIMULATED), simulation::test),
+    alone("models", Guarantee(&[&["tests/models", "xtask/src/models.rs"]]), |x| models::run(x, &Default::default())),
+    alone("upgrade", Guarantee(&[COMMON, SERVER, HARNESS, RELEASES]), |x| compatibility::upgrade(x, LAST_RELEASE)),
+    alone("model_guards", Always, models::check_guards),
+    alone("conformance", Always, conformance::test),
+    alone("dependencies", Always, sources::check_dependencies),
+    alone("lint", OnChange(&[&[":!*.md"]]), lint),
+    alone("simulation_lint", OnChange(SIMULATED), simulation::lint),
+    alone("xtask", OnChange(&[&["xtask", "scripts", "Cargo.toml"]]), sources::test_xtask),
+    alone("integrations", OnChange(&[&["."]]), rust::test_integrations),
+    alone("client_lint", OnChange(LINTED), languages::lint),
+    alone("uniffi", OnChange(&[COMMON, &["bindings/uniffi", "kotlin/src", "swift"]]), kotlin::check_generated),
+    Stage { name: "go_client", set: OnChange(&[COMMON, CLIENT, GO]), start: After(&[]), run: go::test },
+    Stage { name: "c_client", set: OnChange(&[COMMON, CLIENT]), start: After(&["go_client"]), run: c::test },
+    Stage { name: "python", set: OnChange(&[COMMON, CLIENT, PYTHON]), start: After(&[]), run: python::test },
+    Stage { name: "node", set: OnChange(&[COMMON, CLIENT, NODE]), start: After(&["python"]), run: node::test },
+    Stage {
+        name: "kotlin",
+        set: OnChange(&[COMMON, CLIENT, KOTLIN]),
+        start: After(&["python", "node"]),
+        run: kotlin::test,
+    },
+    alone("swift", OnChange(&[COMMON, CLIENT, SWIFT]), swift::test),
+    alone("adapters", OnChange(ADAPTERS), adapters::test),
+    alone("go_benchmarks", Rotating(&[COMMON, SERVER, GO, &["bench/etcd"]]), go::test_benchmarks),
+    alone("released_tests", Rotating(&[COMMON, SERVER, HARNESS, CLIENT, GO, NODE, PYTHON]), |x| {
+        released_tests::run(x, &[])
+    }),
+    alone("etcd", Rotating(&[COMMON, SERVER, &["tests/etcd"]]), etcd),
+    alone("guard", Rotating(&[COMMON, SERVER, HARNESS, &["bench"]]), |x| rust::guard(x, &[])),
+    alone("targets", Rotating(&[COMMON, CLIENT, SERVER, &["lead"]]), |x| rust::check_targets(x, &[])),
+    alone("fuzz", Rotating(&[COMMON, SERVER, &["tests/fuzz"]]), |x| fuzz::run(x, 10, &[])),
+    alone("packages", ByName, |x| package::release(x, None)),
+    alone("release", ByName, rust::test_release),
+    alone("systemd", ByName, |x| vm::run(x, "systemd")),
+    alone("kubelet", ByName, |x| vm::run(x, "kubelet")),
 ];
 
-const fn rotating(
-    name: &'static str,
-    minutes: u64,
-    inputs: &'static [&'static [&'static str]],
-    run: fn(&Checkout) -> Result<()>,
-) -> Stage {
-    Stage { name, set: Rotating { minutes, inputs }, start: Alone, run }
-}
-
-fn upgrade(x: &Checkout) -> Result<()> {
-    if lacks_release(x, "upgrade") { Ok(()) } else { compatibility::upgrade(x, compatibility::LAST_RELEASE) }
-}
-
-fn released_tests(x: &Checkout) -> Result<()> {
-    if lacks_release(x, "released_tests") { Ok(()) } else { compatibility::released_tests::run(x, &[]) }
-}
-
-/// Whether to leave out a stage that needs the last release from git. If so, it prints the reason.
-fn lacks_release(x: &Checkout, stage: &str) -> bool {
-    let release = compatibility::LAST_RELEASE;
-    let is_missing = x.setting(BY_NAME).is_none() && !cmd!(x, "git cat-file -e {release}").succeeds();
-    if is_missing {
-        println!("{stage}: not run: the history of this checkout lacks the release {release}");
-    }
-    is_missing
+const fn alone(name: &'static str, set: Set, run: fn(&Checkout) -> Result<()>) -> Stage {
+    Stage { name, set, start: Alone, run }
 }
 
 fn etcd(x: &Checkout) -> Result<()> {
-    if x.setting(BY_NAME).is_none() && !compatibility::etcd::has_namespaces(x) {
+    if x.setting(MAY_SKIP).is_some() && !compatibility::etcd::has_namespaces(x) {
         println!("etcd: not run: its tests need network and process namespaces");
         return Ok(());
     }

@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn the_monitoring_page_lists_exactly_the_alarms() {
-        let page = include_str!("../../../../docs/operating/monitoring.md");
+        let page = std::fs::read_to_string("../docs/operating/monitoring.md").unwrap();
         let section = page.split("\n## ").find(|section| section.starts_with("Alarms")).unwrap();
         let listed: Vec<_> = section.lines().filter_map(|line| line.strip_prefix("| `")?.split('`').next()).collect();
         assert_eq!(listed, CONDITIONS.iter().map(|condition| condition.name).collect::<Vec<_>>());

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a failed step ends the test")]
 
 mod application;
+mod configuration;
 mod connect;
 mod faults;
 mod host;
@@ -12,6 +13,7 @@ mod open_files;
 mod ownership;
 mod parts;
 mod portable;
+mod released_programs;
 mod send;
 mod staleness;
 mod stopping;

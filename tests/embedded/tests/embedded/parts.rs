@@ -13,7 +13,7 @@ use d_engine::proto::LogIndex;
 use d_engine::server::storage::{
     Durability, LogPosition, LogRecord, MemoryStorageEngine, StorageOperation, StorageState,
 };
-use d_engine_tests::cluster::embedded::Fleet;
+use d_engine_embedded_tests::Fleet;
 use d_engine_tests::wait::{self, PATIENCE};
 
 /// The message of every error and panic.

@@ -5,9 +5,10 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use d_engine::prelude::*;
+use d_engine_embedded_tests::{Fleet, shows};
 use d_engine_proto::v1;
-use d_engine_tests::cluster::embedded::{Claim, Fleet, shows};
 use d_engine_tests::cluster::{Cluster, Shape, http};
+use d_engine_tests::judge::claim::Claim;
 use d_engine_tests::wait::{self, PATIENCE};
 use futures_util::FutureExt;
 use tokio_stream::StreamExt;
@@ -468,4 +469,14 @@ async fn a_paused_leader_stops_believing_in_itself() {
     // Nothing can update the notifier of a paused process, so its claims do not count.
     let claims: Vec<Claim> = claims.filter(|claim| claim.by != Claim::NOTIFIER).collect();
     Claim::check(&claims, 3);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_embedded_client_increments() {
+    let fleet = Fleet::alone().await;
+    let client = fleet.leader().await.client();
+    assert_eq!(client.increment("n", -2).await.unwrap(), -2);
+    assert_eq!(client.increment("n", i64::MIN).await.unwrap_err().code(), d_engine_proto::ErrorCode::CounterOverflow);
+    assert_eq!(client.increment("n", 5).await.unwrap(), 3);
+    fleet.stop().await;
 }

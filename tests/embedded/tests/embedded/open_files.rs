@@ -25,7 +25,7 @@ fn config(directory: &Path) -> RaftNodeConfig {
 
 /// With TLS and a JWT key. Also returns the directory of their files.
 fn config_with_keys(directory: &Path) -> (RaftNodeConfig, PathBuf) {
-    let mut make = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/tls/make-certificates"));
+    let mut make = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/tls/make-certificates"));
     assert!(make.arg("all").current_dir(directory).env("HOSTS", "127.0.0.1").output().unwrap().status.success());
     let (mut config, files) = (config(directory), directory.join("certificates"));
     config.cluster.listen_address = Some("127.0.0.1:0".to_owned());

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use d_engine::prelude::{EmbeddedEngine, LeaderInfo};
-use d_engine_tests::cluster::embedded::Claim;
+use d_engine_tests::judge::claim::Claim;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::signal::unix::{SignalKind, signal};
 

@@ -9,7 +9,7 @@ use d_engine::client::{
 };
 use d_engine::proto::v1::{self, access_change::Change};
 use d_engine::{Client, Connect, EmbeddedEngine, ErrorKind};
-use d_engine_tests::cluster::embedded::Fleet;
+use d_engine_embedded_tests::Fleet;
 use d_engine_tests::cluster::{Cluster, LONG_LEASE, Shape};
 use d_engine_tests::wait::{self, PATIENCE};
 use futures_util::future::join_all;
@@ -138,7 +138,7 @@ async fn eventual_reads_work_without_quorum_while_writes_fail() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_application_needs_no_credentials_with_tls_and_authentication_but_remote_clients_do() {
     let cluster = Cluster::prepare(Shape { nodes: 2, ..Shape::default() }).await;
-    let mut make = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/tls/make-certificates"));
+    let mut make = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/tls/make-certificates"));
     make.arg("all").current_dir(cluster.directory()).env("HOSTS", cluster.node(1).address.ip().to_string());
     assert!(make.output().unwrap().status.success());
     let file = |name: &str| cluster.directory().join("certificates").join(name);

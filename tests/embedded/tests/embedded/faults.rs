@@ -6,10 +6,11 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use d_engine::prelude::*;
 use d_engine::server::storage::{Durability, LogRecord, StorageOperation, StorageState};
+use d_engine_embedded_tests::Fleet;
 use d_engine_proto::{LogIndex, v1};
-use d_engine_tests::cluster::embedded::{Claim, Fleet};
 use d_engine_tests::cluster::network::{self, End, PrivateNetwork};
 use d_engine_tests::cluster::{Cluster, Shape};
+use d_engine_tests::judge::claim::Claim;
 use d_engine_tests::wait::{self, PATIENCE};
 
 use super::application::within_patience;

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 
 use d_engine::client::CacheState;
 use d_engine::prelude::*;
-use d_engine_tests::cluster::embedded::Fleet;
+use d_engine_embedded_tests::Fleet;
 use futures_util::FutureExt;
 
 use super::leadership::runtime;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use d_engine::prelude::*;
 use d_engine::server::consensus::MemberChange;
 use d_engine::server::storage::SegmentStorageEngine;
-use d_engine_tests::cluster::embedded::Fleet;
+use d_engine_embedded_tests::Fleet;
 use d_engine_tests::wait::PATIENCE;
 
 use super::application::within_patience;

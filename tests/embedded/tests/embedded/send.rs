@@ -51,7 +51,7 @@ fn every_public_future_is_send() {
             change_members(any(), any(), false) stop(any())
         }
     };
-    for file in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../server/src/embedded")).unwrap() {
+    for file in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../server/src/embedded")).unwrap() {
         for rest in fs::read_to_string(file.unwrap().path()).unwrap().split("pub async fn ").skip(1) {
             let method = rest.split(['(', '<']).next().unwrap();
             assert!(checked.contains(&method), "add `{method}` to this test");

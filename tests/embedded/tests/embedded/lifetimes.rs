@@ -8,7 +8,7 @@ use d_engine::{
     Client, EmbeddedClient, EmbeddedEngine, EmbeddedError, Engine, LocalClientError, Node, RaftNodeConfig,
     RocksDBStateMachine, RocksDBStorageEngine, SnapshotWatch, WatchReceiver,
 };
-use d_engine_tests::cluster::embedded::Fleet;
+use d_engine_embedded_tests::Fleet;
 use d_engine_tests::wait::PATIENCE;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;

@@ -9,29 +9,50 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a failed step ends the node")]
 
 use std::io::BufRead;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use clap::Parser;
 use d_engine_server::config::RaftNodeConfig;
 use d_engine_server::faults;
 use d_engine_server::node::Node;
+use d_engine_server::storage::versions::{Change, KeyVersion, ScanOrder, Submission, VersionStore};
 use tokio::signal::unix::{SignalKind, signal};
 
 #[derive(Parser)]
-struct Options {
-    /// Always `server`, so that it can stand in for `d-engine`
-    command: String,
-    /// Configuration file in TOML
-    #[arg(long)]
-    config: PathBuf,
+enum Command {
+    /// Stands in for `d-engine server`
+    Server {
+        /// Configuration file in TOML
+        #[arg(long)]
+        config: PathBuf,
+    },
+    /// Flips one bit in the state directory of a stopped node, with valid checksums
+    Alter { state: PathBuf },
+}
+
+fn main() {
+    match Command::parse() {
+        Command::Server { config } => serve(&config),
+        Command::Alter { state } => alter_newest_value(&state),
+    }
+}
+
+fn alter_newest_value(state: &Path) {
+    let versions = VersionStore::open(state).unwrap();
+    let recovered = versions.recovered().clone();
+    let found = versions.scan(b"", None, recovered.revision, ScanOrder::Descending).advance().unwrap().unwrap();
+    let mut value = found.value().to_vec();
+    value[0] ^= 1;
+    let change = Change::put(KeyVersion::new(found.key(), &value, *found), None);
+    versions.submit(Submission { changes: Arc::new(vec![change]), records: Vec::new(), state: recovered }).unwrap();
+    versions.flush().unwrap();
 }
 
 #[tokio::main(worker_threads = 2)]
-async fn main() {
-    let options = Options::parse();
-    assert_eq!(options.command, "server");
+async fn serve(config: &Path) {
     tracing_subscriber::fmt().with_env_filter("info,openraft=off").with_writer(std::io::stderr).with_ansi(false).init();
-    let config = RaftNodeConfig::new().unwrap().with_override_config(&options.config).unwrap().validate().unwrap();
+    let config = RaftNodeConfig::new().unwrap().with_override_config(config).unwrap().validate().unwrap();
     let mut terminate = signal(SignalKind::terminate()).unwrap();
     // Before the node starts, as it may die while it starts.
     std::thread::spawn(|| {

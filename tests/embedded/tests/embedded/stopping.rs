@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use d_engine::prelude::*;
-use d_engine_tests::cluster::embedded::Fleet;
+use d_engine_embedded_tests::Fleet;
 use d_engine_tests::wait::{self, PATIENCE};
 use futures_util::FutureExt;
 use tokio::runtime::Runtime;

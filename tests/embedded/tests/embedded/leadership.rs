@@ -8,7 +8,7 @@ use std::task::Poll;
 use d_engine::proto::v1;
 use d_engine::server::consensus::MemberChange;
 use d_engine::{Connect, EmbeddedEngine, RaftNodeConfig};
-use d_engine_tests::cluster::embedded::Fleet;
+use d_engine_embedded_tests::Fleet;
 use d_engine_tests::wait::{self, PATIENCE};
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;

@@ -1,0 +1,51 @@
+//! Runs the stages that are due within the time limit of continuous integration.
+//!
+//! Nothing estimates how long a stage takes. The stages run in the order of their importance, and one that may be left
+//! out is terminated when the time is up. What it has compiled until then shortens its next run.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result};
+
+use super::passes::LastPass;
+use super::report::Outcome;
+use super::stages::{Set, Stage};
+use super::{MAY_SKIP, Options, has_no_build, schedule};
+use crate::checkout::Checkout;
+
+/// The time limit, unless `LIMIT_MINUTES` sets another.
+const LIMIT_MINUTES_DEFAULT: u16 = 90;
+/// What is left of the limit when the time is up.
+const SPARE: Duration = Duration::from_mins(10);
+
+pub fn run(x: &Checkout, stages: &[&'static Stage], options: &Options) -> Result<Vec<Outcome>> {
+    let x = &x.with(MAY_SKIP, "1");
+    let minutes = x.setting("LIMIT_MINUTES").map_or(Ok(LIMIT_MINUTES_DEFAULT), |minutes| minutes.trim().parse());
+    let limit = Duration::from_mins(minutes.context("LIMIT_MINUTES must be a number of minutes")?.into());
+    let end = Instant::now() + limit.saturating_sub(SPARE + Duration::from_secs(options.elapsed_seconds.into()));
+
+    let rotates = |stage: &Stage| matches!(stage.set, Set::Rotating(_));
+    let mut queue: Vec<_> = stages.iter().map(|&stage| (stage, LastPass::of(x, stage))).collect();
+    queue.sort_by_key(|(stage, pass)| rotates(stage).then(|| pass.time()));
+    let (mut outcomes, mut has_rotated) = (Vec::new(), false);
+    for (stage, pass) in queue {
+        let end = matches!(stage.set, Set::OnChange(_) | Set::Rotating(_)).then_some(end);
+        if has_no_build(&outcomes) {
+            break;
+        } else if pass.had_these_inputs() {
+            outcomes.push(Outcome::left_out(stage.name, "its inputs have not changed since it passed"));
+        } else if end.is_some_and(|end| Instant::now() >= end) {
+            outcomes.push(Outcome::left_out(stage.name, "the time was up"));
+        } else {
+            for outcome in schedule(x, vec![stage], end, options.verbose)? {
+                // A stage that got only what another left of the time keeps its turn.
+                if outcome.has_run() || !has_rotated {
+                    pass.record(x, &outcome)?;
+                }
+                outcomes.push(outcome);
+            }
+            has_rotated |= rotates(stage);
+        }
+    }
+    Ok(outcomes)
+}
