@@ -135,7 +135,7 @@ fn schedule(
         }
         process::pause();
         if let Some(index) = running.iter().position(Running::is_over) {
-            let (outcome, output) = running.remove(index).finish()?;
+            let (outcome, output) = running.remove(index).finish();
             if outcome.failed() || verbose {
                 println!("\n== {}\n{}\n", outcome.stage, output.trim_end());
             }

@@ -13,9 +13,11 @@ const FAILURE_LINES: usize = 20;
 const LINE_CHARACTERS: usize = 400;
 
 /// How a line that names a failed test begins, and how many of the following lines belong to its message.
-const FAILED_TEST: [(&str, usize); 6] = [
+const FAILED_TEST: [(&str, usize); 7] = [
     // From pytest, and from this program for nextest.
     ("FAILED ", 0),
+    // From nextest while it runs.
+    ("FAIL [", 0),
     ("--- FAIL: ", 3),
     ("✖ ", 3),
     ("[ERROR]   ", 0),
@@ -108,6 +110,10 @@ impl Outcome {
         }
         lines
     }
+}
+
+pub fn names_failed_test(output: &str) -> bool {
+    !failed_tests(&output.lines().collect::<Vec<_>>()).is_empty()
 }
 
 fn failed_tests(lines: &[&str]) -> Vec<String> {

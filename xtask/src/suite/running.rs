@@ -11,7 +11,7 @@ use std::{env, io};
 use anyhow::Result;
 use rustix::process::{self, Pid, Signal, WaitId, WaitIdOptions};
 
-use super::report::Outcome;
+use super::report::{self, Outcome};
 use super::stages::{Set, Stage};
 use crate::checkout::Checkout;
 
@@ -55,28 +55,33 @@ impl Running {
 
     /// The stage's time so far, and its last line of output: the crate being compiled, or the count of finished tests.
     pub fn progress(&self) -> String {
-        let (seconds, log) = (self.started.elapsed().as_secs(), fs::read(&self.log).unwrap_or_default());
-        let log = String::from_utf8_lossy(&log);
+        let (seconds, log) = (self.started.elapsed().as_secs(), self.output());
         let line = log.trim_end().lines().next_back().unwrap_or_default().trim();
         format!("{} {}:{:02}  {line:.160}", self.stage.name, seconds / 60, seconds % 60)
     }
 
     /// Ends whatever is left of the stage, and returns its outcome and its output.
-    pub fn finish(mut self) -> Result<(Outcome, String)> {
+    pub fn finish(mut self) -> (Outcome, String) {
         let (is_unfinished, seconds) = (!self.has_exited(), self.started.elapsed().as_secs());
+        // Before it is terminated, which fails the tests that are running.
+        let has_failed_test = report::names_failed_test(&self.output());
         let passed = self.end() && !is_unfinished;
-        let log = fs::read(&self.log)?;
         let is_progress = |line: &str| line.trim_start().starts_with("PASS [");
-        let mut output: String =
-            String::from_utf8_lossy(&log).split_inclusive('\n').filter(|line| !is_progress(line)).collect();
-        let may_need_longer = matches!(self.stage.set, Set::Rotating(_)) || seconds < HUNG_SUITE.as_secs();
-        if is_unfinished && self.is_out_of_time() && may_need_longer {
-            return Ok((Outcome::left_out(self.stage.name, &format!("the time was up after {seconds} s")), output));
+        let mut output: String = self.output().split_inclusive('\n').filter(|line| !is_progress(line)).collect();
+        // The rotating stages may take longer, and some of them expect failures.
+        let is_healthy =
+            matches!(self.stage.set, Set::Rotating(_)) || (seconds < HUNG_SUITE.as_secs() && !has_failed_test);
+        if is_unfinished && self.is_out_of_time() && is_healthy {
+            return (Outcome::left_out(self.stage.name, &format!("the time was up after {seconds} s")), output);
         }
         if is_unfinished {
             output += &format!("\nxtask: the stage was terminated at its deadline, after {seconds} s\n");
         }
-        Ok((Outcome::new(self.stage.name, seconds, passed, &output), output))
+        (Outcome::new(self.stage.name, seconds, passed, &output), output)
+    }
+
+    fn output(&self) -> String {
+        String::from_utf8_lossy(&fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 
     fn is_out_of_time(&self) -> bool {

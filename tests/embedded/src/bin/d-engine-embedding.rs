@@ -1,4 +1,4 @@
-//! An application that embeds the engine and constantly asks it whether it leads. `tests/src/cluster/embedded.rs` reads
+//! An application that embeds the engine and constantly asks it whether it leads. `tests/src/judge/claim.rs` reads
 //! its output. Stands in for `d-engine server --config PATH`.
 //!
 //! ```text
