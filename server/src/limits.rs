@@ -145,8 +145,8 @@ pub const APPEND_ENTRIES_MAX: u64 = 4096;
 /// applied some. This many are tens of seconds of steady writes: disks seldom stall for that long.
 pub const COMMITS_WAITING_MAX: u64 = 65_536;
 
-/// How long a leader's disk may hang, while the others commit further entries, before leadership is handed to one of
-/// them. Busy disks stall for a second or two.
+/// How long a leader may lag behind its quorum before it transfers leadership, and after how long a disk or a state
+/// machine counts as hung. Busy disks stall for a second or two.
 pub const LOG_STALL_MAX: Duration = Duration::from_secs(5);
 
 /// Messages to one peer that wait for its connection.
@@ -401,11 +401,10 @@ pub const SNAPSHOT_REVIEW_PERIOD: Duration = Duration::from_secs(10);
 /// Bytes of disk space that the last snapshot may hold on to after the state has freed them.
 pub const SNAPSHOT_STALE_BYTES_MAX: u64 = 16 << 20;
 
-/// How long after its last piece the transfer of a snapshot may still go on. Until then, no other snapshot replaces it.
+/// How long the interrupted transfer of a snapshot may take to resume. Until then, no other snapshot replaces it.
 pub const SNAPSHOT_TRANSFER_PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// How many times as much as usual the log may grow before the next snapshot is built, while the last one is being
-/// sent.
+/// How many times as much as usual the log may grow on a disk that is low, while a member catches up by a snapshot.
 pub const SNAPSHOT_OVERDUE_FACTOR: u64 = 4;
 
 /// How many times as much as usual the log may grow because a slow member holds it back, before that member gets a
@@ -458,8 +457,7 @@ pub const WATCH_READS_PER_LANE_MAX: usize = 2;
 /// How often an idle watch is told the current revision.
 pub const WATCH_BOOKMARK_PERIOD: Duration = Duration::from_secs(5);
 
-/// How long watches stay on a node that knows no leader, or applies nothing although more is committed. Longer than an
-/// election, so that only a node that is cut off or hangs, or a cluster without a quorum, sends its watches away.
+/// How long a stream that was opened on a node without a leader waits for one. Longer than an election.
 pub const WATCH_WITHOUT_LEADER_MAX: Duration = Duration::from_secs(5);
 
 /// Connections to the monitoring port at the same time.

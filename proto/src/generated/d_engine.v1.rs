@@ -5776,6 +5776,9 @@ pub struct HelloResponse {
     /// The processes to which the responding node has all its connections open, and that node itself.
     #[prost(message, repeated, tag = "37")]
     pub connected: ::prost::alloc::vec::Vec<MemberProcess>,
+    /// Whether the responding node has fast links to a quorum without the sender. Releases up to 0.6.0 never set it.
+    #[prost(bool, tag = "38")]
+    pub has_fast_quorum: bool,
 }
 /// One run of a member.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5828,6 +5831,9 @@ pub struct AppendRequest {
     /// follows the request, but does not count it as contact with a leader. Releases up to 0.4.0 never set it.
     #[prost(bool, tag = "6")]
     pub has_lost_quorum: bool,
+    /// On a heartbeat over a slow link: asks the receiver to keep its promise for this many milliseconds longer.
+    #[prost(uint64, tag = "7")]
+    pub extension_ms: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendResponse {
@@ -5835,6 +5841,9 @@ pub struct AppendResponse {
     /// 0: it follows another leader, or is of the first release, which does not say.
     #[prost(uint64, tag = "4")]
     pub promise_ms: u64,
+    /// How much of the requested extension the follower adds to `promise_ms`. Releases up to 0.6.0 add none.
+    #[prost(uint64, tag = "5")]
+    pub extension_ms: u64,
     #[prost(oneof = "append_response::Result", tags = "1, 2, 3")]
     pub result: ::core::option::Option<append_response::Result>,
 }
@@ -6987,7 +6996,7 @@ pub struct WatchCreated {
     /// The first revision that will be delivered.
     #[prost(uint64, tag = "2")]
     pub from_revision: u64,
-    /// Set if the node has had no leader for five seconds. The watch is open, but the cluster may have newer changes.
+    /// Set if the node is too far behind to be ready. The watch is open, but the cluster may have newer changes.
     #[prost(bool, tag = "3")]
     pub is_stale: bool,
 }

@@ -21,6 +21,10 @@ pub(crate) const BACKUP_DIRECTORY: &str = "snapshot-being-saved";
 pub(crate) const SNAPSHOT_DIRECTORY: &str = "snapshots";
 /// The IP addresses at which the members were last reached. Optional: it is used only while DNS fails.
 pub(crate) const PEER_ADDRESSES_FILE: &str = "PEER_ADDRESSES";
+/// The feature levels that the members last reported. Optional: it is used only for members that are down.
+pub(crate) const PEER_LEVELS_FILE: &str = "PEER_LEVELS";
+/// For how many milliseconds longer a restarted member must not vote. Exists only while the link to its leader is slow.
+pub(crate) const LEASE_EXTENSION_FILE: &str = "LEASE_EXTENSION";
 /// The file that keeps a member whose disk was rolled back from electing a leader without the entries that it lost.
 pub(crate) const ROLLED_BACK_FILE: &str = "ROLLED_BACK";
 /// The file that keeps a member stopped once it has found that the other members have lost committed entries.

@@ -16,9 +16,9 @@ use d_engine_common::text;
 
 use super::directory::{DirectoryLock, create_durably, io_error, lock_directory};
 use super::layout::{
-    CLUSTER_REPLACED_FILE, CORRUPT_FILE, DIVERGED_FILE, FORMER_INCARNATIONS_FILE, LOG_CONFLICT_FILE, LOG_DIRECTORY,
-    NEW_CLUSTER_FILE, QUARANTINE_DIRECTORY, RESTORED_AT_FILE, ROLLED_BACK_FILE, SNAPSHOT_DIRECTORY, STATE_DIRECTORY,
-    etcd_marker,
+    CLUSTER_REPLACED_FILE, CORRUPT_FILE, DIVERGED_FILE, FORMER_INCARNATIONS_FILE, LEASE_EXTENSION_FILE,
+    LOG_CONFLICT_FILE, LOG_DIRECTORY, NEW_CLUSTER_FILE, PEER_LEVELS_FILE, QUARANTINE_DIRECTORY, RESTORED_AT_FILE,
+    ROLLED_BACK_FILE, SNAPSHOT_DIRECTORY, STATE_DIRECTORY, etcd_marker,
 };
 use super::versions::is_installed;
 use super::{StorageError, crash_points};
@@ -142,6 +142,8 @@ pub(super) fn is_node_data(name: &str) -> bool {
             RESTORED_AT_FILE,
             FORMER_INCARNATIONS_FILE,
             CLUSTER_REPLACED_FILE,
+            PEER_LEVELS_FILE,
+            LEASE_EXTENSION_FILE,
         ]
         .contains(&name)
 }

@@ -52,6 +52,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
+use super::extended_promise::ExtendedPromise;
 use super::freshness::{Freshness, Report};
 use crate::clock::Moment;
 use crate::config::consensus::Timings;
@@ -112,9 +113,10 @@ pub(crate) struct Leadership {
     /// When a leader that has a quorum was last heard, as nanoseconds of [`Moment`].
     heard: AtomicU64,
     lost_quorum: AtomicBool,
+    pub(crate) extended_promise: Arc<ExtendedPromise>,
+    /// The last term in which a leader was published.
+    led_term: AtomicU64,
     freshness: Mutex<Freshness>,
-    /// When the published leader last changed, or else when this node started.
-    info_changed: Mutex<Moment>,
 }
 
 #[derive(Default)]
@@ -165,8 +167,9 @@ impl Leadership {
             reign: Mutex::default(),
             heard: AtomicU64::new(0),
             lost_quorum: AtomicBool::new(false),
+            extended_promise: Arc::default(),
+            led_term: AtomicU64::new(0),
             freshness: Mutex::default(),
-            info_changed: Mutex::new(Moment::now()),
         }
     }
 
@@ -203,6 +206,10 @@ impl Leadership {
 
     pub(crate) fn term(&self) -> Term {
         Term(self.term.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn led_term(&self) -> u64 {
+        self.led_term.load(Ordering::Relaxed)
     }
 
     pub(crate) fn role(&self) -> Role {
@@ -261,9 +268,12 @@ impl Leadership {
         self.reign.lock().renounced == Some(term)
     }
 
-    /// How long ago a leader was last heard; the time since the machine's boot, if none was.
+    /// How long ago a leader was last heard; the time since the machine's boot, if none was. The silence that a leader
+    /// has announced for a slow link does not count.
     pub(crate) fn leader_silent_for(&self) -> Duration {
-        Duration::from_nanos(nanoseconds(Moment::now()).saturating_sub(self.heard.load(Ordering::Relaxed)))
+        let now = Moment::now();
+        let silence = Duration::from_nanos(nanoseconds(now).saturating_sub(self.heard.load(Ordering::Relaxed)));
+        silence.saturating_sub(self.extended_promise.extension(now))
     }
 
     /// Whether this node leads, but no quorum has responded for an election timeout. Such a leader still probes the
@@ -289,9 +299,9 @@ impl Leadership {
         self.lease_is_valid() || self.freshness.lock().is_fresh(Moment::now())
     }
 
-    /// For how long this node has known no leader; `None` if it knows one.
-    pub(crate) fn leaderless_for(&self) -> Option<Duration> {
-        self.info().is_none().then(|| Moment::now().since(*self.info_changed.lock()))
+    /// How long to wait before [`is_fresh`](Self::is_fresh) may have become false.
+    pub(crate) fn freshness_check_pause(&self) -> Duration {
+        self.freshness.lock().check_pause(Moment::now())
     }
 
     /// Store time at this moment; `None` unless this node leads and has applied the first entry of its reign. Within a
@@ -514,12 +524,13 @@ impl Monitor {
         self.leadership.term.store(observed.term, Ordering::Relaxed);
         let acknowledged = if observed.sole_voter { Some(now) } else { observed.quorum_acknowledged };
         let heard = self.leadership.heard.load(Ordering::Relaxed);
+        let silence_max = self.timings.election_max + self.leadership.extended_promise.extension(now);
         let (info, lease_end) = if observed.role == Role::Leader {
             let end = acknowledged.map(|at| if without!("lease-end") { now } else { at } + observed.lease);
             let valid = end.filter(|end| guard!("first-entry", reign_is_applied) && *end > now);
             (valid.map(|_| self.raft.node_id()), valid.map_or(0, nanoseconds))
         } else {
-            let fresh = nanoseconds(now).saturating_sub(heard) < duration_nanoseconds(self.timings.election_max);
+            let fresh = nanoseconds(now).saturating_sub(heard) < duration_nanoseconds(silence_max);
             (observed.leader.as_ref().filter(|_| fresh && reign_is_applied), 0)
         };
         let info = info.map(|leader_id| LeaderInfo { leader_id: *leader_id, term: observed.term });
@@ -536,7 +547,7 @@ impl Monitor {
                 freshness.lead(now, self.timings.election_max);
             } else if let Some(committed) = observed.committed {
                 let heard = Moment::default() + Duration::from_nanos(heard);
-                freshness.follow(Report { heard, term: observed.term, committed }, index, self.timings.election_max);
+                freshness.follow(Report { heard, term: observed.term, committed }, index, silence_max);
             }
         }
         let sole_voter = SoleVoter { membership: observed.membership, lease: observed.lease };
@@ -557,12 +568,9 @@ impl Monitor {
     fn publish(&self, info: Option<LeaderInfo>, lease_end: u64, sole_voter: Option<SoleVoter>) {
         let me = *self.raft.node_id();
         let info = self.leadership.grant(me, info, lease_end, sole_voter);
-        // Before the change is published, so that no reader pairs it with the time of an earlier one.
-        if info != self.leadership.info() {
-            *self.leadership.info_changed.lock() = Moment::now();
-        }
         self.metrics.raft_role(self.leadership.term().get(), info.is_some_and(|info| info.leader_id == me));
         if publish_new(&self.leadership.info, info) {
+            self.leadership.led_term.fetch_max(info.map_or(0, |info| info.term), Ordering::Relaxed);
             match info {
                 Some(info) => tracing::info!(leader = info.leader_id, term = info.term, "leader known"),
                 None => tracing::info!("no leader"),

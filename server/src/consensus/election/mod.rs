@@ -1,9 +1,12 @@
 //! Who leads, for how long that may be believed, and who may vote and campaign. Asks no peer itself: openraft does. May
 //! use `log` and what that uses.
 
+mod backoff;
 mod corrupt_snapshot;
+mod extended_promise;
 mod freshness;
-mod hung_disk;
+mod latency;
+mod leader_lag;
 mod leadership;
 mod liveness;
 mod preference;
@@ -14,8 +17,11 @@ mod succession;
 mod transfer;
 mod vote_withholding;
 
+pub(crate) use backoff::{ElectionBackoff, VOTE_TIMEOUT};
 pub(crate) use corrupt_snapshot::CorruptSnapshot;
-pub(crate) use hung_disk::HungDisk;
+pub(crate) use extended_promise::ExtendedPromise;
+pub(crate) use latency::Latency;
+pub(crate) use leader_lag::{LAG_ROUND, LeaderLag};
 pub use leadership::{LeaderInfo, Role, Stamp};
 pub(crate) use leadership::{Leadership, Monitor, Promises, publish_new};
 pub(crate) use liveness::{UnresponsiveMembers, lag, responsive_members};

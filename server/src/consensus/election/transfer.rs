@@ -15,6 +15,7 @@ use d_engine_proto::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::VoteRequest;
 
+use super::latency::Latency;
 use super::leadership::{LeaderInfo, Leadership};
 use super::liveness::{lag, responsive_members};
 use super::priorities::Priorities;
@@ -24,6 +25,9 @@ use crate::consensus::log::Raft;
 use crate::consensus::types::{NOBODY, RaftVote};
 use crate::limits::LEARNER_LAG_ENTRIES_MAX;
 use crate::metrics::Metrics;
+
+/// The most that a transfer allows for one fsync and one round trip: a disk that hung once may be fast by now.
+const STEP_MAX: Duration = Duration::from_secs(2);
 
 /// Why leadership was not handed over.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -104,6 +108,7 @@ pub(crate) struct Transfer {
     pub(crate) raft: Raft,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) priorities: Arc<Priorities>,
+    pub(crate) latency: Arc<Latency>,
     pub(crate) timings: Timings,
     pub(crate) metrics: Arc<Metrics>,
 }
@@ -196,7 +201,9 @@ impl Transfer {
 
     /// How long a successor may take: a campaign, and the first entry of its reign.
     fn patience(&self) -> Duration {
-        4 * self.timings.election_max
+        let sync = self.latency.writes.lock().last;
+        // The successor and a voter each store two votes and that entry, and an fsync may be under way.
+        4 * self.timings.election_max + 7 * (sync + self.latency.quorum_round_trip()).min(STEP_MAX)
     }
 
     /// `None` unless this node leads.

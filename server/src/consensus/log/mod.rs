@@ -5,10 +5,14 @@ mod applier;
 mod compaction;
 pub(crate) mod conflict;
 mod flusher;
+mod stalls;
 mod store;
 mod window;
+mod write_times;
 
 pub(crate) use applier::{Applied, Applier, Raft, RaftSnapshot, to_raft_snapshot};
 pub(crate) use compaction::{Compaction, Compactor};
 pub use compaction::{SnapshotError, SnapshotPolicy};
+pub(crate) use stalls::Stalls;
 pub(crate) use store::Log;
+pub(crate) use write_times::{StoredVote, WriteTimes};

@@ -17,7 +17,6 @@
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
-use std::time::Instant;
 
 use d_engine_common::{reached, without};
 use d_engine_proto::LogIndex;
@@ -29,6 +28,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::flusher::{FaultSender, Flusher};
 use super::window::{READ_BYTES_MAX, Window};
+use super::write_times::{StoredVote, WriteTimes};
+use crate::clock::Moment;
 use crate::config::consensus::Persistence;
 use crate::consensus::failure::{Poison, ThreadGuard};
 use crate::consensus::types::{
@@ -53,8 +54,7 @@ const JOBS_MAX: usize = 1024;
 #[derive(Clone)]
 pub(crate) struct Log {
     shared: Arc<Shared>,
-    /// When the write that is under way began.
-    pub(crate) write_began: Arc<Mutex<Option<Instant>>>,
+    pub(crate) write_times: Arc<Mutex<WriteTimes>>,
 }
 
 struct Shared {
@@ -113,14 +113,14 @@ impl Log {
             fault: fault.clone(),
             writer: Mutex::new(None),
         });
-        let write_began = Arc::<Mutex<_>>::default();
-        let writer = Writer { engine, flusher, durable: durable_sender, fault, metrics, began: write_began.clone() };
+        let write_times = Arc::<Mutex<_>>::default();
+        let writer = Writer { engine, flusher, durable: durable_sender, fault, metrics, times: write_times.clone() };
         let weak = Arc::downgrade(&shared);
         let guard = poison.guard_thread("the log writer");
         let take_committed = move || weak.upgrade().and_then(|shared| shared.committed.lock().take());
         let thread = Thread::start("d-engine-log", writer.run(queue, take_committed, guard))?;
         *shared.writer.lock() = Some(thread);
-        Ok(Self { shared, write_began })
+        Ok(Self { shared, write_times })
     }
 
     /// Ends the writer after everything that is queued. Later writes fail.
@@ -300,7 +300,11 @@ impl RaftLogStorage<Types> for Log {
 
     async fn save_vote(&mut self, vote: &RaftVote) -> Result<(), io::Error> {
         *self.shared.vote.lock() = Some(*vote);
-        self.save(StorageOperation::SaveVote(to_vote(vote))).await
+        let began = Moment::now();
+        self.save(StorageOperation::SaveVote(to_vote(vote))).await?;
+        let at = Moment::now();
+        self.write_times.lock().vote = Some(StoredVote { term: vote.leader_id().term, at, took: at.since(began) });
+        Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
@@ -382,7 +386,7 @@ struct Writer {
     durable: watch::Sender<Option<LogPosition>>,
     fault: FaultSender,
     metrics: Arc<Metrics>,
-    began: Arc<Mutex<Option<Instant>>>,
+    times: Arc<Mutex<WriteTimes>>,
 }
 
 impl Writer {
@@ -409,6 +413,7 @@ impl Writer {
             if let Some(position) = committed.take_if(|position| Some(*position) <= last) {
                 group.operations.push(StorageOperation::SaveCommitted(position));
             }
+            self.times.lock().began = Some(Moment::now());
             #[cfg(simulation)]
             crate::work::disk_takes_time().await;
             self.commit(group);
@@ -419,8 +424,6 @@ impl Writer {
     }
 
     fn commit(&self, group: Group) {
-        let started = Instant::now();
-        *self.began.lock() = Some(started);
         let fault = self.fault.borrow().clone();
         let is_vote = |operation: &StorageOperation| matches!(operation, StorageOperation::SaveVote(_));
         let durability = match &self.flusher {
@@ -436,8 +439,8 @@ impl Writer {
                 written => written.map_err(Arc::new),
             },
         };
-        *self.began.lock() = None;
-        self.metrics.log_write(started.elapsed());
+        let took = self.times.lock().end_write();
+        self.metrics.log_write(took);
         match result {
             Ok(()) => {
                 if let (Some(flusher), Durability::OperatingSystem) = (&self.flusher, durability) {
@@ -519,7 +522,7 @@ impl Group {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use std::time::{Duration, Instant};
 
     use bytes::Bytes;
     use openraft::async_runtime::oneshot::Oneshot;

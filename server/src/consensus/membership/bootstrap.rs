@@ -98,6 +98,7 @@ impl Bootstrap {
             client_address: self.client_address.clone(),
             application_address: self.application_address.clone(),
             candidacy: None,
+            has_fast_quorum: false,
             known_incarnation: effective.membership().get_node(&route.from).map_or(0, |member| member.incarnation),
             membership: committed.log_id().as_ref().map(log_id_to_wire),
             is_member: committed.membership().get_node(&route.from).is_some_and(of_sender),

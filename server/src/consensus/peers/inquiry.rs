@@ -11,7 +11,7 @@ use super::links::{ConnectionClass, Links, reason};
 use super::wire::log_id_from_wire;
 use crate::tls::Tls;
 
-/// How long a member may take to respond.
+/// How long a member may take to respond, unless its link turns out to be slow.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Connections to the nodes that are asked.
@@ -44,7 +44,7 @@ impl Inquiry {
         let link = self.0.get(address, ConnectionClass::Control).map_err(|status| reason(&status))?;
         let route = Some(v1::Route::default());
         let request = v1::HelloRequest { protocol_version: PEER_PROTOCOL_VERSION, route, ..Default::default() };
-        match link.hello(request, TIMEOUT).await? {
+        match self.0.hello(address, &link, request).await? {
             hello if hello.leader_id == 0 => Err("it knows no leader".to_owned()),
             hello if hello.members.is_empty() => Err("it does not report the members".to_owned()),
             hello => Ok(hello),

@@ -21,11 +21,13 @@ use http::Uri;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio_util::either::Either;
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
 use super::address_book::{AddressBook, Reached};
+use super::timeouts::{GROWTH_MAX, LinkTimeout};
+use crate::clock::Moment;
 use crate::limits::{CONNECTION_WINDOW_BYTES, PEER_MESSAGE_BYTES_MAX, STREAM_WINDOW_BYTES, slowest_transfer};
 use crate::tls::Tls;
 
@@ -57,6 +59,8 @@ pub(super) struct Link {
     latest: Arc<Mutex<Option<(Reached, bool)>>>,
     pinned: Pinned,
     aborted: CancellationToken,
+    /// How long a small request may go without a response.
+    pub(super) timeout: Duration,
 }
 
 /// The IP address at which the member behind a name responds. New connections go there, until one fails: a DNS cache may
@@ -125,6 +129,9 @@ struct Destination {
     dialer: Dialer,
     pinned: Pinned,
     links: BTreeMap<ConnectionClass, Link>,
+    timeout: Arc<Mutex<LinkTimeout>>,
+    /// Ends the measurement of `timeout`.
+    measurement: Option<DropGuard>,
 }
 
 /// All connections that this node makes.
@@ -132,7 +139,7 @@ pub(crate) struct Links {
     destinations: Mutex<BTreeMap<String, Destination>>,
     pub(super) address_book: Arc<AddressBook>,
     tls: Option<Arc<Tls>>,
-    /// How long a small request may go without a response.
+    /// How long a small request may go without a response, unless its link is slow.
     pub(super) stall: Duration,
     /// How many other members share this node's uplink.
     peer_count: AtomicUsize,
@@ -154,8 +161,11 @@ impl Links {
     /// The shared connection of this class to `address`.
     pub(super) fn get(&self, address: &str, class: ConnectionClass) -> Result<Link, Status> {
         let mut destinations = self.destinations.lock();
-        if let Some(link) = destinations.get(address).and_then(|destination| destination.links.get(&class))
+        if let Some(destination) = destinations.get(address)
+            && let Some(link) = destination.links.get(&class)
             && !link.aborted.is_cancelled()
+            // The timeout of a connection's pings cannot be changed.
+            && link.timeout == destination.timeout.lock().current
         {
             return Ok(link.clone());
         }
@@ -163,22 +173,70 @@ impl Links {
             dialer: Dialer::new(address, self.address_book.get(address)),
             pinned: Pinned::default(),
             links: BTreeMap::new(),
+            timeout: Arc::new(Mutex::new(LinkTimeout::new(self.stall))),
+            measurement: None,
         });
-        let link = self.open(address, class, destination.dialer.clone(), Arc::clone(&destination.pinned))?;
+        let timeout = destination.timeout.lock().current;
+        let link = self.open(address, class, destination.dialer.clone(), Arc::clone(&destination.pinned), timeout)?;
         destination.links.insert(class, link.clone());
         Ok(link)
     }
 
+    /// How long a small request to `address` may go without a response.
+    pub(super) fn timeout(&self, address: &str) -> Duration {
+        self.destinations.lock().get(address).map_or(self.stall, |destination| destination.timeout.lock().current)
+    }
+
+    /// Sends a hello on `link`, which leads to `address`. If it is slow, later requests may get more time.
+    pub(super) async fn hello(
+        &self,
+        address: &str,
+        link: &Link,
+        request: v1::HelloRequest,
+    ) -> Result<v1::HelloResponse, String> {
+        let v1::HelloRequest { protocol_version, route, .. } = request;
+        let began = Moment::now();
+        let response = link.hello(request, link.timeout).await;
+        let now = Moment::now();
+        if let Some(destination) = self.destinations.lock().get_mut(address) {
+            let is_due = destination.timeout.lock().begin_measurement(now, now.since(began));
+            if is_due {
+                self.measure(address, destination, v1::HelloRequest { protocol_version, route, ..Default::default() });
+            }
+        }
+        response
+    }
+
+    /// Starts a measurement for a [`LinkTimeout`].
+    fn measure(&self, address: &str, destination: &mut Destination, request: v1::HelloRequest) {
+        let longest = GROWTH_MAX * self.stall;
+        let [first, second] = [request.clone(), request].map(|request| {
+            let pinned = Arc::new(Mutex::new(*destination.pinned.lock()));
+            let link = self.open(address, ConnectionClass::Control, destination.dialer.clone(), pinned, longest);
+            async move {
+                let (link, began) = (link.ok()?, Moment::now());
+                let _closes = link.aborted.clone().drop_guard();
+                link.hello(request, longest).await.ok().map(|_| Moment::now().since(began))
+            }
+        });
+        let (timeout, ended) = (Arc::clone(&destination.timeout), CancellationToken::new());
+        destination.measurement.replace(ended.clone().drop_guard());
+        tokio::spawn(ended.run_until_cancelled_owned(async move {
+            let took = async { Some((first.await?, second.await?)) }.await;
+            timeout.lock().end_measurement(Moment::now(), took);
+        }));
+    }
+
     /// A connection to `address` that is not shared, and closes when it is dropped.
     pub(super) fn separate(&self, address: &str, class: ConnectionClass) -> Result<Link, Status> {
-        let Link { dialer, pinned, .. } = self.get(address, ConnectionClass::Control)?;
-        self.open(address, class, dialer, pinned)
+        let Link { dialer, pinned, timeout, .. } = self.get(address, ConnectionClass::Control)?;
+        self.open(address, class, dialer, pinned, timeout)
     }
 
     /// As [`separate`](Self::separate), to the IP address that DNS lists now.
     pub(super) fn unpinned(&self, address: &str) -> Result<Link, Status> {
         let class = ConnectionClass::Control;
-        self.open(address, class, self.get(address, class)?.dialer, Pinned::default())
+        self.open(address, class, self.get(address, class)?.dialer, Pinned::default(), self.timeout(address))
     }
 
     /// Makes the next request use a new connection. Streams on the old one continue.
@@ -193,8 +251,14 @@ impl Links {
         self.destinations.lock().retain(|address, _| keep(address));
     }
 
-    fn open(&self, address: &str, class: ConnectionClass, dialer: Dialer, pinned: Pinned) -> Result<Link, Status> {
-        let stall = self.stall;
+    fn open(
+        &self,
+        address: &str,
+        class: ConnectionClass,
+        dialer: Dialer,
+        pinned: Pinned,
+        stall: Duration,
+    ) -> Result<Link, Status> {
         // A simulated network has no bandwidth limit, and no TCP to notice a partition.
         let is_bulk = class != ConnectionClass::Control && !cfg!(simulation);
         let queued_bytes = if is_bulk { STREAM_WINDOW_BYTES as usize } else { 0 };
@@ -230,7 +294,7 @@ impl Links {
                 io::Result::Ok(TokioIo::new(stream))
             }
         }));
-        Ok(Link { channel, dialer, latest, pinned, aborted })
+        Ok(Link { channel, dialer, latest, pinned, aborted, timeout: stall })
     }
 }
 

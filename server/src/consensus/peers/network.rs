@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use d_engine_common::guard;
+use d_engine_common::{guard, without};
 use d_engine_proto::v1::peer_client::PeerClient;
 use d_engine_proto::{LogIndex, v1};
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
-use futures_util::{FutureExt, Stream, StreamExt, TryFutureExt, TryStreamExt, stream};
+use futures_util::{Stream, StreamExt, TryFutureExt, TryStreamExt, stream};
 use openraft::OptionalSend;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{
@@ -35,19 +35,24 @@ use super::appends::{AnnouncedCommit, Appends, PeerStream, RecentRequesters, ent
 use super::connectivity::Connectivity;
 use super::forwarder::{ForwardError, Forwarder};
 use super::identity::LocalIdentity;
+use super::lease_heartbeats::{Extensions, LeaseHeartbeats};
+use super::levels::PeerLevels;
 use super::links::{ConnectionClass, Link, Links, reason, within};
 use super::replication_monitor::ReplicationHealth;
 use super::silent_leader::SilentLeaderCheck;
 use super::snapshot_sender::send_snapshot;
 use super::state_hash::StateHash;
+use super::timeouts::AppendTimeout;
 use super::wire::{
     append_result_from_wire, append_to_wire, log_id_to_wire, unreachable, vote_request_to_wire,
     vote_response_from_wire, vote_to_wire,
 };
 use crate::clock::Moment;
-use crate::consensus::election::{LeaderInfo, Leadership, Priorities, Promises};
+use crate::consensus::election::{
+    ElectionBackoff, Latency, LeaderInfo, Leadership, Priorities, Promises, VOTE_TIMEOUT,
+};
 use crate::consensus::log::RaftSnapshot;
-use crate::consensus::snapshots::Snapshot;
+use crate::consensus::snapshots::{CatchUps, Snapshot};
 use crate::consensus::types::{LogId, Member, RaftVote, Types, to_position};
 use crate::limits::{APPENDS_IN_FLIGHT_MAX, FORWARDED_ANSWER_BYTES_MAX};
 use crate::metrics::Metrics;
@@ -83,15 +88,20 @@ pub(crate) struct Peers {
     processes: Arc<Mutex<HashMap<u32, (String, u64)>>>,
     /// Why each member could not be reached the last time that a call to it failed.
     failures: Arc<Mutex<HashMap<u32, String>>>,
-    /// Each member's last response to the regular hello, and when it arrived. It tells the member's version and clock
-    /// even while the member is down.
+    /// Each member's last response to the regular hello, and when it arrived. It tells the member's clock even
+    /// while the member is down.
     pub(crate) last_hellos: Arc<Mutex<HashMap<u32, (v1::HelloResponse, Moment)>>>,
+    pub(crate) levels: Arc<PeerLevels>,
+    pub(crate) catch_ups: Arc<CatchUps>,
     pub(crate) connectivity: Arc<Connectivity>,
     pub(crate) announced_commit: Arc<AnnouncedCommit>,
     pub(crate) recent_requesters: Arc<RecentRequesters>,
     pub(crate) promises: Arc<Promises>,
     pub(crate) priorities: Arc<Priorities>,
-    acknowledged: Arc<Acknowledged>,
+    pub(crate) latency: Arc<Latency>,
+    pub(crate) extensions: Arc<Extensions>,
+    election_backoff: Arc<Mutex<ElectionBackoff>>,
+    pub(super) acknowledged: Arc<Acknowledged>,
     /// The end of the log here.
     appended: watch::Receiver<Option<LogPosition>>,
     /// Up to this index the log is purged even if a peer still needs it: a peer that matches less gets a snapshot
@@ -100,16 +110,16 @@ pub(crate) struct Peers {
     pub(crate) replication: Arc<ReplicationHealth>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) file_access: FileAccess,
-    /// A stream on which nothing moves for this long, though something should, is broken.
-    stall: Duration,
 }
 
 impl Peers {
+    #[expect(clippy::too_many_arguments, reason = "the parts of a node, each of another type")]
     pub(crate) fn new(
         local: Arc<LocalIdentity>,
         appended: watch::Receiver<Option<LogPosition>>,
         addresses: Addresses,
         links: Links,
+        latency: Arc<Latency>,
         leadership: Arc<Leadership>,
         metrics: Arc<Metrics>,
         file_access: FileAccess,
@@ -117,12 +127,16 @@ impl Peers {
         Self {
             connectivity: Arc::new(Connectivity::new(local.node_id, local.process)),
             local,
-            stall: links.stall,
+            latency,
+            extensions: Arc::default(),
+            election_backoff: Arc::default(),
             links: Arc::new(links),
             leadership,
             addresses: Arc::new(addresses),
             processes: Arc::default(),
             last_hellos: Arc::default(),
+            levels: Arc::default(),
+            catch_ups: Arc::default(),
             failures: Arc::default(),
             announced_commit: Arc::default(),
             recent_requesters: Arc::default(),
@@ -154,6 +168,7 @@ impl Peers {
         self.links.retain(|address| used.iter().any(|used| used == address));
         self.processes.lock().retain(|id, (address, _)| members.contains_key(id) && used.contains(address));
         self.failures.lock().retain(|id, _| members.contains_key(id));
+        self.latency.keep_only(|id| members.contains_key(&id));
         self.connectivity.keep_only(|id| members.contains_key(&id));
         self.priorities.keep_only(self.local.node_id, |id| members.contains_key(&id));
     }
@@ -189,7 +204,7 @@ impl Peers {
         self.processes.lock().retain(|member, (_, found)| *member != id || Some(*found) == process);
     }
 
-    fn address_of_id(&self, id: u32) -> Option<String> {
+    pub(super) fn address_of_id(&self, id: u32) -> Option<String> {
         let addresses = self.addresses.current();
         addresses.record(id).map(|member| addresses.of(id, member).to_owned())
     }
@@ -206,11 +221,52 @@ impl Peers {
         self.failures.lock().remove(&id);
     }
 
+    /// As the function [`unreachable`], and keeps the reason for the log.
+    pub(super) fn unreachable(&self, id: u32, status: Status) -> RPCError<Types> {
+        self.failures.lock().insert(id, reason(&status));
+        unreachable(status)
+    }
+
+    /// How long a small request to a member may go without a response.
+    pub(super) fn timeout(&self, id: u32, member: &Member) -> Duration {
+        self.links.timeout(&self.address_of(id, member))
+    }
+
+    /// To be called when this node has granted a pre-vote. Over a slow link, the lower ID campaigns first.
+    pub(crate) fn note_pre_vote(&self, candidate: u32, term: u64) {
+        if let Some(round_trip) = self.latency.slow_round_trip(candidate).filter(|_| candidate < self.local.node_id) {
+            let sync = self.latency.writes.lock().last.min(self.links.stall);
+            self.election_backoff.lock().defer(term, Moment::now() + 2 * (round_trip + sync));
+        }
+    }
+
+    /// Fails if this node must not send `request` now. openraft tries again after its election timeout.
+    fn check_promise(&self, request: &VoteRequest<Types>) -> Result<(), Status> {
+        if self.leadership.extended_promise.forbids(Moment::now(), request) {
+            return Err(Status::failed_precondition("the leader may still hold its lease"));
+        }
+        Ok(())
+    }
+
+    /// As [`check_promise`](Self::check_promise), for a pre-vote.
+    fn check_campaign(&self, request: &VoteRequest<Types>) -> Result<(), Status> {
+        self.check_promise(request)?;
+        if without!("election-backoff") {
+            return Ok(());
+        }
+        let (term, vote) = (request.vote.leader_id().term, self.latency.writes.lock().vote);
+        let (led_term, round_trip) = (self.leadership.led_term(), self.latency.quorum_round_trip());
+        if Moment::now() < self.election_backoff.lock().ends(term, vote, led_term, round_trip, self.latency.timings) {
+            return Err(Status::failed_precondition("another election may still be under way"));
+        }
+        Ok(())
+    }
+
     fn client(&self, address: &str, class: ConnectionClass) -> Result<PeerClient<Channel>, Status> {
         Ok(self.links.get(address, class)?.client())
     }
 
-    fn route(&self, to: u32, to_incarnation: u64) -> v1::Route {
+    pub(super) fn route(&self, to: u32, to_incarnation: u64) -> v1::Route {
         v1::Route {
             cluster_id: self.local.cluster_id().unwrap_or(0),
             from: self.local.node_id,
@@ -224,7 +280,7 @@ impl Peers {
     /// Prepares a stream of this leader's requests to a member. Each request says, at the moment it is sent, whether the
     /// leader has lost its quorum. The stream ends once the member has another address, because the process at the former
     /// one is a copy, whose acknowledgements must not count.
-    fn stream_to<S>(
+    pub(super) fn stream_to<S>(
         &self,
         id: u32,
         member: &Member,
@@ -254,7 +310,7 @@ impl Peers {
     ) -> Result<v1::HelloResponse, String> {
         let request = v1::HelloRequest { initial_cluster, addresses, ..self.hello_request(to) };
         let link = self.links.get(address, ConnectionClass::Control).map_err(|status| reason(&status))?;
-        let answer = link.hello(request, self.stall).await;
+        let answer = self.links.hello(address, &link, request).await;
         // Callers take a stranger for a configuration error, but a last known address may simply be stale.
         let is_stale = link.is_unconfirmed() && answer.as_ref().is_ok_and(|hello| self.is_stranger(to, hello));
         // A node that looks for itself has nothing else to say there.
@@ -286,8 +342,10 @@ impl Peers {
     pub(crate) async fn read_index(&self, to: u32, member: &Member, vote: &RaftVote) -> Result<Confirmation, Status> {
         let route = Some(self.route(to, member.incarnation));
         let request = v1::ReadIndexRequest { route, vote: Some(vote_to_wire(vote)) };
-        let mut client = self.client(&self.address_of(to, member), ConnectionClass::Control)?;
-        let response = within(self.stall, client.read_index(request)).await?.into_inner();
+        let link = self.links.get(&self.address_of(to, member), ConnectionClass::Control)?;
+        // The leader may have to ask members that are further away.
+        let timeout = link.timeout + self.latency.quorum_round_trip();
+        let response = within(timeout, link.client().read_index(request)).await?.into_inner();
         let store_time = StoreTime(Duration::from_nanos(response.store_time_ns));
         Ok(Confirmation { index: LogIndex(response.index), store_time })
     }
@@ -328,8 +386,8 @@ impl Peers {
         let forwarder = Forwarder::start(client, self.route(to, member.incarnation), leader.clone());
         // In a simulation, pings have a short timeout on every connection.
         if !cfg!(simulation) {
-            let (forwarder, hello) = (forwarder.clone(), self.hello_request(to));
-            tokio::spawn(SilentLeaderCheck { forwarder, forwarding, control, hello, stall: self.stall }.run(leader));
+            let (forwarder, hello, stall) = (forwarder.clone(), self.hello_request(to), control.timeout);
+            tokio::spawn(SilentLeaderCheck { forwarder, forwarding, control, hello, stall }.run(leader));
         }
         Ok(forwarder)
     }
@@ -354,7 +412,7 @@ impl Peers {
         let route = Some(self.route(to, member.incarnation));
         let request = v1::DivergedRequest { route, index: index.get(), hash, kind };
         let mut client = self.client(&member.peer_address, ConnectionClass::Control)?;
-        within(self.stall, client.diverged(request)).await.map(drop)
+        within(self.timeout(to, member), client.diverged(request)).await.map(drop)
     }
 }
 
@@ -376,29 +434,10 @@ pub(crate) struct Connection {
     target: u32,
     member: Member,
     class: ConnectionClass,
-    /// The stream of heartbeats; taken out while one is unanswered.
-    heartbeats: Option<HeartbeatStream>,
+    heartbeats: LeaseHeartbeats,
+    append_timeout: Arc<Mutex<AppendTimeout>>,
     /// Why snapshots did not arrive, as logged.
     snapshot_failures: Vec<String>,
-}
-
-/// A stream of heartbeats, on which each is answered before the next is sent.
-struct HeartbeatStream {
-    requests: mpsc::Sender<v1::AppendRequest>,
-    answers: Streaming<v1::AppendResponse>,
-}
-
-impl HeartbeatStream {
-    /// Whether the stream is still open: between two heartbeats, nothing but its end can arrive.
-    fn is_open(&mut self) -> bool {
-        self.answers.message().now_or_never().is_none()
-    }
-
-    async fn ask(&mut self, request: v1::AppendRequest) -> Result<v1::AppendResponse, Status> {
-        let ended = || Status::unavailable("the peer closed the heartbeat stream");
-        self.requests.send(request).await.map_err(|_| ended())?;
-        self.answers.message().await?.ok_or_else(ended)
-    }
 }
 
 impl Connection {
@@ -408,7 +447,8 @@ impl Connection {
             target,
             member: member.clone(),
             class,
-            heartbeats: None,
+            heartbeats: LeaseHeartbeats::default(),
+            append_timeout: Arc::default(),
             snapshot_failures: Vec::new(),
         }
     }
@@ -426,52 +466,12 @@ impl Connection {
         Follower { id: self.target, incarnation: self.member.incarnation, leader }
     }
 
-    /// As the function [`unreachable`], and keeps the reason for the log.
-    fn unreachable(&self, status: Status) -> RPCError<Types> {
-        self.peers.failures.lock().insert(self.target, reason(&status));
-        unreachable(status)
+    fn timeout(&self) -> Duration {
+        self.peers.timeout(self.target, &self.member)
     }
 
-    /// Sends a heartbeat and waits for its answer. If that takes too long, or this future is dropped, the stream is
-    /// dropped too, so that a late answer is never taken for the answer to a later heartbeat.
-    async fn heartbeat(
-        &mut self,
-        mut request: AppendEntriesRequest<Types>,
-        patience: Duration,
-    ) -> Result<AppendResult<Types>, RPCError<Types>> {
-        self.peers.announced_commit.announce(request.leader_commit.as_ref());
-        let named_by_openraft = request.prev_log_id;
-        request.prev_log_id = self.peers.acknowledged.last(self.follower(request.vote)).max(named_by_openraft);
-        let names_more = request.prev_log_id > named_by_openraft;
-        let request = append_to_wire(Some(self.route()), request);
-        let answered = within(patience, async {
-            let open = self.heartbeats.take().and_then(|mut heartbeats| heartbeats.is_open().then_some(heartbeats));
-            let mut heartbeats = match open {
-                Some(heartbeats) => heartbeats,
-                None => self.open_heartbeats().await?,
-            };
-            let answer = heartbeats.ask(request).await?;
-            self.heartbeats = Some(heartbeats);
-            Ok(answer)
-        });
-        let answer = answered.await.map_err(|status| {
-            self.peers.priorities.note_failed_heartbeat(self.target, Moment::now());
-            self.unreachable(status)
-        })?;
-        self.peers.promises.note(self.target, &answer);
-        match append_result_from_wire(answer, self.peers.local.node_id)? {
-            // openraft knows already, or learns it by its next append.
-            Err(AppendError::Conflict { .. }) if names_more => Ok(Ok(None)),
-            result => Ok(result),
-        }
-    }
-
-    async fn open_heartbeats(&self) -> Result<HeartbeatStream, Status> {
-        let (requests, outgoing) = mpsc::channel(1);
-        let (mut client, outgoing) =
-            self.peers.stream_to(self.target, &self.member, self.class, ReceiverStream::new(outgoing))?;
-        let answers = client.heartbeat(outgoing).await?.into_inner();
-        Ok(HeartbeatStream { requests, answers })
+    fn append_timeout(&self) -> Duration {
+        self.append_timeout.lock().get(Moment::now(), self.timeout())
     }
 
     /// Finds the response to a request that opens a stream without sending its entries, if the member has some of them
@@ -512,11 +512,11 @@ impl Connection {
         let requests = stream::iter([append_to_wire(Some(self.route()), empty)]);
         let (mut client, requests) =
             self.peers.stream_to(self.target, &self.member, self.class, requests).map_err(unreachable)?;
-        let answered = within(self.peers.stall, async move {
+        let answered = within(self.append_timeout(), async move {
             let answer = client.append(requests).await?.into_inner().message().await?;
             answer.ok_or_else(|| Status::unavailable("the peer closed the append stream"))
         });
-        let answer = answered.await.map_err(|status| self.unreachable(status))?;
+        let answer = answered.await.map_err(|status| self.peers.unreachable(self.target, status))?;
         self.peers.promises.note(self.target, &answer);
         self.peers.acknowledged.note(self.follower(vote), &answer);
         append_result_from_wire(answer, self.peers.local.node_id)
@@ -533,16 +533,15 @@ impl NetStreamAppend<Types> for Connection {
     fn stream_append<'s, S>(
         &'s mut self,
         mut input: S,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>, RPCError<Types>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
-        let stall = self.peers.stall.max(option.hard_ttl());
         if self.class == ConnectionClass::Control {
             let answers = stream::unfold((self, input), move |(this, mut input)| async move {
                 let request = input.next().await?;
-                let answer = this.heartbeat(request, stall).await;
+                let answer = this.heartbeats.send(&this.peers, this.target, &this.member, request).await;
                 Some((answer, (this, input)))
             });
             return Box::pin(async { Ok(answers.boxed()) });
@@ -550,7 +549,12 @@ impl NetStreamAppend<Types> for Connection {
         Box::pin(async move {
             let Some(first) = input.next().await else { return Ok(stream::empty().boxed()) };
             let (peer, replication) = (self.target, Arc::clone(&self.peers.replication));
-            let note_failure = move |_: &RPCError<Types>| replication.note_failure(peer);
+            let (stall, began) = (self.append_timeout(), Moment::now());
+            let (timeout, latency) = (Arc::clone(&self.append_timeout), Arc::clone(&self.peers.latency));
+            let note_failure = move |_: &RPCError<Types>| {
+                replication.note_failure(peer);
+                timeout.lock().note_failure(Moment::now(), began, stall, latency.responds(peer));
+            };
             if let Some(answer) = self.answer_without_entries(&first).await.inspect_err(&note_failure)? {
                 return Ok(stream::iter([Ok(answer)]).boxed());
             }
@@ -604,20 +608,27 @@ impl NetVote<Types> for Connection {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        self.peers.check_promise(&rpc).map_err(unreachable)?;
+        let timeout = if without!("election-backoff") { option.soft_ttl() } else { VOTE_TIMEOUT.max(self.timeout()) };
         let mut client = self.control_client()?;
         let call = client.vote(vote_request_to_wire(self.route(), &rpc, &self.peers.own_address()));
-        let response = within(option.soft_ttl(), call).await.map_err(unreachable)?.into_inner();
+        let response = within(timeout, call).await.map_err(unreachable)?.into_inner();
         vote_response_from_wire(response, self.peers.local.node_id)
     }
 
     async fn pre_vote(
         &mut self,
         rpc: VoteRequest<Types>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        self.peers.check_campaign(&rpc).map_err(unreachable)?;
         let mut client = self.control_client()?;
         let call = client.pre_vote(vote_request_to_wire(self.route(), &rpc, &self.peers.own_address()));
-        let response = within(option.soft_ttl(), call).await.map_err(unreachable)?.into_inner();
+        let response = within(self.timeout(), call).await.map_err(unreachable)?.into_inner();
+        if response.granted {
+            // This node may have deferred to another candidate meanwhile.
+            self.peers.check_campaign(&rpc).map_err(unreachable)?;
+        }
         vote_response_from_wire(response, self.peers.local.node_id)
     }
 }
@@ -626,7 +637,7 @@ impl NetTransferLeader<Types> for Connection {
     async fn transfer_leader(
         &mut self,
         req: TransferLeaderRequest<Types>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
         let request = v1::TransferLeaderRequest {
             route: Some(self.route()),
@@ -636,7 +647,7 @@ impl NetTransferLeader<Types> for Connection {
             is_manual: self.peers.priorities.is_manual_transfer(req.from_leader().leader_id().term, *req.to_node_id()),
         };
         let mut client = self.control_client()?;
-        within(option.soft_ttl(), client.transfer_leader(request)).await.map_err(unreachable)?;
+        within(self.timeout(), client.transfer_leader(request)).await.map_err(unreachable)?;
         Ok(Ok(()))
     }
 }

@@ -339,7 +339,7 @@ impl ReplicationMonitor {
     async fn probe(&self, id: u32, address: &str) -> Option<Cause> {
         let cause = self.probe_new_connection(id, address).await;
         let control = self.peers.links.get(address, ConnectionClass::Control).ok()?;
-        control.hello(self.peers.hello_request(id), self.peers.links.stall).await.ok().map(|_| cause)
+        control.hello(self.peers.hello_request(id), control.timeout).await.ok().map(|_| cause)
     }
 
     async fn probe_new_connection(&self, id: u32, address: &str) -> Cause {
@@ -347,7 +347,7 @@ impl ReplicationMonitor {
             Ok(link) => link,
             Err(status) => return Cause::NoConnection(status.message().to_owned()),
         };
-        let timeout = 2 * self.peers.links.stall;
+        let timeout = 2 * link.timeout;
         if let Err(reason) = link.hello(self.peers.hello_request(id), timeout).await {
             return Cause::NoConnection(reason);
         }

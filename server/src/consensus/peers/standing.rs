@@ -53,6 +53,7 @@ pub(crate) async fn keep_connected(peers: Peers, mut membership: watch::Receiver
             if !members.is_empty() {
                 let is_member = |saved: &str| members.iter().any(|(_, address, _)| address == saved);
                 peers.links.address_book.save(&peers.file_access, is_member).await;
+                peers.levels.save(&peers.file_access, |saved| members.iter().any(|(id, ..)| *id == saved)).await;
             }
             tokio::time::sleep(SHORT_PAUSE).await;
             if peers.connectivity.problem(&current).is_none() {
@@ -83,9 +84,12 @@ async fn check(
     class: ConnectionClass,
 ) -> Option<v1::HelloResponse> {
     let link = peers.links.get(address, class).ok()?;
-    let response = link.hello(peers.hello_request(id), peers.links.stall).await;
+    let began = Moment::now();
+    let response = peers.links.hello(address, &link, peers.hello_request(id)).await;
     if class == ConnectionClass::Control {
-        match response.as_ref().ok().filter(|hello| (hello.node_id, hello.incarnation) == (id, incarnation)) {
+        let hello = response.as_ref().ok().filter(|hello| (hello.node_id, hello.incarnation) == (id, incarnation));
+        peers.latency.note(id, hello.map(|_| Moment::now().since(began)));
+        match hello {
             Some(hello) => peers.priorities.note_response(id, hello.candidacy.as_ref()),
             None => peers.priorities.note_no_response(id),
         }
@@ -104,6 +108,7 @@ async fn check(
         Ok(hello) if (hello.node_id, hello.incarnation) == (id, incarnation) => {
             peers.clear_failure(id);
             peers.forget_other_process(id, Some(hello.process));
+            peers.levels.note(&hello);
             peers.last_hellos.lock().insert(id, (hello.clone(), Moment::now()));
             // Only one connection counts, or a name with several addresses would change the file in every round.
             if let Some(reached) = link.reached().filter(|_| class == ConnectionClass::Data) {
@@ -129,7 +134,7 @@ async fn check(
 async fn find_at_new_address(peers: &Peers, id: u32, address: &str, link: &Link) -> Option<v1::HelloResponse> {
     let old = link.reached().filter(|reached| link.dialer.is_outdated(reached.remote))?;
     let listed = peers.links.unpinned(address).ok()?;
-    let hello = listed.hello(peers.hello_request(id), peers.links.stall).await.ok()?;
+    let hello = listed.hello(peers.hello_request(id), listed.timeout).await.ok()?;
     // The lookup for that connection may have come from another cache.
     (listed.reached()?.remote != old.remote && !peers.is_stranger(id, &hello)).then_some(hello)
 }

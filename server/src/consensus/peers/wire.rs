@@ -49,6 +49,7 @@ pub(crate) fn append_to_wire(route: Option<v1::Route>, request: AppendEntriesReq
         entries,
         committed: request.leader_commit.as_ref().map(log_id_to_wire),
         has_lost_quorum: false,
+        extension_ms: 0,
     }
 }
 
@@ -163,7 +164,7 @@ mod tests {
         for (named, taken) in [(1, RaftVote::new(3, 0)), (2, RaftVote::new_committed(3, 2))] {
             let vote = v1::Vote { term: 3, node_id: named, committed: true };
             let result = Some(v1::append_response::Result::HigherVote(vote));
-            let append = append_result_from_wire(v1::AppendResponse { result, promise_ms: 0 }, 1);
+            let append = append_result_from_wire(v1::AppendResponse { result, ..Default::default() }, 1);
             assert_eq!(append.unwrap(), Err(AppendError::HigherVote(taken)));
             let denial = v1::VoteResponse { vote: Some(vote), granted: false, last_log: None };
             assert_eq!(vote_response_from_wire(denial, 1).unwrap().vote, taken);

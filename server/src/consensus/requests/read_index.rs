@@ -27,6 +27,7 @@
 //!   has recently acknowledged the leader's heartbeats.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use d_engine_common::quorum::Quorum;
 use d_engine_common::{guard, reached, without};
@@ -38,6 +39,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use super::rounds::{NotJoined, Rounds};
+use crate::clock::Moment;
 use crate::config::consensus::Timings;
 use crate::consensus::election::Leadership;
 use crate::consensus::failure::Poison;
@@ -243,8 +245,8 @@ impl Local {
 
     async fn confirm_in(&self, state: &State) -> Confirmed {
         let index = match state.read_index() {
-            Some(index) if guard!("quorum", self.is_acknowledged(state).await) => index,
-            _ => self.ask_openraft().await?,
+            Some(index) if guard!("quorum", self.is_acknowledged(state, self.timings.heartbeat).await) => index,
+            _ => self.confirm_patiently().await?,
         };
         self.with_store_time(index).await
     }
@@ -269,8 +271,8 @@ impl Local {
         if has_later_entries { self.raft.trigger().heartbeat().await.map_err(|_| stopped()) } else { Ok(()) }
     }
 
-    /// Whether a quorum promptly acknowledges heartbeats that are sent now.
-    async fn is_acknowledged(&self, state: &State) -> bool {
+    /// Whether a quorum acknowledges heartbeats that are sent now: within `timeout`, or later over slow links.
+    async fn is_acknowledged(&self, state: &State, timeout: Duration) -> bool {
         if state.is_quorum_with(&[]) {
             return true;
         }
@@ -286,7 +288,9 @@ impl Local {
             }
             Some(())
         };
-        tokio::time::timeout(self.timings.heartbeat, quorum).await == Ok(Some(()))
+        // One round trip may open the stream, and one is for jitter.
+        let timeout = timeout + 3 * self.peers.latency.quorum_round_trip();
+        tokio::time::timeout(timeout, quorum).await == Ok(Some(()))
     }
 
     fn send_heartbeats(&self, state: &State) -> mpsc::Receiver<u32> {
@@ -302,13 +306,28 @@ impl Local {
     }
 
     /// The slower way, for a leader that is new or hears no quorum. It waits longer, and its errors name the cause.
+    async fn confirm_patiently(&self) -> Result<LogIndex, ReadIndexError> {
+        let began = Moment::now();
+        let index = self.ask_openraft().await?;
+        if !self.peers.extensions.was_used_since(began) {
+            return Ok(index);
+        }
+        // openraft may have counted an acknowledgement that relies on clocks.
+        self.with_store_time(index).await?;
+        let state = self.state().await?;
+        match state.read_index() {
+            Some(index) if self.is_acknowledged(&state, self.timings.election_max).await => Ok(index),
+            _ => Err(no_quorum()),
+        }
+    }
+
     async fn ask_openraft(&self) -> Result<LogIndex, ReadIndexError> {
         match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
             Ok(linearizer) => Ok(LogIndex(linearizer.read_log_id().index())),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => Err(ReadIndexError::NoLeader),
             Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
                 reached!("read/no-quorum");
-                Err(ReadIndexError::Unconfirmed { reason: "a quorum of the voters did not respond".to_owned() })
+                Err(no_quorum())
             }
             Err(RaftError::Fatal(_)) => Err(stopped()),
         }
@@ -320,6 +339,10 @@ impl Local {
         let store_time = self.leadership.store_time_within(self.timings.election_max).await;
         Ok(Confirmation { index, store_time: store_time.ok_or(ReadIndexError::NoLeader)? })
     }
+}
+
+fn no_quorum() -> ReadIndexError {
+    ReadIndexError::Unconfirmed { reason: "a quorum of the voters did not respond".to_owned() }
 }
 
 fn stopped() -> ReadIndexError {

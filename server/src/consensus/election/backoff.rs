@@ -1,0 +1,151 @@
+//! A node gives an election the time that it needs, before it starts the next one.
+//!
+//! openraft's election timeout is fixed, and runs while a vote is being synced:
+//! ```text
+//! candidate B, fsyncs of 300 ms            voter C, fsyncs of 300 ms
+//! stores its vote for term 5 ────────────► stores the vote
+//! times out, campaigns for term 6          times out, campaigns for term 6
+//! ```
+//! So after a node has stored a vote, it asks for no pre-vote until it knows a leader or a pause has passed. The pause
+//! allows for what the node has measured, and doubles with each failed election for what it cannot measure, such as the
+//! other members' disks. The first election after a leader has failed never waits, and no vote is granted any sooner.
+
+use std::time::Duration;
+
+use d_engine_common::reached;
+
+use crate::clock::Moment;
+use crate::config::consensus::Timings;
+use crate::consensus::log::StoredVote;
+
+/// The longest pause, before up to as much again is added at random.
+const PAUSE_MAX: Duration = Duration::from_secs(16);
+
+/// How long a candidate waits for a vote. A late one still counts, unless the next election has begun.
+pub(crate) const VOTE_TIMEOUT: Duration = PAUSE_MAX.saturating_mul(2);
+
+/// From this many elections in a row, the log entry is a warning.
+const WARNING_ELECTIONS: u32 = 3;
+
+/// What a node remembers of the elections since it last knew a leader.
+#[derive(Debug, Default)]
+pub(crate) struct ElectionBackoff {
+    /// The vote for which the pause was chosen, and the end of that pause.
+    pause: Option<(StoredVote, Moment)>,
+    elections: u32,
+    /// The last term that this node has left to another candidate, and until when.
+    deferred: (u64, Moment),
+}
+
+impl ElectionBackoff {
+    /// From when this node may campaign for `term`. `vote` is the last that it has stored, and `led_term` the last term
+    /// in which it knew a leader.
+    pub(crate) fn ends(
+        &mut self,
+        term: u64,
+        vote: Option<StoredVote>,
+        led_term: u64,
+        round_trip: Duration,
+        timings: Timings,
+    ) -> Moment {
+        let deferred = if self.deferred.0 == term { self.deferred.1 } else { Moment::default() };
+        let Some(vote) = vote.filter(|vote| vote.term > led_term) else { return deferred };
+        match self.pause {
+            Some((last, until)) if last == vote => return until.max(deferred),
+            Some((last, _)) if last.term == vote.term => {}
+            Some((last, _)) if last.term > led_term => self.elections = self.elections.saturating_add(1),
+            _ => self.elections = 1,
+        }
+        let pause = pause(self.elections, vote.took, round_trip, timings).mul_f64(1.0 + fastrand::f64());
+        if !pause.is_zero() {
+            reached!("election/backoff");
+            let cause = cause(vote.took, round_trip, timings);
+            let message = format!("the election is slow: {cause}; this node waits {pause:.1?} before it campaigns");
+            if self.elections >= WARNING_ELECTIONS {
+                tracing::warn!(term = vote.term, elections = self.elections, "{message}");
+            } else {
+                tracing::info!(term = vote.term, "{message}");
+            }
+        }
+        self.pause = Some((vote, vote.at + pause));
+        (vote.at + pause).max(deferred)
+    }
+
+    /// Lets another candidate go first. Over slow links, all voters ask for pre-votes before any response arrives, and
+    /// would split the vote. Only once for a term, because that candidate may be unable to win.
+    pub(crate) fn defer(&mut self, term: u64, until: Moment) {
+        if term > self.deferred.0 {
+            self.deferred = (term, until);
+        }
+    }
+}
+
+/// The pause after a vote in the last of so many elections in a row.
+fn pause(elections: u32, sync: Duration, round_trip: Duration, timings: Timings) -> Duration {
+    let doubled = timings.election_max.saturating_mul(2_u32.saturating_pow(elections.saturating_sub(1)));
+    let unmeasured = if elections > 1 { doubled / 2 } else { Duration::ZERO };
+    if sync + round_trip < timings.election_min / 2 {
+        return unmeasured.min(PAUSE_MAX);
+    }
+    // A leader whose first heartbeat is late sends none until four election timeouts after its election.
+    let measured = sync + 2 * round_trip + 4 * timings.election_max;
+    // A disk that hung once may be fast by now.
+    measured.min(doubled.saturating_mul(12)).max(unmeasured).min(PAUSE_MAX)
+}
+
+fn cause(sync: Duration, round_trip: Duration, timings: Timings) -> String {
+    let disk = format!("this node's disk took {sync:.1?} to sync a vote");
+    let network = format!("a round trip to another member takes {round_trip:.1?}");
+    match (sync >= timings.election_min / 4, !round_trip.is_zero()) {
+        (true, true) => format!("{disk}, and {network}"),
+        (true, false) => disk,
+        (false, true) => network,
+        (false, false) => "the vote was split, or another voter's disk or network is slow".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn ms(ms: u64) -> Duration {
+        Duration::from_millis(ms)
+    }
+
+    const TIMINGS: Timings =
+        Timings { lease: ms(250), election_min: ms(250), election_max: ms(375), heartbeat: ms(83) };
+
+    fn pause_after(backoff: &mut ElectionBackoff, term: u64, led_term: u64, sync_ms: u64) -> u128 {
+        let vote = StoredVote { term, at: Moment::default(), took: ms(sync_ms) };
+        backoff.ends(term + 1, Some(vote), led_term, Duration::ZERO, TIMINGS).since(vote.at).as_millis()
+    }
+
+    #[test]
+    fn pause_doubles_with_each_failed_election_until_a_leader_is_known() {
+        let backoff = &mut ElectionBackoff::default();
+        let shortest = [0, 375, 750, 1500, 3000, 6000, 12_000].into_iter().chain([16_000; 70]);
+        for (term, shortest) in (2..).zip(shortest) {
+            let pause = pause_after(backoff, term, 1, 1);
+            assert!((shortest..=2 * shortest).contains(&pause), "{pause} ms in term {term}");
+            assert_eq!(pause_after(backoff, term, 1, 1), pause, "asking again is no further election");
+        }
+        assert_eq!(pause_after(backoff, 100, 100, 1000), 0, "a failover never waits");
+        assert_eq!(pause_after(backoff, 101, 100, 1), 0);
+    }
+
+    #[test]
+    fn first_election_allows_for_a_slow_disk_but_not_for_one_that_hung() {
+        assert_eq!(pause(1, ms(1000), ms(0), TIMINGS), ms(2500));
+        assert_eq!(pause(1, ms(60_000), ms(0), TIMINGS), ms(4500));
+        assert_eq!(cause(ms(1000), ms(0), TIMINGS), "this node's disk took 1.0s to sync a vote");
+        assert_eq!(cause(ms(1), ms(1000), TIMINGS), "a round trip to another member takes 1.0s");
+    }
+
+    #[test]
+    fn candidate_that_cannot_win_delays_the_others_only_once() {
+        let (mut backoff, start) = (ElectionBackoff::default(), Moment::default());
+        backoff.defer(5, start + ms(100));
+        backoff.defer(5, start + ms(200));
+        assert_eq!([5, 6].map(|term| backoff.ends(term, None, 4, ms(0), TIMINGS)), [start + ms(100), start]);
+    }
+}

@@ -1,0 +1,86 @@
+//! Reports that this node's disk or state machine is hung, whatever its role. If that is so on a single node or on a
+//! quorum, no other member can take over, and nothing else says why no client is served.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use d_engine_common::reached;
+use openraft::async_runtime::watch::WatchReceiver;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::applier::{Applied, Raft};
+use super::store::Log;
+use super::write_times::WriteTimes;
+use crate::limits::LOG_STALL_MAX;
+use crate::storage::LogPosition;
+
+/// The pause between two checks.
+const ROUND: Duration = Duration::from_millis(500);
+
+/// What is hung or slow on this node. Clones share it.
+#[derive(Clone)]
+pub(crate) struct Stalls {
+    applied: watch::Receiver<Applied>,
+    durable: watch::Receiver<Option<LogPosition>>,
+    writes: Arc<Mutex<WriteTimes>>,
+    /// The index of the last entry that was found to hang.
+    hung: Arc<Mutex<Option<u64>>>,
+    /// Whether this node was too slow to lead, and has not recovered.
+    pub(crate) is_still_slow: Arc<AtomicBool>,
+}
+
+impl Stalls {
+    pub(crate) fn new(log: &Log, applied: watch::Receiver<Applied>) -> Self {
+        let (durable, writes) = (log.durable(), Arc::clone(&log.write_times));
+        Self { applied, durable, writes, hung: Arc::default(), is_still_slow: Arc::default() }
+    }
+
+    /// `None` as soon as the state machine makes progress again.
+    pub(crate) fn apply_problem(&self) -> Option<String> {
+        let index = self.hung.lock().filter(|index| *index == self.applied_index() + 1)?;
+        Some(format!(
+            "the state machine is hung: it has not applied log entry {index} within {LOG_STALL_MAX:?}; check its \
+             disk, or the application's StateMachine::apply"
+        ))
+    }
+
+    pub(crate) fn applied_index(&self) -> u64 {
+        self.applied.borrow().position.map_or(0, |position| position.index.get())
+    }
+
+    pub(crate) fn durable_index(&self) -> u64 {
+        self.durable.borrow().map_or(0, |position| position.index.get())
+    }
+
+    /// Runs until the log is closed.
+    pub(crate) async fn run(self, raft: Raft) {
+        // Counted in rounds, so that a pause of the whole process does not count.
+        let (mut last, mut waited, mut disk_was_hung) = (None, Duration::ZERO, false);
+        while self.durable.has_changed().is_ok() {
+            let disk_is_hung = self.writes.lock().pending_for() >= LOG_STALL_MAX;
+            if disk_is_hung && !disk_was_hung {
+                tracing::warn!(
+                    "the disk of the Raft log is hung: a write has been pending for {LOG_STALL_MAX:?}, and this node \
+                     acknowledges no writes until it completes; check the disk, and the network if the storage is \
+                     remote"
+                );
+            }
+            disk_was_hung = disk_is_hung;
+
+            let committed = raft.metrics().borrow_watched().local_committed.as_ref().map_or(0, |id| id.index());
+            let pending = Some(self.applied_index() + 1).filter(|next| *next <= committed.min(self.durable_index()));
+            waited = if pending == last { waited + ROUND } else { Duration::ZERO };
+            last = pending;
+            if let Some(index) = pending.filter(|_| waited >= LOG_STALL_MAX) {
+                let is_new = self.hung.lock().replace(index) != Some(index);
+                if let Some(problem) = self.apply_problem().filter(|_| is_new) {
+                    reached!("log/hung-state-machine");
+                    tracing::warn!("{problem}");
+                }
+            }
+            tokio::time::sleep(ROUND).await;
+        }
+    }
+}

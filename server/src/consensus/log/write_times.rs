@@ -1,0 +1,37 @@
+//! How long the log's disk takes, for the timeouts that have to allow for it.
+
+use std::time::Duration;
+
+use crate::clock::Moment;
+
+/// The writes of one log.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct WriteTimes {
+    /// When the write that is under way began.
+    pub(super) began: Option<Moment>,
+    /// How long the last write took.
+    pub(crate) last: Duration,
+    /// The last vote that this process has stored.
+    pub(crate) vote: Option<StoredVote>,
+}
+
+impl WriteTimes {
+    /// For how long a write has been under way; zero if none is.
+    pub(crate) fn pending_for(&self) -> Duration {
+        self.began.map_or(Duration::ZERO, |began| Moment::now().since(began))
+    }
+
+    /// Returns how long the write took.
+    pub(super) fn end_write(&mut self) -> Duration {
+        (self.last, self.began) = (self.pending_for(), None);
+        self.last
+    }
+}
+
+/// A vote, when it reached the disk, and how long that took.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct StoredVote {
+    pub(crate) term: u64,
+    pub(crate) at: Moment,
+    pub(crate) took: Duration,
+}

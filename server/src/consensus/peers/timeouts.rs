@@ -1,0 +1,115 @@
+//! Timeouts that grow for a member that is slow, and stay short for one that is down or partitioned, so that its return
+//! is noticed soon.
+
+use std::time::Duration;
+
+use d_engine_common::{reached, without};
+
+use crate::clock::Moment;
+
+/// How many times as long a timeout can get.
+pub(super) const GROWTH_MAX: u32 = 16;
+
+/// The pause between two measurements of a link.
+const MEASUREMENT_PAUSE: Duration = Duration::from_secs(2);
+
+/// After this long without a timeout, new append streams have the shortest timeout again.
+const APPENDS_QUIET: Duration = Duration::from_secs(60);
+
+/// The timeout for connection setup, pings and small requests to one address. A request that times out does not tell
+/// slow from dead. So separate connections with the longest timeout measure the link.
+#[derive(Debug)]
+pub(super) struct LinkTimeout {
+    shortest: Duration,
+    pub(super) current: Duration,
+    /// `None` during a measurement.
+    next_measurement: Option<Moment>,
+}
+
+impl LinkTimeout {
+    pub(super) fn new(shortest: Duration) -> Self {
+        Self { shortest, current: shortest, next_measurement: Some(Moment::default()) }
+    }
+
+    /// Whether to measure the link, after a hello took this long. Some requests need two round trips.
+    pub(super) fn begin_measurement(&mut self, now: Moment, hello: Duration) -> bool {
+        let is_in_doubt = (3 * hello > self.current || self.current > self.shortest) && !without!("link-timeout");
+        self.next_measurement.take_if(|next| is_in_doubt && now >= *next).is_some()
+    }
+
+    /// `took` is for two new connections with one hello each; `None`: one failed. The first may have waited for the end
+    /// of an outage. Each change replaces the connections, so small differences are ignored.
+    pub(super) fn end_measurement(&mut self, now: Moment, took: Option<(Duration, Duration)>) {
+        self.next_measurement = Some(now + MEASUREMENT_PAUSE);
+        let (first, second) = took.unwrap_or_default();
+        if 2 * first.min(second) > self.current {
+            reached!("peer/link-timeout-grown");
+            self.current = (3 * first.min(second)).min(GROWTH_MAX * self.shortest);
+        } else if 8 * first.max(second) < self.current {
+            self.current = (3 * first.max(second)).max(self.shortest);
+        }
+    }
+}
+
+/// The timeout for appends to one member, which also wait for its disk.
+#[derive(Debug, Default)]
+pub(super) struct AppendTimeout {
+    /// The last timeout that was too short, and when.
+    exceeded: Option<(Duration, Moment)>,
+}
+
+impl AppendTimeout {
+    pub(super) fn get(&self, now: Moment, of_link: Duration) -> Duration {
+        let exceeded = self.exceeded.filter(|(_, at)| now.since(*at) < APPENDS_QUIET && !without!("append-timeout"));
+        exceeded.map_or(of_link, |(timeout, _)| (2 * timeout).clamp(of_link, GROWTH_MAX * of_link))
+    }
+
+    /// Records that a stream with `timeout` has failed. `responds`: the member still responds to heartbeats.
+    pub(super) fn note_failure(&mut self, now: Moment, opened: Moment, timeout: Duration, responds: bool) {
+        if !responds {
+            self.exceeded = None;
+        } else if now.since(opened) >= timeout {
+            reached!("peer/append-timeout-grown");
+            self.exceeded = Some((timeout, now));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn link_timeout_grows_only_for_a_link_that_is_slow() {
+        let (mut timeout, mut now) = (LinkTimeout::new(SECOND), Moment::default());
+        assert!(!timeout.begin_measurement(now, SECOND / 10));
+        for (took, expected, case) in [
+            (None, 1, "down"),
+            (Some((9, 0)), 1, "an outage has ended"),
+            (Some((2, 3)), 6, "slow"),
+            (Some((1, 3)), 6, "jitter"),
+            (Some((15, 15)), 16, "the limit"),
+            (Some((0, 0)), 1, "recovered"),
+        ] {
+            assert!(timeout.begin_measurement(now, SECOND) && !timeout.begin_measurement(now, SECOND), "{case}");
+            timeout.end_measurement(now, took.map(|(first, second)| (first * SECOND, second * SECOND)));
+            assert_eq!(timeout.current, expected * SECOND, "{case}");
+            now = now + MEASUREMENT_PAUSE;
+        }
+    }
+
+    #[test]
+    fn append_timeout_doubles_while_the_member_responds_to_heartbeats() {
+        let (mut timeout, mut now) = (AppendTimeout::default(), Moment::default());
+        let seconds = [true, true, true, true, true, false, true].map(|responds| {
+            let (opened, current) = (now, timeout.get(now, SECOND));
+            now = now + current;
+            timeout.note_failure(now, opened, current, responds);
+            current.as_secs()
+        });
+        assert_eq!(seconds, [1, 2, 4, 8, 16, 16, 1]);
+        assert_eq!(timeout.get(now + APPENDS_QUIET, SECOND), SECOND);
+    }
+}
