@@ -10,8 +10,8 @@ use super::log::SnapshotError;
 
 impl Consensus {
     /// As [`trigger_snapshot`](Self::trigger_snapshot), to free disk space: retains no entries for members that are
-    /// behind, and does nothing unless that may free `bytes_min`. While a snapshot is being sent, it acts only if the
-    /// disk is full.
+    /// behind, and does nothing unless that may free `bytes_min`. While a member catches up by a snapshot, it acts only
+    /// if the disk is full or the next snapshot is overdue.
     pub(crate) async fn reclaim_log(&self, bytes_min: u64, is_disk_full: bool) -> Result<(), SnapshotError> {
         self.inner.compactor.reclaim(bytes_min, is_disk_full).await
     }

@@ -5,7 +5,10 @@
 //! is built first, in the background, and handed to openraft when it is complete.
 //!
 //! When the disk runs low, `engine::headroom` asks for snapshots early, and nothing is kept for members that lag.
-//! Only a full disk does that to a member that is receiving a snapshot, which would then need another one.
+//!
+//! While a member [catches up](CatchUps) by a snapshot, the next one is postponed, because the member would need that one
+//! too. The log may then take half of the free disk space. On a disk that is low, it grows only to
+//! [`SNAPSHOT_OVERDUE_FACTOR`] times its usual size, and on a full one not at all.
 //!
 //! The log is purged up to the snapshot at most, less what is kept for members that are a little behind, and never
 //! beyond what the state machine has made durable: a restart replays the rest.
@@ -21,6 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
+use d_engine_common::{reached, without};
 use d_engine_proto::LogIndex;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
@@ -31,7 +35,7 @@ use tokio::time::MissedTickBehavior;
 use super::applier::{Applied, Raft};
 use crate::clock::Moment;
 use crate::consensus::failure::{Poison, StartError};
-use crate::consensus::snapshots::{Snapshot, Snapshots};
+use crate::consensus::snapshots::{CatchUps, Snapshot, Snapshots};
 use crate::consensus::types::{LogId, to_position};
 use crate::limits::{
     DRAIN_TIMEOUT, HELD_LOG_FACTOR, HELD_LOG_TIME_MIN, RETAINED_LOG_BYTES_MAX, SNAPSHOT_CHECK_PERIOD,
@@ -103,7 +107,7 @@ struct Order {
 struct Reclaim {
     /// Only if it may free this many bytes.
     bytes_min: u64,
-    /// Even while the last one is being sent.
+    /// Even while a member catches up by the last one.
     is_disk_full: bool,
 }
 
@@ -122,7 +126,7 @@ impl Compactor {
     }
 
     /// Has a snapshot made now and the whole log before it purged, if that may free `bytes_min` of disk space. Does
-    /// nothing while a snapshot is being sent, unless the disk is full.
+    /// nothing while a member catches up by a snapshot, unless the disk is full or the next snapshot is overdue.
     pub(crate) async fn reclaim(&self, bytes_min: u64, is_disk_full: bool) -> Result<(), SnapshotError> {
         match self.send(Some(Reclaim { bytes_min, is_disk_full })).await {
             Ok(_) | Err(SnapshotError::Empty) => Ok(()),
@@ -160,6 +164,7 @@ pub(crate) struct Compaction {
     pub(crate) state_machine: Arc<dyn StateMachine>,
     pub(crate) applied: watch::Receiver<Applied>,
     pub(crate) policy: SnapshotPolicy,
+    pub(crate) catch_ups: Arc<CatchUps>,
     /// A peer that matches less than this index gets a snapshot instead of the log.
     pub(crate) snapshot_below: Arc<AtomicU64>,
     pub(crate) metrics: Arc<Metrics>,
@@ -221,15 +226,17 @@ impl Compaction {
                 // A snapshot that was installed counts too.
                 last.index = last.index.max(current.position().index.get());
             }
+            let is_needed = self.review_catch_ups();
             let may_be_due = order.is_none() && Moment::now() >= not_before;
-            let is_due = may_be_due && (self.is_due(last) || self.is_stale(&mut reviewed).await);
+            let is_due = may_be_due
+                && (self.is_due(last, is_needed).await || (!is_needed && self.is_stale(&mut reviewed).await));
             if order.is_none() && !is_due {
                 self.sweep().await;
                 continue;
             }
             let reclaim = order.as_ref().and_then(|order| order.reclaim);
             if let Some(reclaim) = reclaim
-                && !self.may_free(reclaim, last, purging.upto).await
+                && !self.may_free(reclaim, last, purging.upto, is_needed).await
             {
                 if let Some(order) = order {
                     let _ = order.done.send(Ok(LogIndex(last.index)));
@@ -264,33 +271,55 @@ impl Compaction {
         }
     }
 
-    fn is_due(&self, last: Mark) -> bool {
+    /// Whether a member still needs the last snapshot, or the log after it.
+    fn review_catch_ups(&self) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let matched = |id| Some(metrics.replication.as_ref()?.get(&id)?.as_ref().map_or(0, LogId::index));
+        self.catch_ups.review(Moment::now(), metrics.last_log_index.unwrap_or(0), matched)
+    }
+
+    fn applied_mark(&self) -> Mark {
         let index = self.applied.borrow().position.map_or(0, |position| position.index.get());
-        let now = Mark { index, bytes: self.snapshots.applied_bytes(), at: Moment::now() };
-        let current = self.snapshots.current();
+        Mark { index, bytes: self.snapshots.applied_bytes(), at: Moment::now() }
+    }
+
+    fn is_overdue(&self, last: Mark) -> bool {
+        self.policy.enabled && self.policy.is_reached(last, self.applied_mark(), SNAPSHOT_OVERDUE_FACTOR)
+    }
+
+    async fn is_due(&self, last: Mark, is_needed: bool) -> bool {
         // Due whatever the policy: members may need it in place of entries that are purged.
-        if current.as_ref().is_some_and(|current| current.is_damaged()) {
+        if self.snapshots.is_current_damaged() {
             return true;
         }
-        if !self.policy.enabled {
+        let now = self.applied_mark();
+        let is_due = self.policy.enabled && now.index > last.index && self.policy.is_reached(last, now, 1);
+        if is_due && is_needed && (!self.is_overdue(last) || self.has_room(now.bytes - last.bytes).await) {
+            reached!("snapshot/log-kept");
             return false;
         }
-        let is_being_sent = current.is_some_and(|current| current.is_being_sent());
-        let factor = if is_being_sent { SNAPSHOT_OVERDUE_FACTOR } else { 1 };
-        now.index > last.index && self.policy.is_reached(last, now, factor)
+        is_due
+    }
+
+    /// Whether the log takes less disk space than is left. Not every node has `engine::headroom` to bound it.
+    async fn has_room(&self, log_bytes: u64) -> bool {
+        let snapshots = self.snapshots.clone();
+        let free = crate::work::spawn_blocking(move || snapshots.free_log_bytes()).await;
+        matches!(free, Ok(Ok(free)) if log_bytes < free) && !without!("catch-up-log")
     }
 
     /// Whether a snapshot after `last` may free enough, if the log is to be purged up to `purged_upto` so far.
-    async fn may_free(&self, Reclaim { bytes_min, is_disk_full }: Reclaim, last: Mark, purged_upto: u64) -> bool {
-        // Its receiver goes on with the entries after it.
-        if !is_disk_full && self.snapshots.current().is_some_and(|current| current.is_being_sent()) {
+    async fn may_free(&self, reclaim: Reclaim, last: Mark, purged_upto: u64, is_needed: bool) -> bool {
+        let Reclaim { bytes_min, is_disk_full } = reclaim;
+        if is_needed && !is_disk_full && !self.is_overdue(last) {
             return false;
         }
         // Nothing tells the size of entries that were retained, or applied before this process started.
         let has_old_entries = last.index == 0 || purged_upto < last.index;
         has_old_entries
             || self.snapshots.applied_bytes().saturating_sub(last.bytes) >= bytes_min
-            || self.holds_stale(bytes_min).await
+            || (!is_needed && self.holds_stale(bytes_min).await)
     }
 
     /// Whether the last snapshot holds much disk space that the state machine has freed. Checked once in a while.
@@ -304,10 +333,6 @@ impl Compaction {
 
     async fn holds_stale(&self, bytes_min: u64) -> bool {
         let Some(current) = self.snapshots.current() else { return false };
-        // Its receiver goes on with the entries after it, which another snapshot would have purged.
-        if current.is_being_sent() {
-            return false;
-        }
         let stale = crate::work::spawn_blocking(move || current.stale_bytes()).await;
         stale.is_ok_and(|bytes| bytes >= bytes_min)
     }

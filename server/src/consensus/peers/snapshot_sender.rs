@@ -1,5 +1,6 @@
 //! Sends a snapshot to one member, from wherever an earlier attempt stopped.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use d_engine_proto::v1;
@@ -20,6 +21,8 @@ use crate::limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNKS_IN_FLIGHT_MAX};
 /// How long the receiver may take to store a chunk that has arrived, in multiples of `Links::stall`: that may include
 /// the fsync of a large file.
 const WRITE_STALLS: u32 = 10;
+/// The same for accepting a transfer, which includes the round trips of a new connection.
+const OPEN_STALLS: u32 = 10;
 
 /// Sends what the receiver does not have yet, a bounded number of chunks ahead of what it has written. Returns the
 /// receiver's vote once it has installed the snapshot.
@@ -45,20 +48,26 @@ pub(super) async fn send_snapshot(
     requests.send(v1::SnapshotRequest { part: Some(Part::Begin(begin)) }).await.map_err(|_| ended())?;
     // Closed with the transfer: an idle connection would be pinged for ever.
     let mut client = peers.links.separate(address, ConnectionClass::Snapshot)?.client();
-    let mut answers = within(2 * stall, client.snapshot(ReceiverStream::new(outgoing))).await?.into_inner();
+    let mut answers = within(OPEN_STALLS * stall, client.snapshot(ReceiverStream::new(outgoing))).await?.into_inner();
+    let mut progress = peers.catch_ups.begin(route.to, snapshot.position().index.get());
     // No timeout: the receiver may have to read what it already has.
     let resume = match answers.message().await?.and_then(|answer| answer.result) {
         Some(Answer::Resume(resume)) => resume,
-        Some(Answer::Done(vote)) => return done(vote),
+        Some(Answer::Done(vote)) => {
+            progress.note_installed();
+            return done(vote);
+        }
         _ => {
             return Err(Status::internal("the peer did not send the position at which to start the snapshot transfer"));
         }
     };
     tracing::info!(to = route.to, file = resume.file, offset = resume.offset, "sending a snapshot");
     let mut unsent = Some(Outgoing::new(Arc::clone(&snapshot), resume));
-    let mut in_flight = 0;
+    progress.note_received(resume.file, resume.offset);
+    // Where each unacknowledged chunk ends.
+    let mut in_flight = VecDeque::new();
     loop {
-        while in_flight < SNAPSHOT_CHUNKS_IN_FLIGHT_MAX
+        while in_flight.len() < SNAPSHOT_CHUNKS_IN_FLIGHT_MAX
             && let Some(mut outgoing) = unsent.take()
         {
             let read = crate::work::spawn_blocking(peers.file_access.guard(move || (outgoing.next(), outgoing)));
@@ -66,13 +75,13 @@ pub(super) async fn send_snapshot(
             let (chunk, outgoing) = read.map_err(|stopped| Status::unavailable(stopped.to_string()))?;
             let Some(chunk) = chunk.map_err(|error| Status::data_loss(error.to_string()))? else { break };
             peers.metrics.snapshot_sent(chunk.data.len());
-            in_flight += 1;
+            in_flight.push_back((chunk.file, chunk.offset + chunk.data.len() as u64));
             // If the receiver has ended the transfer, its responses say why.
             if requests.send(v1::SnapshotRequest { part: Some(Part::Chunk(chunk)) }).await.is_ok() {
                 unsent = Some(outgoing);
             }
         }
-        let answer = if in_flight > 0 {
+        let answer = if !in_flight.is_empty() {
             let transfer = shared_transfer(SNAPSHOT_CHUNK_BYTES, peers.links.peer_count());
             within(WRITE_STALLS * stall + transfer, answers.message()).await?
         } else {
@@ -81,12 +90,15 @@ pub(super) async fn send_snapshot(
         };
         match answer.and_then(|answer| answer.result) {
             Some(Answer::Written(_)) => {
-                in_flight = in_flight.saturating_sub(1);
-                // On a slow link, the last chunks arrive long after they were read.
-                snapshot.note_sent();
+                if let Some((file, offset)) = in_flight.pop_front() {
+                    progress.note_received(file, offset);
+                }
                 peers.replication.note_snapshot_progress(route.to);
             }
-            Some(Answer::Done(vote)) => return done(vote),
+            Some(Answer::Done(vote)) => {
+                progress.note_installed();
+                return done(vote);
+            }
             _ => return Err(ended()),
         }
     }

@@ -12,6 +12,7 @@
 //! than the state, except between its arrival and its installation: after a crash in between, the next start
 //! [installs](recovery) it.
 
+mod catch_up;
 mod incoming;
 mod manifest;
 mod outgoing;
@@ -29,6 +30,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
+pub(crate) use catch_up::CatchUps;
 pub(crate) use incoming::{Incoming, ReceiveError};
 pub(crate) use manifest::Manifest;
 pub(crate) use outgoing::Outgoing;
@@ -36,11 +38,10 @@ pub(crate) use ownership::claim;
 pub(crate) use recovery::newest_sound;
 pub(crate) use recovery::{holds, recover, was_restored};
 
-use crate::clock::Moment;
-use crate::limits::SNAPSHOT_TRANSFER_PAUSE_MAX;
 use crate::state_machine::StateMachine;
 use crate::storage::crash_points;
-use crate::storage::{FileAccess, LogPosition, StorageError, create_durably, descriptors, io_error};
+use crate::storage::layout::LOG_DIRECTORY;
+use crate::storage::{FileAccess, LogPosition, StorageError, create_durably, descriptors, disk_space, io_error};
 
 const WHOLE: &str = "snapshot-";
 const BUILDING: &str = "building";
@@ -57,8 +58,6 @@ pub(crate) struct Snapshot {
     manifest: Manifest,
     /// Whether a file turned out not to be what the manifest says.
     is_damaged: AtomicBool,
-    /// When a chunk of it was last sent.
-    last_sent: Mutex<Option<Moment>>,
     /// Bytes that it did not share with the state machine when it was built: all, if the state machine writes its files
     /// anew.
     never_shared: AtomicU64,
@@ -66,8 +65,7 @@ pub(crate) struct Snapshot {
 
 impl Snapshot {
     fn new(directory: PathBuf, manifest: Manifest) -> Arc<Self> {
-        let (is_damaged, last_sent, never_shared) = (AtomicBool::new(false), Mutex::new(None), AtomicU64::new(0));
-        Arc::new(Self { directory, manifest, is_damaged, last_sent, never_shared })
+        Arc::new(Self { directory, manifest, is_damaged: AtomicBool::new(false), never_shared: AtomicU64::new(0) })
     }
 
     pub(crate) fn manifest(&self) -> &Manifest {
@@ -101,19 +99,9 @@ impl Snapshot {
         self.is_damaged.load(Ordering::Relaxed)
     }
 
-    /// Records that a transfer of it has made progress.
-    pub(crate) fn note_sent(&self) {
-        *self.last_sent.lock() = Some(Moment::now());
-    }
-
     /// Whether another snapshot of the same state would be no better. Blocks.
     fn is_reusable(&self) -> bool {
         !self.is_damaged() && self.stale_bytes() == 0
-    }
-
-    /// Whether a transfer of it may be under way: one that broke goes on with the same snapshot.
-    pub(crate) fn is_being_sent(&self) -> bool {
-        self.last_sent.lock().is_some_and(|sent| Moment::now().since(sent) < SNAPSHOT_TRANSFER_PAUSE_MAX)
     }
 
     /// Bytes that the state machine has freed since, and only the snapshot still holds: the next one gives them back to
@@ -294,6 +282,11 @@ impl Snapshots {
         };
         let unused: Vec<Arc<Snapshot>> = unused;
         unused.iter().try_for_each(|snapshot| remove(&snapshot.directory))
+    }
+
+    /// Free bytes on the disk of the log, or on that of the snapshots if the application keeps the log elsewhere.
+    pub(crate) fn free_log_bytes(&self) -> Result<u64, StorageError> {
+        Ok(disk_space(&self.root.with_file_name(LOG_DIRECTORY)).or_else(|_| disk_space(&self.root))?.free_bytes)
     }
 
     /// Counts the payload bytes of an entry that was applied. Does not block.

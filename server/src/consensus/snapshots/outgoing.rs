@@ -38,12 +38,7 @@ impl Outgoing {
         if self.snapshot.is_damaged() {
             return Err(corrupt(&self.snapshot.directory, "one of its files is corrupt".into()));
         }
-        let chunk = self.read();
-        match &chunk {
-            Ok(_) => self.snapshot.note_sent(),
-            Err(_) => self.snapshot.is_damaged.store(true, Ordering::Relaxed),
-        }
-        chunk
+        self.read().inspect_err(|_| self.snapshot.is_damaged.store(true, Ordering::Relaxed))
     }
 
     fn read(&mut self) -> Result<Option<v1::SnapshotChunk>, StorageError> {

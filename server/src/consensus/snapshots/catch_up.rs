@@ -1,0 +1,163 @@
+//! Tracks the members that catch up by a snapshot, so that the leader keeps the log after it:
+//! ```text
+//! member    installs the snapshot at 100, which takes a minute
+//! leader    builds one at 200, and purges the log
+//! member    needs entry 101, gets the snapshot at 200, and so on for ever
+//! ```
+//! A member counts while it receives and installs the snapshot, and then while it gains on the leader. That is measured
+//! in rounds (Raft dissertation, 4.2.1): each round replicates the entries that were missing when it began. Once a round
+//! has no fewer entries than the one before, the member has caught up, or the log will never get it there.
+
+use std::collections::BTreeMap;
+
+use d_engine_common::without;
+use parking_lot::Mutex;
+
+use crate::clock::Moment;
+use crate::limits::{HELD_LOG_TIME_MIN, SNAPSHOT_TRANSFER_PAUSE_MAX};
+
+/// The members that are catching up, by their IDs.
+#[derive(Default)]
+pub(crate) struct CatchUps(Mutex<BTreeMap<u32, CatchUp>>);
+
+#[derive(Default)]
+struct CatchUp {
+    /// An installation reports no progress, so an open transfer counts however long it takes.
+    open_transfers: usize,
+    /// The furthest that any transfer got: the snapshot's index, a file, and an offset. Transfers that keep failing
+    /// before that are no progress.
+    received: (u64, u32, u64),
+    /// Without further progress or an open transfer, the member counts until then.
+    expires: Moment,
+    /// `None` until the snapshot is installed.
+    round: Option<Round>,
+}
+
+struct Round {
+    matched: u64,
+    last_index: u64,
+    entries: u64,
+}
+
+impl CatchUps {
+    /// Records that a member has accepted the transfer of the snapshot at `index`.
+    pub(crate) fn begin(&self, member: u32, index: u64) -> OpenTransfer<'_> {
+        let mut members = self.0.lock();
+        let catch_up = members.entry(member).or_default();
+        catch_up.open_transfers += 1;
+        catch_up.round = None;
+        OpenTransfer { catch_ups: self, member, index, has_advanced: false }
+    }
+
+    /// Drops the members that have caught up or make no progress, and returns whether any is left. `matched` returns how
+    /// much of the log a member has, if this node replicates to it.
+    pub(crate) fn review(&self, now: Moment, last_index: u64, matched: impl Fn(u32) -> Option<u64>) -> bool {
+        let mut members = self.0.lock();
+        if without!("catch-up-log") {
+            return members.values().any(|catch_up| catch_up.round.is_none() && now < catch_up.expires);
+        }
+        members.retain(|id, catch_up| {
+            catch_up.open_transfers > 0 || matched(*id).is_some_and(|index| catch_up.continues(now, last_index, index))
+        });
+        !members.is_empty()
+    }
+}
+
+impl CatchUp {
+    fn continues(&mut self, now: Moment, last_index: u64, matched: u64) -> bool {
+        if let Some(round) = self.round.as_mut().filter(|round| matched > round.matched) {
+            round.matched = matched;
+            self.expires = now + HELD_LOG_TIME_MIN;
+            if matched >= round.last_index {
+                let entries = last_index.saturating_sub(matched);
+                if entries == 0 || entries >= round.entries {
+                    return false;
+                }
+                *round = Round { matched, last_index, entries };
+            }
+        }
+        now < self.expires
+    }
+}
+
+/// One attempt to send a snapshot, until it is dropped.
+pub(crate) struct OpenTransfer<'a> {
+    catch_ups: &'a CatchUps,
+    member: u32,
+    index: u64,
+    has_advanced: bool,
+}
+
+impl OpenTransfer<'_> {
+    /// Records that the member has stored the snapshot up to here.
+    pub(crate) fn note_received(&mut self, file: u32, offset: u64) {
+        self.catch_ups.0.lock().entry(self.member).and_modify(|catch_up| {
+            if catch_up.received < (self.index, file, offset) {
+                catch_up.received = (self.index, file, offset);
+                catch_up.expires = Moment::now() + SNAPSHOT_TRANSFER_PAUSE_MAX;
+                self.has_advanced = true;
+            }
+        });
+    }
+
+    pub(crate) fn note_installed(self) {
+        self.catch_ups.0.lock().entry(self.member).and_modify(|catch_up| {
+            catch_up.round = Some(Round { matched: 0, last_index: self.index, entries: u64::MAX });
+            catch_up.expires = Moment::now() + HELD_LOG_TIME_MIN;
+        });
+    }
+}
+
+impl Drop for OpenTransfer<'_> {
+    fn drop(&mut self) {
+        self.catch_ups.0.lock().entry(self.member).and_modify(|catch_up| {
+            catch_up.open_transfers -= 1;
+            if self.has_advanced {
+                catch_up.expires = catch_up.expires.max(Moment::now() + SNAPSHOT_TRANSFER_PAUSE_MAX);
+            }
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    const HOUR: Duration = Duration::from_secs(3600);
+
+    /// Takes the member's and the leader's last index, every 20 s after the snapshot at 100 was installed.
+    fn is_kept<const N: usize>(steps: [(u64, u64); N]) -> [bool; N] {
+        let (catch_ups, mut now) = (CatchUps::default(), Moment::now());
+        catch_ups.begin(2, 100).note_installed();
+        steps.map(|(matched, last_index)| {
+            now = now + Duration::from_secs(20);
+            catch_ups.review(now, last_index, |_| Some(matched))
+        })
+    }
+
+    #[test]
+    fn log_is_kept_during_a_transfer_and_briefly_after_one_that_advanced() {
+        let (catch_ups, start) = (CatchUps::default(), Moment::now());
+        let is_kept = |now| catch_ups.review(now, 500, |_| Some(0));
+        drop(catch_ups.begin(2, 100));
+        assert!(!is_kept(start), "the member rejected the snapshot");
+        let mut transfer = catch_ups.begin(2, 100);
+        transfer.note_received(0, 7);
+        assert!(is_kept(start + HOUR));
+        drop(transfer);
+        assert_eq!([start, start + HOUR].map(is_kept), [true, false]);
+    }
+
+    #[test]
+    fn log_is_kept_until_the_member_has_caught_up() {
+        assert_eq!(is_kept([(100, 500), (200, 700), (600, 800), (800, 800)]), [true, true, true, false]);
+    }
+
+    #[test]
+    fn log_is_not_kept_for_a_member_that_hangs_or_falls_further_behind() {
+        assert_eq!(is_kept([(100, 500); 3]), [true, true, false]);
+        assert_eq!(is_kept([(100, 500), (300, 800), (500, 1100)]), [true, true, false]);
+    }
+}
