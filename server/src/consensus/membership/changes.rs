@@ -17,7 +17,7 @@ use super::manager::MembershipTask;
 use super::request::{ChangeError, Job, MemberChange};
 use super::view::View;
 use crate::clock::Moment;
-use crate::consensus::requests::supports;
+use crate::consensus::peers::reported_level;
 use crate::consensus::types::{LogId, Member, Types, change_membership};
 use crate::state_machine::are_compatible;
 
@@ -104,7 +104,7 @@ impl MembershipTask {
                 "it runs the state machine {:?}, but this cluster runs {:?}: run the same application on every member",
                 hello.state_machine, self.bootstrap.local.state_machine
             ),
-            _ if !supports(hello, self.forwarding.level()) => {
+            _ if reported_level(hello) < self.forwarding.level().number() => {
                 "it runs an older version that cannot apply this cluster's log: upgrade it first".to_owned()
             }
             Some(ours) if hello.cluster_id == 0 || hello.cluster_id == ours => return Ok(()),

@@ -11,7 +11,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use d_engine_proto::v1;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
@@ -114,18 +113,6 @@ impl Drop for Outstanding<'_> {
             _ => drop(outstanding.remove(&self.flow)),
         }
     }
-}
-
-/// Whether a node supports a feature level. Versions up to 0.4.0 advertise a flag for each level instead of a number.
-pub(crate) fn supports(node: &v1::HelloResponse, level: FeatureLevel) -> bool {
-    let flagged = match node {
-        v1::HelloResponse { knows_counters: true, .. } => FeatureLevel::Counters,
-        v1::HelloResponse { knows_bcrypt: true, .. } => FeatureLevel::Bcrypt,
-        v1::HelloResponse { knows_users: true, .. } => FeatureLevel::Users,
-        v1::HelloResponse { applies_plans: true, .. } => FeatureLevel::Etcd,
-        _ => FeatureLevel::Base,
-    };
-    level.number() <= node.feature_level.max(flagged.number())
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ mod window;
 pub use answer::{Answer, ProposeError};
 pub(crate) use flow::Flow;
 pub use forwarding::ForwardHandler;
-pub(crate) use forwarding::{Forwarding, supports};
+pub(crate) use forwarding::Forwarding;
 pub use gathering::{Gathering, Ticket};
 pub(crate) use proposal::{EntryNeeds, Load};
 pub(crate) use proposer::{Proposed, Proposer};

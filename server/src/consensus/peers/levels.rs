@@ -1,0 +1,154 @@
+//! The [feature level](crate::feature_level) that each member last reported, saved so that the first use of a feature
+//! needs only a quorum, also after a restart.
+//!
+//! The levels are in a file of their own, which older releases ignore. A record in the log or the store would itself
+//! prevent a rollback. Each line has a member's ID, its incarnation in hexadecimal, and its level. A member without a
+//! readable line has to respond.
+
+use std::collections::BTreeMap;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::{fs, io};
+
+use d_engine_common::{reached, text, without};
+use d_engine_proto::v1;
+use parking_lot::Mutex;
+
+use crate::feature_level::FeatureLevel;
+use crate::storage::FileAccess;
+use crate::storage::layout::PEER_LEVELS_FILE;
+
+/// Bytes that are read of the file: enough for thousands of members.
+const FILE_BYTES_MAX: u64 = 256 << 10;
+
+/// Each member's incarnation and level, by its ID.
+type Entries = BTreeMap<u32, (u64, u32)>;
+
+/// The levels of the other members.
+#[derive(Default)]
+pub(crate) struct PeerLevels {
+    entries: Mutex<Entries>,
+    has_changed: AtomicBool,
+    /// `None` until it is loaded. Locked while the file is written.
+    path: Mutex<Option<PathBuf>>,
+}
+
+impl PeerLevels {
+    /// Reads the file in a data directory, if there is one.
+    pub(crate) async fn load(&self, data_directory: &Path) {
+        let path = data_directory.join(PEER_LEVELS_FILE);
+        *self.path.lock() = Some(path.clone());
+        if let Ok(Ok(entries)) = crate::work::spawn_blocking(move || read(&path)).await
+            && !without!("saved-levels")
+        {
+            reached!("level/loaded");
+            *self.entries.lock() = entries;
+        }
+    }
+
+    /// Records a member's response. Its level is lower than before if the member was downgraded.
+    pub(crate) fn note(&self, hello: &v1::HelloResponse) {
+        let entry = (hello.incarnation, reported_level(hello));
+        if self.entries.lock().insert(hello.node_id, entry) != Some(entry) {
+            self.has_changed.store(true, Ordering::Release);
+        }
+    }
+
+    /// Whether a member supports a level, by its last response; `None` if this incarnation has never responded.
+    pub(crate) fn supports(&self, id: u32, incarnation: u64, level: FeatureLevel) -> Option<bool> {
+        let (known, reported) = *self.entries.lock().get(&id)?;
+        (known == incarnation).then_some(level.number() <= reported)
+    }
+
+    /// Writes the file, without former members, if a level has changed.
+    pub(super) async fn save(self: &Arc<Self>, access: &FileAccess, is_member: impl Fn(u32) -> bool) {
+        if !self.has_changed.swap(false, Ordering::AcqRel) {
+            return;
+        }
+        self.entries.lock().retain(|id, _| is_member(*id));
+        let levels = Arc::clone(self);
+        let saving = access.guard(move || {
+            let path = levels.path.lock();
+            let entries = levels.entries.lock().clone();
+            if let Some(path) = &*path
+                && let Err(error) = write(path, &entries)
+            {
+                // It may have the level from before a downgrade.
+                let _ = fs::remove_file(path);
+                tracing::warn!(
+                    file = %text::path(path),
+                    %error,
+                    "cannot save the members' feature levels; after a restart, the first use of a feature will need all \
+                     members"
+                );
+            }
+        });
+        // Fails only while the node stops.
+        let _ = crate::work::spawn_blocking(saving).await;
+    }
+}
+
+/// The highest level that a node supports. Versions up to 0.4.0 advertise a flag for each level instead of a number.
+pub(crate) fn reported_level(node: &v1::HelloResponse) -> u32 {
+    let flagged = match node {
+        v1::HelloResponse { knows_counters: true, .. } => FeatureLevel::Counters,
+        v1::HelloResponse { knows_bcrypt: true, .. } => FeatureLevel::Bcrypt,
+        v1::HelloResponse { knows_users: true, .. } => FeatureLevel::Users,
+        v1::HelloResponse { applies_plans: true, .. } => FeatureLevel::Etcd,
+        _ => FeatureLevel::Base,
+    };
+    node.feature_level.max(flagged.number())
+}
+
+fn read(path: &Path) -> io::Result<Entries> {
+    let mut bytes = Vec::new();
+    fs::File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+    let entry = |line: &str| {
+        let mut words = line.split_whitespace();
+        Some((words.next()?.parse().ok()?, (u64::from_str_radix(words.next()?, 16).ok()?, words.next()?.parse().ok()?)))
+    };
+    Ok(String::from_utf8_lossy(&bytes).lines().filter_map(entry).collect())
+}
+
+fn write(path: &Path, entries: &Entries) -> io::Result<()> {
+    let lines = entries.iter().map(|(id, (incarnation, level))| format!("{id} {incarnation:016x} {level}\n"));
+    let unfinished = path.with_extension("new");
+    fs::write(&unfinished, lines.collect::<String>())?;
+    fs::File::open(&unfinished)?.sync_all()?;
+    fs::rename(unfinished, path)?;
+    fs::File::open(path.with_file_name("."))?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn load(directory: &Path) -> Arc<PeerLevels> {
+        let levels = Arc::<PeerLevels>::default();
+        levels.load(directory).await;
+        levels
+    }
+
+    #[tokio::test]
+    async fn last_reported_level_survives_a_restart_also_after_a_downgrade() {
+        let directory = tempfile::tempdir().unwrap();
+        for (feature_level, has_counters) in [(5, true), (3, false)] {
+            let levels = load(directory.path()).await;
+            levels.note(&v1::HelloResponse { node_id: 2, incarnation: 0xab, feature_level, ..Default::default() });
+            levels.save(&FileAccess::default(), |_| true).await;
+            let levels = load(directory.path()).await;
+            assert_eq!(levels.supports(2, 0xab, FeatureLevel::Counters), Some(has_counters));
+            assert_eq!(levels.supports(2, 0xcd, FeatureLevel::Counters), None, "a replacement may be older");
+        }
+    }
+
+    #[tokio::test]
+    async fn corrupt_lines_are_ignored() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join(PEER_LEVELS_FILE), b"1 \xff 5\n2 00000000000000ab 5\n3 ab").unwrap();
+        let levels = load(directory.path()).await;
+        assert_eq!([1, 2, 3].map(|id| levels.supports(id, 0xab, FeatureLevel::Users)), [None, Some(true), None]);
+    }
+}
