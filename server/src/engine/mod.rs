@@ -34,7 +34,7 @@ use std::time::{Duration, Instant};
 
 use d_engine_proto::{Epoch, Revision, limits, v1};
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 pub(crate) use admin::alarms::QUOTA_ALARM;
@@ -68,7 +68,6 @@ use lease::holders::Holders;
 use lease::keeper::LeaseKeeper;
 use lease::renewals::Renewals;
 use read::joining::Joined;
-use read::watches;
 use write::pacing::Pacing;
 
 /// When a call must have its answer.
@@ -173,8 +172,6 @@ struct Inner {
     /// Whether somebody has disarmed the alarm of a full store, and no write was refused since.
     alarm_disarmed: AtomicBool,
     metrics: Arc<Metrics>,
-    /// Whether this node has stopped applying what is committed.
-    stalled: watch::Receiver<bool>,
     started: Instant,
     /// Set when the node ends: clones of the engine may live on, but answer no more reads.
     ended: AtomicBool,
@@ -232,9 +229,6 @@ impl Engine {
             let checks = Checks::new(consensus.clone(), metrics.clone());
             let backups = Backups::new(metrics.clone(), config.data_directories.first());
             tasks.spawn(watch_writing(Arc::downgrade(&kv), poison.clone()));
-            let (noticed, stalled) = watch::channel(false);
-            let progress = watches::progress(kv.clone(), consensus.clone());
-            tasks.spawn(poison.guard("apply progress monitoring", watches::notice_stalls(progress, noticed)));
             Inner {
                 consensus,
                 kv,
@@ -263,7 +257,6 @@ impl Engine {
                 certificates: OnceLock::new(),
                 alarm_disarmed: AtomicBool::new(false),
                 metrics,
-                stalled,
                 started: Instant::now(),
                 ended: AtomicBool::new(false),
                 tasks: Mutex::new(tasks),

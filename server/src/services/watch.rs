@@ -25,7 +25,7 @@ use super::error::{explain, status, to_status};
 use super::gate::Gate;
 use super::small_buffers::SmallBuffers;
 use crate::engine::{Engine, EngineError};
-use crate::limits::{CLIENT_MESSAGE_BYTES_MAX, WATCH_WITHOUT_LEADER_MAX, WATCHES_PER_STREAM_MAX};
+use crate::limits::{CLIENT_MESSAGE_BYTES_MAX, WATCHES_PER_STREAM_MAX};
 use crate::watch::{Delivery, Lane, Update, Watch, WatchError};
 
 /// The ids of all watches of a stream fit, beside the largest event, in the 4 MiB that generated stubs accept.
@@ -142,12 +142,14 @@ struct Events {
 impl Events {
     fn new(engine: Engine, requests: Streaming<v1::WatchRequest>) -> Result<Self, Status> {
         let Some(hub) = engine.watches() else { return Err(to_status(WatchError::Disabled.into())) };
-        let (stopped, node) = (hub.stopped(), engine.clone());
+        let (stopped, stale, node) = (hub.stopped(), engine.until_stale(), engine.clone());
         let over = Box::pin(async move {
             tokio::select! {
                 () = stopped => EngineError::from(WatchError::Stopping),
-                () = cut_off(node.clone()) => EngineError::from(WatchError::CutOff),
-                () = node.stalled() => node.unavailable("it has stopped applying entries; watch through another node"),
+                () = stale => match node.consensus().leader() {
+                    Some(_) => node.unavailable("it is behind the leader; watch through another node"),
+                    None => EngineError::from(WatchError::CutOff),
+                },
             }
         });
         let (ids, groups, lane) = (HashMap::new(), SelectAll::new(), Lane::default());
@@ -190,7 +192,7 @@ impl Events {
         }
         let watch = self.engine.watch_in(create, &self.lane)?;
         let header = self.engine.header(watch.applied());
-        let is_stale = self.engine.consensus().leaderless_for() >= Some(WATCH_WITHOUT_LEADER_MAX);
+        let is_stale = !self.engine.consensus().is_fresh();
         let created = v1::WatchCreated { header, from_revision: watch.from().get(), is_stale };
         let (over, registration) = AbortHandle::new_pair();
         let (range, shared) = (create.range.clone(), create.shared);
@@ -400,19 +402,4 @@ impl Stream for Sending {
         };
         Poll::Ready(Some((Arc::clone(&self.0), answer)))
     }
-}
-
-/// Ready once this node has known no leader for [`WATCH_WITHOUT_LEADER_MAX`]. To its client, a watch would only be
-/// silent, while a majority may go on without this node.
-pub(super) async fn cut_off(engine: Engine) {
-    let mut leader = engine.consensus().leader_changes();
-    // An end of the channel is the end of the node, which has its own error.
-    while leader.wait_for(Option::is_none).await.is_ok() {
-        match tokio::time::timeout(WATCH_WITHOUT_LEADER_MAX, leader.wait_for(Option::is_some)).await {
-            Ok(Ok(_)) => {}
-            Ok(Err(_)) => break,
-            Err(_) => return,
-        }
-    }
-    future::pending::<()>().await;
 }

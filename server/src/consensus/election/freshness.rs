@@ -1,4 +1,4 @@
-//! Decides whether a member's data is recent enough for it to be ready.
+//! Decides whether a member's data is recent enough for it to be ready, and to serve watches.
 //!
 //! The age of the data is the time since the leader reported a commit index that is applied here. It is a time, not a
 //! number of entries, so that a burst of writes does not count as lag. It also grows while no leader is heard, so a
@@ -46,6 +46,11 @@ impl Freshness {
 
     pub(super) fn is_fresh(&self, now: Moment) -> bool {
         Some(now) < self.fresh_until
+    }
+
+    /// The time until the data is stale without further reports. Never zero, so that a caller's loop does not spin.
+    pub(super) fn check_pause(&self, now: Moment) -> Duration {
+        self.fresh_until.unwrap_or(now).since(now).max(RESOLUTION)
     }
 
     /// Records that this member leads, so that no other has newer data.

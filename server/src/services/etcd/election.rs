@@ -58,7 +58,7 @@ impl Election for Etcd {
 
     async fn observe(&self, request: Request<LeaderRequest>) -> Result<Response<Self::ObserveStream>, Status> {
         let Call { engine, .. } = self.begin(&request).await?;
-        let leaderless = self.leaderless(&request);
+        let leaderless = self.leaderless(&request, self.gate.trusted().until_stale());
         let (answers, receiver) = mpsc::channel(1);
         let name = request.into_inner().name;
         tokio::spawn(async move {

@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::error::{LEASE_NOT_FOUND, LEASE_TTL_TOO_LARGE, STOPPED, status, to_status};
 use super::{Call, Etcd, has_ended, header};
 use crate::engine::{Engine, EngineError, KeepAliveDenials};
-use crate::limits::KEEP_ALIVES_TOGETHER_MAX;
+use crate::limits::{KEEP_ALIVES_TOGETHER_MAX, WATCH_WITHOUT_LEADER_MAX};
 
 /// The shortest time to live that etcd grants.
 const TTL_SECONDS_MIN: i64 = 2;
@@ -57,7 +57,7 @@ impl Lease for Etcd {
         &self,
         request: Request<Streaming<etcd::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let leaderless = self.leaderless(&request);
+        let leaderless = self.leaderless(&request, until_leaderless(self.gate.trusted().clone()));
         let engine = self.gate.engine_for(&request);
         // A request that cannot be read ends the stream.
         let requests = request.into_inner().scan((), |(), request| ready(request.ok()));
@@ -139,4 +139,18 @@ fn seconds(milliseconds: u64) -> i64 {
 
 fn is(error: &EngineError, code: ErrorCode) -> bool {
     error.detail().code == code.number()
+}
+
+/// Ready once this node has known no leader for [`WATCH_WITHOUT_LEADER_MAX`]. One that only lags still renews leases.
+async fn until_leaderless(engine: Engine) {
+    let mut leader = engine.consensus().leader_changes();
+    // An end of the channel is the end of the node, which has its own error.
+    while leader.wait_for(Option::is_none).await.is_ok() {
+        match tokio::time::timeout(WATCH_WITHOUT_LEADER_MAX, leader.wait_for(Option::is_some)).await {
+            Ok(Ok(_)) => {}
+            Ok(Err(_)) => break,
+            Err(_) => return,
+        }
+    }
+    std::future::pending::<()>().await;
 }

@@ -49,7 +49,6 @@ use tonic::{Request, Status};
 use super::deadline::Deadlines;
 use super::gate::Gate;
 use super::observe::observe_etcd;
-use super::watch::cut_off;
 use crate::config::{EtcdConfig, RaftNodeConfig};
 use crate::engine::{Deadline, Engine};
 use crate::limits::{LIST_ENTRIES_MAX, REQUEST_BYTES_MAX};
@@ -143,15 +142,19 @@ impl Etcd {
         Ok(Call { engine, deadline })
     }
 
-    /// Ready with the error that ends a stream once this node has had no leader for a while, if the client asked for
-    /// that (`hasleader`). As in etcd, other clients keep a stream on which nothing new arrives.
-    fn leaderless<T>(&self, request: &Request<T>) -> BoxFuture<'static, Status> {
+    /// Ready with the error that ends a stream once `lost` is ready, if the client asked for a leader (`hasleader`). As in
+    /// etcd, other clients keep a stream on which nothing new arrives.
+    fn leaderless<T>(
+        &self,
+        request: &Request<T>,
+        lost: impl Future<Output = ()> + Send + 'static,
+    ) -> BoxFuture<'static, Status> {
         if request.metadata().get("hasleader").is_none_or(|value| value != "true") {
             return future::pending().boxed();
         }
         let engine = self.gate.trusted().clone();
         async move {
-            cut_off(engine.clone()).await;
+            lost.await;
             error::status(if has_ended(&engine) { error::STOPPED } else { error::NO_LEADER })
         }
         .boxed()

@@ -63,7 +63,7 @@ impl Etcd {
         // `Client::Watch` of `clientv3`.
         let retried = |refused: Status| if refused.code() == Code::Unavailable { status(TIMED_OUT) } else { refused };
         let Call { engine, .. } = self.begin(&request).await.map_err(retried)?;
-        let leaderless = self.leaderless(&request);
+        let leaderless = self.leaderless(&request, self.gate.trusted().until_stale());
         // Unit tests do not wait for the configured time.
         let progress_interval =
             if cfg!(test) { Duration::from_millis(50) } else { self.settings.limits.progress_interval };
