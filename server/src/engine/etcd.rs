@@ -16,7 +16,7 @@ use super::write::OnFollower;
 use super::{Deadline, Engine, EngineError, TURN, deadline_exceeded};
 use crate::config::Profile;
 use crate::consensus::Member;
-use crate::limits::{ACCEPT_PLANS_PAUSE, CALL_TIMEOUT_DEFAULT, REQUEST_BYTES_MAX};
+use crate::limits::{ACCEPT_PLANS_PAUSE, CALL_TIMEOUT_MAX, REQUEST_BYTES_MAX};
 use crate::state_machine::kv::{self, KvError, Need, Picked, ReadPoint, Room};
 use crate::work::{cooperate, deliver};
 
@@ -284,8 +284,7 @@ impl Engine {
         }
         while self.consensus().has_formed_cluster() {
             let nothing = Command::Forget(v1::Forget { before: 0, raise: true });
-            if self.propose(nothing, OnFollower::ForwardAndRetry, Deadline::now() + CALL_TIMEOUT_DEFAULT).await.is_ok()
-            {
+            if self.propose(nothing, OnFollower::ForwardAndRetry, Deadline::now() + CALL_TIMEOUT_MAX).await.is_ok() {
                 if self.consensus().membership().members.len() > 1 {
                     tracing::info!("requests from etcd clients now need only a quorum of the members");
                 }

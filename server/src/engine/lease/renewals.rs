@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use crate::consensus::{Poison, ProposeError, Proposed};
 use crate::engine::write::admission::Source;
 use crate::engine::{Deadline, Engine, EngineError, Inner, undecided};
-use crate::limits::{CALL_TIMEOUT_DEFAULT, RENEWALS_IN_FLIGHT_MAX, RENEWALS_PER_COMMAND_MAX, RENEWALS_WAITING_MAX};
+use crate::limits::{CALL_TIMEOUT_MAX, RENEWALS_IN_FLIGHT_MAX, RENEWALS_PER_COMMAND_MAX, RENEWALS_WAITING_MAX};
 use crate::metrics::Metrics;
 
 /// The task's name in the node's failure.
@@ -134,7 +134,8 @@ impl Engine {
                 _ => Err(EngineError::unexpected_reply()),
             }
         };
-        let renewed = tokio::time::timeout(CALL_TIMEOUT_DEFAULT, renewed).await;
+        // Longer than the callers wait: without the hand-over, their next renewals would need a slow commit again.
+        let renewed = tokio::time::timeout(CALL_TIMEOUT_MAX, renewed).await;
         let mut ttls_ms = renewed.unwrap_or_else(|_| Err(uncommitted())).map(Vec::into_iter);
         for (leases, caller) in waiting {
             // One time to live per lease: the state machine's contract.

@@ -25,7 +25,7 @@ use tokio::sync::Notify;
 use crate::consensus::Consensus;
 use crate::engine::read::read_barrier;
 use crate::engine::{Deadline, Engine, EngineError};
-use crate::limits::{CALL_TIMEOUT_DEFAULT, FORWARD_RETRY_PAUSE};
+use crate::limits::{CALL_TIMEOUT_MAX, FORWARD_RETRY_PAUSE};
 use crate::state_machine::kv::{Access, Author, KvStateMachine};
 
 /// Whether this member is confirmed.
@@ -58,7 +58,7 @@ impl Confirmation {
                 && kv.with_store(|store| store.access().mode() == AccessMode::On);
             let confirm = async {
                 let doubts = self.doubts.load(Ordering::SeqCst);
-                let deadline = Deadline::now() + CALL_TIMEOUT_DEFAULT;
+                let deadline = Deadline::now() + CALL_TIMEOUT_MAX;
                 match read_barrier(&consensus, Consistency::Linearizable, deadline).await {
                     Ok(_) => self.settled.store(doubts + 1, Ordering::SeqCst),
                     Err(_) => tokio::time::sleep(FORWARD_RETRY_PAUSE).await,
