@@ -19,7 +19,7 @@ type Config struct {
 	// CallTimeout is the timeout of every request whose context has no earlier deadline. Zero means 5 seconds, and the
 	// maximum is one day.
 	CallTimeout time.Duration
-	// ConnectTimeout is the timeout of one connection attempt. Zero means 1 second.
+	// ConnectTimeout is the timeout of one connection attempt. Zero means 20 seconds.
 	ConnectTimeout time.Duration
 	// Consistency is the consistency level of reads without [WithConsistency]. Zero means the server's default.
 	Consistency Consistency

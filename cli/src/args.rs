@@ -267,7 +267,7 @@ impl ClientArgs {
 
     fn configure(&self, mut builder: ClientBuilder) -> Result<ClientBuilder, Failure> {
         if let Some(timeout) = self.timeout {
-            builder = builder.call_timeout(timeout).connect_timeout(timeout.min(Duration::from_secs(1)));
+            builder = builder.call_timeout(timeout);
         }
         if let Some(tls) = self.tls()? {
             builder = builder.tls(tls);

@@ -18,7 +18,7 @@ export interface ClientOptions {
   readonly onlyEndpoints?: boolean | undefined;
   /** The timeout of requests that have none of their own. Default: 5 seconds. */
   readonly callTimeoutMs?: number | undefined;
-  /** The timeout of one connection attempt. Default: 1 second. */
+  /** The timeout of one connection attempt. Default: 20 seconds. */
   readonly connectTimeoutMs?: number | undefined;
   /** The PEM file of the CA that issued the server certificates. It enables TLS. Default: `D_ENGINE_TLS_CA`. */
   readonly tlsCaFile?: string | undefined;

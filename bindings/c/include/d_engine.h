@@ -255,7 +255,7 @@ typedef struct {
   const char *endpoints;
   // The timeout of requests that have no timeout of their own. 0 means 5 seconds.
   uint64_t call_timeout_ms;
-  // The timeout of one connection attempt. 0 means 1 second.
+  // The timeout of one connection attempt. 0 means 20 seconds.
   uint64_t connect_timeout_ms;
   // The PEM file of the CA that issued the server certificates. Setting it enables TLS. Default: D_ENGINE_TLS_CA.
   const char *tls_ca_file;

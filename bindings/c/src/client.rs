@@ -31,7 +31,7 @@ pub struct d_engine_client_options {
     pub endpoints: *const c_char,
     /// The timeout of requests that have no timeout of their own. 0 means 5 seconds.
     pub call_timeout_ms: u64,
-    /// The timeout of one connection attempt. 0 means 1 second.
+    /// The timeout of one connection attempt. 0 means 20 seconds.
     pub connect_timeout_ms: u64,
     /// The PEM file of the CA that issued the server certificates. Setting it enables TLS. Default: D_ENGINE_TLS_CA.
     pub tls_ca_file: *const c_char,

@@ -12,10 +12,11 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic_prost::ProstCodec;
 
 use super::deadline::{Deadline, WaitError};
+use super::late::{LateReply, late_reply};
 use super::observed::ObservedAttempt;
 use super::shared::Shared;
 use crate::connection::{
-    Address, Connection, Gate, GatedChannel, OperationHandle, Pipeline, REPLY_BYTES_MAX, ReceivedBytes, Reply,
+    Address, Connection, Expiry, Gate, GatedChannel, OperationHandle, Pipeline, REPLY_BYTES_MAX, ReceivedBytes, Reply,
     SUSPECT_AFTER, SubmitError,
 };
 use crate::protocol::{Cause, Failure, Unary, broken, frame};
@@ -27,31 +28,36 @@ const CANCEL_PATIENCE: Duration = Duration::from_millis(100);
 impl Shared {
     /// Sends a request to one node, once, over the connection's pipeline if both sides support it. `now` is the start
     /// of the attempt. What the node has to forward takes the pipeline in any case: unary calls are not forwarded.
-    pub(crate) async fn attempt<R: Unary>(
+    /// `late` is set if a response may still follow the failure.
+    pub(super) async fn attempt<R: Unary>(
         self: &Arc<Self>,
         target: Target<'_>,
         request: &R,
         deadline: &Deadline<'_>,
         now: Instant,
         observed: &ObservedAttempt<'_>,
+        late: &mut Option<LateReply<R::Reply>>,
     ) -> Result<R::Reply, Failure> {
         if !self.settings.pipelined && !target.forward {
-            return self.attempt_unary(target, request.clone(), deadline, observed.trace()).boxed().await;
+            return self.attempt_unary(target, request.clone(), deadline, observed.trace(), late).boxed().await;
         }
         let address = &target.route.address;
         let trace = observed.trace();
         let operation = || frame::operation(request, request.encoded_len(), trace.as_ref(), target.forward);
+        let expiry = target.expiry(deadline);
         let submitted = match &target.route.connection {
-            Some(connection) => self.submit(address, Arc::clone(connection), operation(), deadline, now),
+            Some(connection) => {
+                Pipeline::submit(&self.network, address, Arc::clone(connection), operation(), now, expiry)
+            }
             None => Err(SubmitError::Over),
         };
         let submitted = match submitted {
             Ok(submitted) => Some(submitted),
             Err(SubmitError::Unary) => None,
-            Err(SubmitError::Over) => Box::pin(self.submit_anew(address, operation, deadline, now)).await?,
+            Err(SubmitError::Over) => Box::pin(self.submit_anew(address, operation, deadline, now, expiry)).await?,
         };
         let Some(mut submitted) = submitted else {
-            return self.attempt_unary(target, request.clone(), deadline, observed.trace()).boxed().await;
+            return self.attempt_unary(target, request.clone(), deadline, observed.trace(), late).boxed().await;
         };
         let reply = if deadline.can_be_cancelled() || !self.network.tasks.is_current_runtime() {
             Box::pin(self.reply_or_end(&mut submitted, deadline)).await
@@ -63,22 +69,11 @@ impl Shared {
             Some(Ok(())) => Ok(answer),
             Some(Err(failure)) => {
                 self.mend_connection(address, &submitted.connection, submitted.received_bytes, &failure).await;
+                *late = late_reply::<R>(submitted);
                 Err(failure)
             }
-            None => self.attempt_unary(target, request.clone(), deadline, observed.trace()).boxed().await,
+            None => self.attempt_unary(target, request.clone(), deadline, observed.trace(), late).boxed().await,
         }
-    }
-
-    /// Submits an operation to the pipeline of a connection.
-    fn submit(
-        self: &Arc<Self>,
-        address: &Address,
-        connection: Arc<Connection>,
-        operation: Vec<u8>,
-        deadline: &Deadline<'_>,
-        now: Instant,
-    ) -> Result<OperationHandle, SubmitError> {
-        Pipeline::submit(&self.network, address, connection, operation, now, deadline.at, deadline.call_ends)
     }
 
     /// Submits an operation to the pipeline of a new connection; `None` if the node has no pipeline.
@@ -88,13 +83,14 @@ impl Shared {
         operation: impl Fn() -> Vec<u8>,
         deadline: &Deadline<'_>,
         now: Instant,
+        expiry: Expiry,
     ) -> Result<Option<OperationHandle>, Failure> {
         self.routes.clear();
         // If the pipeline ended in the meantime, the next connection has a new one. If that one ends at once too, the
         // node is at fault.
         for _ in 0..2 {
             let connection = self.connection(address, deadline, now).await?;
-            match self.submit(address, connection, operation(), deadline, now) {
+            match Pipeline::submit(&self.network, address, connection, operation(), now, expiry) {
                 Ok(submitted) => return Ok(Some(submitted)),
                 Err(SubmitError::Unary) => return Ok(None),
                 Err(SubmitError::Over) => {}
@@ -104,7 +100,7 @@ impl Shared {
     }
 
     /// Returns the connection to a node, and connects if there is none.
-    async fn connection(
+    pub(super) async fn connection(
         &self,
         address: &Address,
         deadline: &Deadline<'_>,
@@ -133,7 +129,7 @@ impl Shared {
         let mut logged_in = false;
         loop {
             let target = Target::begin(self, self.route(address));
-            let answer = self.attempt_unary(target, request.clone(), deadline, trace.clone()).await;
+            let answer = self.attempt_unary(target, request.clone(), deadline, trace.clone(), &mut None).await;
             match answer {
                 Err(refusal) if self.can_log_in_after(&refusal, &mut logged_in) => {}
                 answer => return answer,
@@ -152,33 +148,39 @@ impl Shared {
     }
 
     /// Sends a request to one node, once, as a unary call.
-    pub(crate) async fn attempt_unary<R: Unary>(
+    async fn attempt_unary<R: Unary>(
         &self,
         target: Target<'_>,
         request: R,
         deadline: &Deadline<'_>,
         trace: Option<v1::TraceContext>,
+        late: &mut Option<LateReply<R::Reply>>,
     ) -> Result<R::Reply, Failure> {
         let started = Instant::now();
         let connection = self.connection(&target.route.address, deadline, started).await?;
         let received_bytes = connection.received_bytes();
         let gate = Arc::new(Gate::default());
         let channel = GatedChannel { channel: connection.channel.clone(), gate: Arc::clone(&gate) };
-        let exchange = exchange(channel, request, deadline.at, trace);
+        let mut exchange = Box::pin(exchange(channel, request, target.expiry(deadline).node, trace));
         let answer = tokio::select! {
-            answer = exchange => answer,
+            answer = &mut exchange => answer,
             () = self.refresh_until(deadline.at) => {
                 let after = deadline.at.saturating_duration_since(started);
                 let failure = Failure::TimedOut { sent: !gate.close(), after };
                 target.penalize(&failure, started);
                 self.mend_connection(&target.route.address, &connection, received_bytes, &failure).await;
+                let classified = move |status| classify(status, &gate, after);
+                *late = Some(exchange.map(|answer| Some(answer.map_err(classified))).boxed());
                 return Err(failure);
             }
             () = self.closed().cancelled() => return Err(Failure::Closed { sent: !gate.close() }),
             () = deadline.cancelled() => return Err(Failure::Cancelled { sent: !gate.close() }),
         };
         match answer {
-            Ok(reply) => target.answered(R::header(&reply), started.elapsed()).map(|()| reply),
+            Ok(reply) => {
+                connection.note_response(started.elapsed());
+                target.answered(R::header(&reply), started.elapsed()).map(|()| reply)
+            }
             Err(status) => {
                 let failure = classify(status, &gate, started.elapsed());
                 target.penalize(&failure, started);
@@ -328,17 +330,29 @@ pub(crate) struct Target<'a> {
     pub(crate) route: Arc<Route>,
     /// Whether the node has to have the leader do what only the leader can do.
     forward: bool,
+    /// Whether the node may work on the request until the call ends, even after the attempt has timed out.
+    may_finish: bool,
 }
 
 impl<'a> Target<'a> {
     pub(crate) fn begin(shared: &'a Shared, route: Arc<Route>) -> Self {
         route.stats.begin();
-        Self { shared, route, forward: false }
+        Self { shared, route, forward: false, may_finish: false }
     }
 
     pub(crate) fn forwarding(mut self, forward: bool) -> Self {
         self.forward = forward;
         self
+    }
+
+    pub(super) fn finishing(mut self, may_finish: bool) -> Self {
+        self.may_finish = may_finish;
+        self
+    }
+
+    fn expiry(&self, deadline: &Deadline<'_>) -> Expiry {
+        let (attempt, call) = (deadline.at, deadline.call_ends);
+        Expiry { attempt, node: if self.may_finish { call } else { attempt }, call }
     }
 
     /// Decodes the reply to an operation that began at `begun` into `answer`, which is empty. Returns `None` if the

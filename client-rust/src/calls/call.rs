@@ -8,6 +8,8 @@ use d_engine_common::clock::Moment;
 use d_engine_common::exclusive::checkpoint;
 use d_engine_common::guard;
 use d_engine_proto::{ErrorCode, limits};
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
 use tokio::time::Instant;
 use tracing::Instrument;
 
@@ -15,6 +17,7 @@ use super::attempt::Target;
 use super::choose::NoRoute;
 use super::deadline::{Deadline, WaitError};
 use super::fast_path::FastAttempt;
+use super::late::{Ended, LateReply, is_from_store};
 use super::observed::ObservedCall;
 use super::restore::Generation;
 use super::retry::{Decision, decide};
@@ -22,14 +25,14 @@ use super::scope::Scope;
 use super::session::{SequenceNumber, TrySequenceNumber};
 use super::settings::bounded;
 use super::shared::Shared;
-use crate::connection::{Address, backoff, longest_backoff};
+use crate::connection::{Address, backoff, longest_backoff, next_result};
 use crate::protocol::{Failure, Idempotency, StripPrefix as _, Unary};
 use crate::topology::{Route, ServedBy, Topology};
 use crate::types::{Error, ErrorKind, Outcome};
 
 /// An attempt that may be repeated gets this fraction of the call's timeout, so that other nodes get a chance if its
 /// node is silent. If that was too short, the next attempt gets half of the remaining time. A call that only the leader
-/// serves gives all of it to the third attempt.
+/// serves gives all of it to the third attempt. A [late](super::late) response to any of them still ends the call.
 const ATTEMPTS: u32 = 4;
 /// A larger request may take longer than one attempt to arrive over a slow link, and a copy would only queue up behind
 /// it. So if only the leader serves the call, its first attempt gets the whole timeout. It ends early if another node
@@ -60,6 +63,13 @@ impl CallPolicy {
         if number.is_some() { Idempotency::Idempotent } else { self.idempotency }
     }
 
+    /// Whether the node may work on an attempt until the call ends, after so many that lacked time. One attempt may: the
+    /// first if it goes to the leader, and otherwise the second. The others end on the node too, which then reports what
+    /// it lacks, such as a leader or a revision.
+    pub(super) fn lets_node_finish(&self, route: &Route, short_of_time: u32) -> bool {
+        self.served_by != ServedBy::Any && short_of_time == u32::from(!route.leads)
+    }
+
     /// How long an attempt may take; `another`: one more could follow. The last one has all the remaining time.
     pub(super) fn patience(&self, idempotency: Idempotency, another: bool) -> Duration {
         let timeout = bounded(self.timeout);
@@ -71,10 +81,13 @@ impl CallPolicy {
 }
 
 /// An attempt that failed.
-pub(super) struct Failed {
+pub(super) struct Failed<T> {
     pub(super) route: Arc<Route>,
-    pub(super) number: Option<SequenceNumber>,
+    /// The number under the session, and when the request was sent.
+    pub(super) number: Option<(SequenceNumber, Moment)>,
+    pub(super) begun: Instant,
     pub(super) failure: Failure,
+    pub(super) late: Option<LateReply<T>>,
 }
 
 impl Shared {
@@ -197,7 +210,7 @@ impl Shared {
         let deadline = Deadline::new(begun + policy.timeout, scope.cancel.as_ref(), self.closed());
         let (_permit, failed) = match failed {
             Some((attempt, failure)) => {
-                let (permit, failed) = attempt.fail(failure).await;
+                let (permit, failed) = attempt.fail::<R>(failure).await;
                 (permit, Some(failed))
             }
             None if deadline.is_cancelled() => return Err(Error::cancelled(R::OPERATION)),
@@ -324,28 +337,44 @@ impl<'a> Attempts<'a> {
     async fn run<R: Unary>(
         &mut self,
         request: &mut R,
-        failed: Option<Failed>,
+        failed: Option<Failed<R::Reply>>,
         observed: &mut ObservedCall<'_>,
     ) -> Result<(R::Reply, Option<Moment>), Error> {
-        let mut failed = failed.map(|Failed { route, number, failure }| {
-            self.number = number;
+        let mut late = FuturesUnordered::new();
+        let mut failed = failed.map(|Failed { route, number, begun, failure, late: reply }| {
+            let sent;
+            (self.number, sent) = number.unzip();
+            late.extend(reply.map(|reply| self.shared.await_late::<R>(reply, Arc::clone(&route), begun, sent)));
             (route, failure)
         });
         loop {
-            let (route, failure) = match failed.take() {
-                Some(failed) => failed,
-                None => {
-                    self.number(request).await?;
-                    let (route, another) = self.choose().await?;
-                    self.shared.check_generation(self.operation, self.generation)?;
-                    match self.ask(request, &route, another, observed).await {
-                        Ok(answered) => return Ok(answered),
-                        Err(failure) => (route, failure),
-                    }
+            let pause = failed.take().map(|(route, failure)| self.judge(&route, failure)).transpose()?;
+            let (expects_late, mut timed_out) = (!late.is_empty(), None);
+            let next = async {
+                if let Some(pause) = pause {
+                    self.pause(pause, expects_late).await?;
                 }
+                self.number(request).await?;
+                let (route, another) = self.choose().await?;
+                self.shared.check_generation(self.operation, self.generation)?;
+                let asked = self.ask(request, &route, another, observed, &mut timed_out).await;
+                Ok::<_, Error>(asked.map_err(|failure| (route, failure)))
             };
-            let pause = self.judge(&route, failure)?;
-            self.pause(pause).await?;
+            let ended = tokio::select! {
+                biased;
+                Some(ended) = next_result(&mut late), if expects_late => ended,
+                ended = next => ended?,
+            };
+            late.extend(timed_out);
+            match ended {
+                Ok((reply, sent)) => {
+                    if let (Some(mut number), Some(sent)) = (self.number.take(), sent) {
+                        number.confirm(sent);
+                    }
+                    return Ok((reply, sent));
+                }
+                Err(attempt) => failed = Some(attempt),
+            }
         }
     }
 
@@ -382,22 +411,28 @@ impl<'a> Attempts<'a> {
         })
     }
 
-    /// Makes one attempt.
+    /// Makes one attempt. Sets `late` if a response may still follow its failure.
     async fn ask<R: Unary>(
         &mut self,
         request: &R,
         route: &Arc<Route>,
         another: bool,
         observed: &mut ObservedCall<'_>,
+        late: &mut Option<BoxFuture<'a, Option<Ended<R::Reply>>>>,
     ) -> Result<(R::Reply, Option<Moment>), Failure> {
         let idempotency = self.policy.idempotency(self.number.as_ref());
         let forward = route.forwards(self.policy.served_by);
-        let target = Target::begin(self.shared, Arc::clone(route)).forwarding(forward);
+        let may_finish = self.policy.lets_node_finish(route, self.short_of_time);
+        let target = Target::begin(self.shared, Arc::clone(route)).forwarding(forward).finishing(may_finish);
         let deadline = self.deadline.sooner(self.now + self.patience(idempotency, another));
         // Not needed for a read.
         let sent = (self.number.is_some() || observed.is_internal()).then(Moment::now);
         let attempt = observed.attempt(&route.address);
-        let asked = self.shared.attempt(target, request, &deadline, self.now, &attempt).instrument(attempt.span());
+        let mut late_reply = None;
+        let asked = self
+            .shared
+            .attempt(target, request, &deadline, self.now, &attempt, &mut late_reply)
+            .instrument(attempt.span());
         // During a long attempt another node may become the leader. The node that was asked may be cut off, and never
         // report that.
         let can_be_left = self.leader_needs_time() && idempotency != Idempotency::NotIdempotent;
@@ -412,12 +447,10 @@ impl<'a> Attempts<'a> {
             }
         };
         attempt.ends(&result, idempotency);
+        *late = late_reply.map(|reply| self.shared.await_late::<R>(reply, Arc::clone(route), self.now, sent));
         let reply = result?;
         if forward && self.policy.served_by == ServedBy::Leader {
             self.shared.note_forwarded(&route.address);
-        }
-        if let (Some(mut number), Some(sent)) = (self.number.take(), sent) {
-            number.confirm(sent);
         }
         Ok((reply, sent))
     }
@@ -538,24 +571,16 @@ impl<'a> Attempts<'a> {
                         self.shared.sessions.refused(refused);
                     }
                 }
-                // Only the store itself gives these errors, and it gives them to every copy of the call. So no copy was
-                // applied.
-                Some(
-                    ErrorCode::LeaseNotFound
-                    | ErrorCode::LeaseExists
-                    | ErrorCode::NotANumber
-                    | ErrorCode::CounterOverflow
-                    | ErrorCode::OutOfBounds,
-                ) => self.in_doubt = false,
+                _ if is_from_store(failure) => self.in_doubt = false,
                 _ => {}
             }
         }
         decide(failure, idempotency)
     }
 
-    async fn pause(&mut self, pause: Duration) -> Result<(), Error> {
+    async fn pause(&mut self, pause: Duration, expects_late: bool) -> Result<(), Error> {
         self.now = Instant::now();
-        if self.now + pause >= self.deadline.at {
+        if self.now >= self.deadline.at || (self.now + pause >= self.deadline.at && !expects_late) {
             return Err(self.out_of_time());
         }
         if !pause.is_zero() {

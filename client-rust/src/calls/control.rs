@@ -25,7 +25,7 @@ use tonic_prost::ProstCodec;
 
 use super::renewals::{Renewal, Renewed};
 use super::shared::Shared;
-use crate::connection::{Address, Connection, PING_PERIOD, ReceivedBytes};
+use crate::connection::{Address, ConnectTimeouts, Connection, PING_PERIOD, ReceivedBytes};
 use crate::protocol::{Cause, Failure, stream_failure};
 use crate::topology::{LEADERLESS_MAX, ServedBy};
 use crate::types::LossReason;
@@ -119,7 +119,12 @@ impl Attempts {
             }
         };
         // The connect timeout covers neither a DNS lookup nor a login.
-        let mut limit = shared.settings.connect_timeout.saturating_mul(2);
+        let ConnectTimeouts { wait, handshake } = shared.settings.connect_timeouts;
+        let mut limit = 2 * wait;
+        if self.needs_own_connection {
+            // The next attempt cannot take over this handshake, so it gets more time.
+            limit = wait.saturating_mul(self.failures.max(1)).min(2 * handshake);
+        }
         // An unreachable member must not use up a short lease. After further failures, a slow one gets more time.
         if let Some(ttl) = shared.renewals.shortest_ttl() {
             limit = limit.min((ttl / 6).max(TIMEOUT_MIN).saturating_mul(self.failures.max(1)));

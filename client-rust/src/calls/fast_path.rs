@@ -14,10 +14,11 @@ use super::attempt::Target;
 use super::call::{CallPolicy, Failed, LARGE_REQUEST_BYTES};
 use super::deadline::Deadline;
 use super::in_flight::Permit;
+use super::late::late_reply;
 use super::observed::{ObservedCall, failed};
 use super::session::{SequenceNumber, TrySequenceNumber};
 use super::shared::Shared;
-use crate::connection::{OperationHandle, Pipeline, Reply};
+use crate::connection::{Expiry, OperationHandle, Pipeline, Reply};
 use crate::observe::End;
 use crate::protocol::{Failure, Unary, frame};
 
@@ -71,9 +72,10 @@ impl Shared {
         let forward = route.forwards(policy.served_by);
         let target = Target::begin(self, route);
         let operation = frame::operation(request, bytes, observed.trace().as_ref(), forward);
-        let (address, call_ends) = (&target.route.address, begun + policy.timeout);
-        let submitted =
-            Pipeline::submit(&self.network, address, connection, operation, begun, deadline, call_ends).ok()?;
+        let (address, call) = (&target.route.address, begun + policy.timeout);
+        let node = if policy.lets_node_finish(&target.route, 0) { call } else { deadline };
+        let expiry = Expiry { attempt: deadline, node, call };
+        let submitted = Pipeline::submit(&self.network, address, connection, operation, begun, expiry).ok()?;
         observed.fast_attempt_begins(address);
         Some(FastAttempt { submitted, target, number, permit, begun })
     }
@@ -120,11 +122,11 @@ impl<'a> FastAttempt<'a> {
     }
 
     /// Ends the failed attempt, and returns what the call needs to continue.
-    pub(super) async fn fail(self, failure: Failure) -> (Permit<'a>, Failed) {
-        let Self { submitted, target, number, permit, begun: _ } = self;
+    pub(super) async fn fail<R: Unary>(self, failure: Failure) -> (Permit<'a>, Failed<R::Reply>) {
+        let Self { submitted, target, number, permit, begun } = self;
         let (shared, route) = (target.shared, Arc::clone(&target.route));
         drop(target);
         shared.mend_connection(&route.address, &submitted.connection, submitted.received_bytes, &failure).await;
-        (permit, Failed { route, number: number.map(|(number, _)| number), failure })
+        (permit, Failed { route, number, begun, failure, late: late_reply::<R>(submitted) })
     }
 }

@@ -25,6 +25,7 @@ mod held_work;
 mod hold;
 mod holder_key;
 mod in_flight;
+mod late;
 mod observed;
 mod refresh;
 mod renewals;

@@ -4,7 +4,7 @@
 //! cluster. It asks again when a request fails, is overdue or waits for a leader. Only servers without that stream are
 //! polled.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,13 +43,16 @@ const FAIL_OVER: Duration = Duration::from_secs(1);
 const REFRESH_GAP_MAX: Duration = Duration::from_secs(1);
 /// How long a round waits for more answers after the first.
 const STRAGGLERS: Duration = Duration::from_millis(100);
+/// A request for the members gets twice as long as the last one to that node took, up to this.
+const QUERY_TIMEOUT_MAX: Duration = Duration::from_secs(8);
 /// How often unused connections are closed.
 const SWEEP_PERIOD: Duration = Duration::from_secs(5);
 
 /// Makes a round whenever one is requested or due.
 pub(super) async fn keep_fresh(guard: CloseOnDrop) {
     let CloseOnDrop(shared) = &guard;
-    let mut queries = MemberQueries { shared, asked: BTreeSet::new(), answers: FuturesUnordered::new() };
+    let mut queries =
+        MemberQueries { shared, asked: BTreeSet::new(), took: BTreeMap::new(), answers: FuturesUnordered::new() };
     let (mut leaderless_rounds, mut search_began) = (0, Instant::now());
     let mut forwarded_rounds = 0;
     loop {
@@ -147,8 +150,12 @@ fn gap_without_leader(searched_for: Duration, rng: &mut fastrand::Rng) -> Durati
 struct MemberQueries<'a> {
     shared: &'a Shared,
     asked: BTreeSet<Address>,
-    answers: FuturesUnordered<BoxFuture<'a, (Address, Result<v1::MembersResponse, Failure>)>>,
+    /// How long the last request to each address took, without connecting.
+    took: BTreeMap<Address, Duration>,
+    answers: FuturesUnordered<BoxFuture<'a, Answer>>,
 }
+
+type Answer = (Address, Duration, Result<v1::MembersResponse, Failure>);
 
 impl MemberQueries<'_> {
     /// Asks the nodes that have no request in flight, and returns which. Unary calls are used, as they do not
@@ -158,6 +165,7 @@ impl MemberQueries<'_> {
         let mut addresses = {
             let state = &mut *shared.state.lock();
             let mut addresses = state.topology.addresses();
+            self.took.retain(|address, _| addresses.contains(address));
             // A leader that is merely slow must not make all its clients connect to all members.
             if expects_announcement(state) && state.topology.leader_is_usable() {
                 let is_connected = |address: &Address| shared.network.connections.ready(address).is_some();
@@ -171,9 +179,18 @@ impl MemberQueries<'_> {
         };
         addresses.retain(|address| self.asked.insert(address.clone()));
         for address in addresses.iter().cloned() {
+            let grown = self.took.get(&address).map_or(Duration::ZERO, |took| QUERY_TIMEOUT_MAX.min(2 * *took));
             let query = async move {
-                let answer = shared.ask_node(&address, v1::MembersRequest {}, &shared.deadline(until), None).await;
-                (address, answer)
+                let timeout = match shared.connection(&address, &shared.deadline(until), Instant::now()).await {
+                    Ok(connection) => {
+                        shared.settings.connect_timeouts.wait.max(connection.silence_allowed()).max(grown)
+                    }
+                    Err(failure) => return (address, Duration::ZERO, Err(failure)),
+                };
+                let begun = Instant::now();
+                let answer =
+                    shared.ask_node(&address, v1::MembersRequest {}, &shared.deadline(begun + timeout), None).await;
+                (address, begun.elapsed(), answer)
             };
             self.answers.push(query.boxed());
         }
@@ -183,7 +200,8 @@ impl MemberQueries<'_> {
     /// Waits for the next answer or failure, and records it. `None` if no request is in flight. Dropping the future
     /// loses nothing.
     async fn next(&mut self) -> Option<(Address, Result<(), Failure>)> {
-        let (address, answer) = self.answers.next().await?;
+        let (address, took, answer) = self.answers.next().await?;
+        self.took.insert(address.clone(), took);
         self.asked.remove(&address);
         if answer.as_ref().is_ok_and(|response| response.leader.is_none()) {
             self.shared.note_leaderless(&address);
@@ -202,7 +220,7 @@ impl MemberQueries<'_> {
 /// answer still counts: a node that failed is trusted again only once it has answered, however far away it is.
 async fn refresh(shared: &Shared, queries: &mut MemberQueries<'_>) {
     shared.counters.refreshes.add();
-    let mut deadline = Instant::now() + shared.settings.connect_timeout;
+    let mut deadline = Instant::now() + shared.settings.connect_timeouts.wait;
     let mut awaited = queries.ask(deadline);
     let (mut answered, mut refusal) = (false, None);
     while !awaited.is_empty()

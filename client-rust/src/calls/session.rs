@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine_common::clock::Moment;
+use d_engine_common::without;
 use d_engine_proto::{SessionId, defaults, limits, v1};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -48,8 +49,8 @@ const ANSWERS_MANY: u64 = limits::SESSION_ANSWERS_BYTES_MAX / limits::SESSION_AN
 #[derive(Default)]
 pub(crate) struct Sessions {
     current: Mutex<Current>,
-    /// Held by the call that registers a session; the others wait for it.
-    registering: tokio::sync::Mutex<()>,
+    /// Held by the task that registers a session; calls wait for it.
+    registering: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// The session for new calls.
@@ -331,7 +332,7 @@ impl Shared {
         let (shared, at, begun) = (Arc::clone(self), deadline.at, Instant::now());
         let registering = async move { shared.registered(operation, &shared.deadline(at)).await };
         let task = self.network.tasks.spawn_until_closed(registering.in_current_span());
-        // The task itself ends at the deadline and knows the reason, unless its runtime does not run.
+        // The task itself ends at the deadline and knows the reason, unless it began late or its runtime does not run.
         let mut patience = *deadline;
         patience.at += REGISTRATION_GRACE;
         match patience.wait(AbortOnDropHandle::new(task)).await {
@@ -351,12 +352,23 @@ impl Shared {
     ) -> Result<Option<Arc<Session>>, Error> {
         let begun = Instant::now();
         let late = || self.unserved(operation, ServedBy::Leader, begun.elapsed());
-        let registering = deadline.wait(self.sessions.registering.lock()).await;
-        let _registering = registering.map_err(|ended| ended.error(operation, late))?;
+        let registering = deadline.wait(Arc::clone(&self.sessions.registering).lock_owned()).await;
+        let registering = registering.map_err(|ended| ended.error(operation, late))?;
         match self.sessions.current() {
             Current::Session(session) => Ok(Some(session)),
             Current::Unsupported(_) => Ok(None),
-            Current::ToRegister => self.register(operation, deadline).await,
+            Current::ToRegister => {
+                // In a backlog, the first call in line is always about to time out. So the registration gets back the
+                // time that the call has waited, and outlives the call.
+                let waited = if without!("session-backlog") { Duration::ZERO } else { begun.elapsed() };
+                let (shared, at) = (Arc::clone(self), deadline.at + waited);
+                let register = async move {
+                    let _registering = registering;
+                    shared.register(operation, &shared.deadline(at)).await
+                };
+                let registered = self.network.tasks.spawn_until_closed(register.in_current_span()).await;
+                registered.ok().flatten().unwrap_or_else(|| Err(Error::closed(operation)))
+            }
         }
     }
 

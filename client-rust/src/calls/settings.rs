@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::connection::{Credentials, InProcessNode, Security};
+use crate::connection::{ConnectTimeouts, Credentials, InProcessNode, Security};
 use crate::observe::Observers;
 use crate::types::Consistency;
 
@@ -14,7 +14,7 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) call_timeout: Duration,
-    pub(crate) connect_timeout: Duration,
+    pub(crate) connect_timeouts: ConnectTimeouts,
     pub(crate) consistency: Option<Consistency>,
     pub(crate) sessions: bool,
     pub(crate) pipelined: bool,

@@ -88,7 +88,7 @@ impl Shared {
             }
             None => Topology::new(seeds, settings.only_endpoints, routes.clone()),
         };
-        let (connect_timeout, security) = (settings.connect_timeout, settings.security.clone());
+        let (connect_timeouts, security) = (settings.connect_timeouts, settings.security.clone());
         let on_discard = {
             let routes = routes.clone();
             move || routes.clear()
@@ -96,7 +96,7 @@ impl Shared {
         let shared = Arc::new(Self {
             claims: Claims::new(&tasks.closed),
             network: Arc::new(Network {
-                connections: Connections::new(connect_timeout, security, login, tasks.clone(), on_discard)
+                connections: Connections::new(connect_timeouts, security, login, tasks.clone(), on_discard)
                     .with_in_process(settings.in_process.clone()),
                 watches: WatchLinks::default(),
                 refresh_requested: Notify::new(),

@@ -15,7 +15,7 @@ use super::handle::Client;
 use crate::calls::{Settings, bounded};
 #[cfg(feature = "tls")]
 use crate::connection::TlsOptions;
-use crate::connection::{Address, Credentials, InProcessNode, Password, Security};
+use crate::connection::{Address, ConnectTimeouts, Credentials, InProcessNode, Password, Security};
 use crate::observe::{OBSERVERS_MAX, Observer, Observers};
 use crate::types::{Consistency, Error, ErrorKind};
 
@@ -92,7 +92,7 @@ impl ClientBuilder {
             runtime: None,
             settings: Settings {
                 call_timeout: Duration::from_millis(defaults::CLIENT_CALL_TIMEOUT_MS),
-                connect_timeout: Duration::from_millis(defaults::CLIENT_CONNECT_TIMEOUT_MS),
+                connect_timeouts: ConnectTimeouts::DEFAULT,
                 consistency: None,
                 sessions: true,
                 pipelined: true,
@@ -169,10 +169,11 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets the timeout of one connection attempt. Default: 1 second. The first DNS lookup of a host name does not count:
-    /// a request waits for it until its own deadline.
+    /// Sets the timeout of one connection attempt. By default, an attempt continues for 20 seconds, and requests try
+    /// another node after 1 second. The first DNS lookup of a host name does not count: a request waits for it until its
+    /// own deadline.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
-        self.settings.connect_timeout = bounded(timeout);
+        self.settings.connect_timeouts = ConnectTimeouts::fixed(bounded(timeout));
         self
     }
 

@@ -1,27 +1,30 @@
 //! Connections: one HTTP/2 channel per address, made when it is first needed.
 //!
 //! Connecting is a separate step, shared by all callers that wait for it. If it fails, all of them get the error, and
-//! certainly none of their requests was sent.
+//! certainly none of their requests was sent. They also get an error if it is slow, but the `handshake` continues.
 //!
 //! The tasks of a connection belong to the client (`tasks`) and end with it.
 //!
 //! A connection on which attempts have received nothing at all for a while is dropped, and the next attempt makes a new
 //! one. While an answer is overdue, the client also asks for the members over the same connection. So only a connection
-//! stays silent that is dead, or whose node hangs. An address has one connection at a time, and each new one gets the
-//! same time.
+//! stays silent that is dead, or whose node hangs. An address has one connection at a time, and one that was slow to
+//! establish gets more time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use d_engine_common::net::Dialer;
-use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
+use futures_util::{FutureExt, TryFutureExt};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 
 use super::address::Address;
+use super::handshake::{ConnectTimeouts, race, timed_out};
 use super::in_process::InProcessNode;
 use super::login::{Login, UserChannel};
 use super::pipeline::Pipeline;
@@ -46,18 +49,23 @@ const FRAME_BYTES_MAX: u32 = 64 << 10;
 /// How long several attempts, each shorter than [`SUSPECT_AFTER`], must receive nothing before the connection is
 /// dropped. An overloaded leader is silent for a while too, and new connections would only add to its load.
 pub(super) const SILENCE_OF_SEVERAL: Duration = Duration::from_secs(1);
+/// Upper bound for [`Connection::silence_allowed`]. A handshake may have been slow for a reason that has passed.
+const SILENCE_ALLOWED_MAX: Duration = Duration::from_secs(4);
 
-type Connecting = Shared<BoxFuture<'static, Result<(UserChannel, ReceiveCounter), Failure>>>;
+/// A channel, the bytes that it has received, and how long its handshake took.
+type Connected = (UserChannel, ReceiveCounter, Duration);
+type Connecting = Shared<BoxFuture<'static, Result<Connected, Failure>>>;
 
 enum Slot {
-    Connecting(u64, Connecting),
+    /// With its generation, and what tells the callers that they have waited long enough.
+    Connecting(u64, Connecting, Arc<Notify>),
     Ready(Arc<Connection>),
 }
 
 impl Slot {
     fn generation(&self) -> u64 {
         match self {
-            Self::Connecting(generation, _) => *generation,
+            Self::Connecting(generation, ..) => *generation,
             Self::Ready(connection) => connection.generation,
         }
     }
@@ -69,6 +77,8 @@ pub(crate) struct Connection {
     pub(crate) channel: UserChannel,
     pub(crate) pipeline: Arc<Pipeline>,
     receive_counter: ReceiveCounter,
+    /// An upper bound: the time of the handshake, or of a faster request since.
+    round_trip: Mutex<Duration>,
     /// The bytes received when the last unanswered attempt ended, and since when that number had not changed.
     silence: Mutex<Option<(ReceivedBytes, Instant)>>,
     /// Tells successive connections to one address apart.
@@ -76,20 +86,38 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    fn new(channel: UserChannel, receive_counter: ReceiveCounter, generation: u64) -> Arc<Self> {
-        Arc::new(Self { channel, pipeline: Arc::default(), receive_counter, silence: Mutex::default(), generation })
+    fn new((channel, receive_counter, handshake): Connected, generation: u64) -> Arc<Self> {
+        Arc::new(Self {
+            channel,
+            pipeline: Arc::default(),
+            receive_counter,
+            round_trip: Mutex::new(handshake),
+            silence: Mutex::default(),
+            generation,
+        })
     }
 
     /// A connection to nowhere.
     #[cfg(test)]
     pub(crate) fn dangling() -> Arc<Self> {
         let channel = UserChannel::new(Endpoint::from_static("http://nowhere:1").connect_lazy(), None);
-        Self::new(channel, ReceiveCounter::default(), 0)
+        Self::new((channel, ReceiveCounter::default(), Duration::ZERO), 0)
     }
 
     /// The bytes received so far, to be compared with a later value.
     pub(crate) fn received_bytes(&self) -> ReceivedBytes {
         ReceivedBytes(self.receive_counter.bytes())
+    }
+
+    /// How long a silence may be due to a slow link alone.
+    pub(crate) fn silence_allowed(&self) -> Duration {
+        SILENCE_ALLOWED_MAX.min(2 * *self.round_trip.lock())
+    }
+
+    /// Records how long a request took.
+    pub(crate) fn note_response(&self, latency: Duration) {
+        let mut round_trip = self.round_trip.lock();
+        *round_trip = latency.min(*round_trip);
     }
 
     /// Whether the connection should be dropped: an attempt that lasted `after` got no answer, and nothing was received
@@ -107,7 +135,7 @@ impl Connection {
         };
         *silence = Some((received_bytes, since));
         let patience = if after < SUSPECT_AFTER { SILENCE_OF_SEVERAL } else { SUSPECT_AFTER };
-        now.saturating_duration_since(since) >= patience
+        now.saturating_duration_since(since) >= patience.max(self.silence_allowed())
     }
 }
 
@@ -123,7 +151,7 @@ impl ReceivedBytes {
 
 /// The channels of a client.
 pub(crate) struct Connections {
-    connect_timeout: Duration,
+    timeouts: ConnectTimeouts,
     security: Security,
     /// `None`: the client has no user.
     login: Option<Arc<Login>>,
@@ -145,7 +173,7 @@ struct Slots {
 
 impl Connections {
     pub(crate) fn new(
-        connect_timeout: Duration,
+        timeouts: ConnectTimeouts,
         security: Security,
         login: Option<Login>,
         tasks: Tasks,
@@ -153,7 +181,7 @@ impl Connections {
     ) -> Self {
         let (login, on_discard) = (login.map(Arc::new), Box::new(on_discard));
         let (slots, dialers) = (Mutex::default(), Mutex::default());
-        Self { connect_timeout, security, login, in_process: None, tasks, slots, dialers, on_discard }
+        Self { timeouts, security, login, in_process: None, tasks, slots, dialers, on_discard }
     }
 
     /// Connects to the node in this process instead of the network, if there is one.
@@ -172,32 +200,38 @@ impl Connections {
     /// The connection to `address`, made if there is none. No request was sent if this fails.
     pub(crate) async fn get(&self, address: &Address) -> Result<Arc<Connection>, Failure> {
         loop {
-            let (generation, connecting) = {
+            let (generation, connecting, overdue) = {
                 let mut slots = self.slots.lock();
                 match slots.by_address.get(address) {
                     Some(Slot::Ready(connection)) => return Ok(Arc::clone(connection)),
-                    Some(Slot::Connecting(generation, connecting)) if !has_failed(connecting) => {
-                        (*generation, connecting.clone())
+                    Some(Slot::Connecting(generation, connecting, overdue)) if !has_failed(connecting) => {
+                        (*generation, connecting.clone(), Arc::clone(overdue))
                     }
                     // The caller that started the failed attempt is gone, maybe since long ago.
                     Some(Slot::Connecting(..)) | None => {
                         slots.next_generation += 1;
                         let generation = slots.next_generation;
-                        let connecting = self.connect(address);
-                        slots.by_address.insert(address.clone(), Slot::Connecting(generation, connecting.clone()));
-                        (generation, connecting)
+                        let overdue = Arc::default();
+                        let connecting = self.connect(address, Arc::clone(&overdue));
+                        let slot = Slot::Connecting(generation, connecting.clone(), Arc::clone(&overdue));
+                        slots.by_address.insert(address.clone(), slot);
+                        (generation, connecting, overdue)
                     }
                 }
             };
-            let connected = connecting.await;
+            let connected = tokio::select! {
+                biased;
+                connected = connecting => connected,
+                () = overdue.notified() => return Err(Failure::NotSent(timed_out(self.timeouts.wait))),
+            };
             let mut slots = self.slots.lock();
             match (slots.by_address.get(address), connected) {
                 // Another waiting caller was faster, and its connection is used, so that there is one pipeline for all.
                 (Some(Slot::Ready(connection)), Ok(_)) if connection.generation == generation => {
                     return Ok(Arc::clone(connection));
                 }
-                (Some(slot), Ok((channel, receive_counter))) if slot.generation() == generation => {
-                    let connection = Connection::new(channel, receive_counter, generation);
+                (Some(slot), Ok(connected)) if slot.generation() == generation => {
+                    let connection = Connection::new(connected, generation);
                     slots.by_address.insert(address.clone(), Slot::Ready(Arc::clone(&connection)));
                     return Ok(connection);
                 }
@@ -215,9 +249,9 @@ impl Connections {
 
     /// A new connection that no other caller gets. It ends when it is dropped.
     pub(crate) async fn unshared(&self, address: &Address) -> Result<Arc<Connection>, Failure> {
-        let (channel, receive_counter) = self.connect(address).await?;
+        let connected = self.connect(address, Arc::default()).await?;
         // The generations of shared connections begin at 1.
-        Ok(Connection::new(channel, receive_counter, 0))
+        Ok(Connection::new(connected, 0))
     }
 
     /// Why there is no IP address for `address`, if its DNS lookup is slow or has failed.
@@ -225,32 +259,36 @@ impl Connections {
         self.dialers.lock().get(address).filter(|dialer| !dialer.has_address())?.dns_problem()
     }
 
-    fn connect(&self, address: &Address) -> Connecting {
+    fn connect(&self, address: &Address, overdue: Arc<Notify>) -> Connecting {
         if let Some(node) = &self.in_process {
-            let connected = (UserChannel::in_process(Arc::clone(node)), ReceiveCounter::default());
+            let connected = (UserChannel::in_process(Arc::clone(node)), ReceiveCounter::default(), Duration::ZERO);
             return std::future::ready(Ok(connected)).boxed().shared();
         }
         let new_dialer = || Dialer::new(address.as_str(), None);
         let dialer = self.dialers.lock().entry(address.clone()).or_insert_with(new_dialer).clone();
-        let (security, timeout, tasks) = (self.security.clone(), self.connect_timeout, self.tasks.clone());
+        let (security, timeouts, tasks) = (self.security.clone(), self.timeouts, self.tasks.clone());
         let (address, login) = (address.clone(), self.login.clone());
         self.spawn(async move {
             // Not part of the connect timeout: each caller waits as long as its own deadline allows.
             dialer.resolve().await.map_err(|error| Failure::NotSent(Cause::of(&error)))?;
-            let opened = open(&address, dialer, security, timeout, |endpoint| endpoint.executor(tasks)).await;
-            let (channel, receive_counter) = opened.map_err(Failure::NotSent)?;
+            let opened = race(timeouts, &overdue, |timeout, is_accepted| {
+                let (begun, tasks) = (Instant::now(), tasks.clone());
+                open(&address, dialer.clone(), security.clone(), timeout, is_accepted, |endpoint| {
+                    endpoint.executor(tasks)
+                })
+                .map_ok(move |opened| (opened, begun.elapsed()))
+            });
+
+            let ((channel, receive_counter), handshake) = opened.await.map_err(Failure::NotSent)?;
             let token = match login {
                 Some(login) => login.token().await?,
                 None => None,
             };
-            Ok((UserChannel::new(channel, token), receive_counter))
+            Ok((UserChannel::new(channel, token), receive_counter, handshake))
         })
     }
 
-    fn spawn(
-        &self,
-        connect: impl Future<Output = Result<(UserChannel, ReceiveCounter), Failure>> + Send + 'static,
-    ) -> Connecting {
+    fn spawn(&self, connect: impl Future<Output = Result<Connected, Failure>> + Send + 'static) -> Connecting {
         let connecting = self.tasks.spawn_until_closed(connect);
         // If the task gives no result, the client was closed or its runtime has ended.
         let gone = || Failure::NotSent(Cause::text("the client was closed"));
@@ -279,10 +317,11 @@ impl Connections {
                     }
                     let ready = Arc::clone(ready);
                     let (channel, receive_counter) = (ready.channel.clone(), ready.receive_counter.clone());
-                    let token = token.clone();
-                    let logging_in = self.spawn(async move { Ok((channel.with(token.await?), receive_counter)) });
+                    let (token, handshake) = (token.clone(), *ready.round_trip.lock());
+                    let logging_in =
+                        self.spawn(async move { Ok((channel.with(token.await?), receive_counter, handshake)) });
                     *next_generation += 1;
-                    *slot = Slot::Connecting(*next_generation, logging_in);
+                    *slot = Slot::Connecting(*next_generation, logging_in, Arc::default());
                     replaced.push(ready);
                 }
             }
@@ -308,7 +347,13 @@ impl Connections {
     /// [Discards](Self::discard) the connection to `address`, if there is one.
     pub(crate) fn close(&self, address: &Address) {
         if let Some(connection) = self.ready(address) {
-            self.discard(address, &connection);
+            return self.discard(address, &connection);
+        }
+        // A handshake may have ended after its callers had left.
+        let slots = &mut self.slots.lock().by_address;
+        if matches!(slots.get(address), Some(Slot::Connecting(_, result, _)) if result.clone().now_or_never().is_some())
+        {
+            slots.remove(address);
         }
     }
 
@@ -337,6 +382,7 @@ pub(super) async fn open(
     dialer: Dialer,
     security: Security,
     timeout: Duration,
+    is_accepted: Arc<AtomicBool>,
     adapt: impl FnOnce(Endpoint) -> Endpoint,
 ) -> Result<(Channel, ReceiveCounter), Cause> {
     let scheme = if security.is_on() { "https" } else { "http" };
@@ -354,7 +400,7 @@ pub(super) async fn open(
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     let endpoint = adapt(endpoint);
     let receive_counter = ReceiveCounter::default();
-    let (connector, server_spoke) = Connector::new(dialer, security, timeout, receive_counter.clone());
+    let (connector, server_spoke) = Connector::new(dialer, security, timeout, receive_counter.clone(), is_accepted);
     let connecting = async {
         let channel = endpoint.connect_with_connector(connector).await.map_err(|error| Cause::of(&error))?;
         server_spoke.await.unwrap_or_else(|_| Err(Cause::text("the connection closed before the server responded")))?;
@@ -362,7 +408,7 @@ pub(super) async fn open(
     };
     match tokio::time::timeout(timeout, connecting).await {
         Ok(connected) => connected,
-        Err(_) => Err(Cause::text(format!("no connection within {timeout:?}"))),
+        Err(_) => Err(timed_out(timeout)),
     }
 }
 
@@ -381,7 +427,11 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = Address::parse(&listener.local_addr().unwrap().to_string()).unwrap();
         let tasks = Tasks::new(&Handle::current());
-        (listener, address, Connections::new(Duration::from_secs(120), Security::default(), None, tasks, || ()))
+        (
+            listener,
+            address,
+            Connections::new(ConnectTimeouts::fixed(Duration::from_secs(120)), Security::default(), None, tasks, || ()),
+        )
     }
 
     /// Greets every client that connects, and keeps the connections open.
@@ -399,7 +449,7 @@ mod tests {
         assert!(connections.get(&address).now_or_never().is_none(), "given up before it was connected");
         drop(listener.accept().await.unwrap());
         let connecting = match connections.slots.lock().by_address.get(&address) {
-            Some(Slot::Connecting(_, connecting)) => connecting.clone(),
+            Some(Slot::Connecting(_, connecting, _)) => connecting.clone(),
             _ => panic!("it goes on connecting"),
         };
         assert!(connecting.await.is_err());

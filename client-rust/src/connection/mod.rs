@@ -9,6 +9,7 @@ mod backoff;
 mod channels;
 mod counted;
 mod gate;
+mod handshake;
 mod in_process;
 mod login;
 #[cfg(not(feature = "tls"))]
@@ -32,13 +33,14 @@ pub(crate) use address::Address;
 pub(crate) use backoff::{backoff, longest_backoff};
 pub(crate) use channels::{Connection, Connections, ReceivedBytes};
 pub(crate) use gate::{Gate, GatedChannel};
+pub(crate) use handshake::{ConnectTimeouts, next_result};
 pub use in_process::InProcessNode;
 pub(crate) use login::{Credentials, Login, Password, UserChannel};
 #[cfg(not(feature = "tls"))]
 pub(crate) use no_tls::Security;
 #[cfg(feature = "tls")]
 pub use open_channel::open_channel;
-pub(crate) use pipeline::{OperationHandle, Pipeline, Reply, SubmitError};
+pub(crate) use pipeline::{Expiry, OperationHandle, Pipeline, Reply, SubmitError};
 pub(crate) use tasks::Tasks;
 #[cfg(feature = "tls")]
 pub(crate) use tls::Security;

@@ -1,5 +1,6 @@
 //! Connections for clients of another protocol, such as etcd's, made in the same way as those of this client.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine_common::net::Dialer;
@@ -28,7 +29,7 @@ pub async fn open_channel(endpoint: &str, tls: Option<TlsOptions>, timeout: Dura
     };
     let dialer = Dialer::new(address.as_str(), None);
     dialer.resolve().await.map_err(|error| unavailable(error.to_string()))?;
-    let opened = open(&address, dialer.clone(), security, timeout, |endpoint| {
+    let opened = open(&address, dialer.clone(), security, timeout, Arc::default(), |endpoint| {
         endpoint.http2_keep_alive_interval(PING_INTERVAL).keep_alive_while_idle(false)
     })
     .await;

@@ -8,7 +8,8 @@
 //! An operation in the queue was certainly not sent, and removing it ends it. One that was put into a message counts as
 //! sent, whatever became of the message. Each operation has one slot, which gets exactly one reply: the answer, a
 //! timeout, or the end of the pipeline, whichever comes first. Anything later finds no slot and is ignored. However a
-//! pipeline ends, even with its runtime, every slot gets a reply.
+//! pipeline ends, even with its runtime, every slot gets a reply. An operation that was sent and times out before its
+//! call ends gets a second slot, for a late answer.
 //!
 //! The queue has no limit of its own: the client limits what all callers have in flight (`calls::in_flight`), and
 //! operations of callers that are gone are removed. The pipeline knows nothing of sessions, retries, or the choice of a
@@ -52,6 +53,17 @@ pub(crate) enum Reply {
     Unary,
 }
 
+/// When an operation times out.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Expiry {
+    /// For its caller, unless an answer may be on the way.
+    pub(crate) attempt: Instant,
+    /// On the node.
+    pub(crate) node: Instant,
+    /// In any case.
+    pub(crate) call: Instant,
+}
+
 /// Why an operation cannot be put into a pipeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SubmitError {
@@ -75,7 +87,9 @@ struct PipelineState {
     last_id: u64,
     /// Operations without a reply, by id.
     pending: HashMap<u64, Pending, BuildHasherDefault<IdHasher>>,
-    /// Those of them that were not sent yet, in the order of their ids.
+    /// The second slots of those that have timed out, until their handles take them.
+    late: HashMap<u64, oneshot::Receiver<Reply>, BuildHasherDefault<IdHasher>>,
+    /// Pending operations that were not sent yet, in the order of their ids.
     queue: VecDeque<Queued>,
     /// Invariant: the sum of [`Queued::bytes`] of `queue`.
     queued_bytes: usize,
@@ -128,25 +142,25 @@ struct Pending {
     deadline: Instant,
     /// When the operation times out in any case. Invariant: not before `deadline`.
     call_ends: Instant,
+    /// Whether the node goes on with it after `deadline`, so that no answer is due then.
+    may_finish: bool,
     cancelled: bool,
 }
 
 impl Pipeline {
-    /// Queues an operation, encoded by [`frame::operation`], in the pipeline of `connection`. It times out at its
-    /// `deadline`, or when its call ends if an answer may be on the way at the deadline.
+    /// Queues an operation, encoded by [`frame::operation`], in the pipeline of `connection`.
     pub(crate) fn submit(
         network: &Arc<Network>,
         address: &Address,
         connection: Arc<Connection>,
         operation: Vec<u8>,
         now: Instant,
-        deadline: Instant,
-        call_ends: Instant,
+        Expiry { attempt: deadline, node, call: call_ends }: Expiry,
     ) -> Result<OperationHandle, SubmitError> {
         let pipeline = &connection.pipeline;
         let received_bytes = connection.received_bytes();
         let (slot, reply) = oneshot::channel();
-        let pending = Pending { slot, begun: now, deadline, call_ends, cancelled: false };
+        let pending = Pending { slot, begun: now, deadline, call_ends, may_finish: node > deadline, cancelled: false };
         let (id, first, sender) = {
             let mut state = pipeline.state.lock();
             let first = match state.phase {
@@ -156,7 +170,7 @@ impl Pipeline {
                 Phase::Unary => return Err(SubmitError::Unary),
             };
             state.phase = Phase::Open;
-            let id = state.add(operation, pending);
+            let id = state.add(operation, pending, node);
             let check_at = deadline.min(now + SUSPECT_AFTER);
             if state.sweep_at.is_none_or(|at| check_at < at) {
                 state.sweep_at = Some(check_at);
@@ -262,6 +276,9 @@ impl Pipeline {
     fn cancel(&self, id: u64, forget: bool) {
         let sender = {
             let mut state = self.state.lock();
+            if forget {
+                state.late.remove(&id);
+            }
             let Some(pending) = state.pending.get_mut(&id) else { return };
             if !std::mem::replace(&mut pending.cancelled, true) {
                 state.cancels.push(id);
@@ -321,8 +338,13 @@ impl Pipeline {
         };
         // A node answers even an operation that times out. Behind an HTTP/2 proxy, the connection outlives the node.
         if expired.iter().any(|(_, sent)| *sent) && !connection.channel.is_in_process() {
-            let silent_since = *self.state.lock().silent_since.get_or_insert(now);
-            if now >= silent_since + SILENCE_OF_SEVERAL {
+            let is_due = expired.iter().any(|(pending, sent)| *sent && !pending.may_finish);
+            let silent_since = {
+                let mut state = self.state.lock();
+                state.silent_since = state.silent_since.or(is_due.then_some(now));
+                state.silent_since
+            };
+            if silent_since.is_some_and(|since| now >= since + SILENCE_OF_SEVERAL.max(connection.silence_allowed())) {
                 network.connections.discard(address, connection);
             }
         }
@@ -342,9 +364,9 @@ impl PipelineState {
         self.phase == Phase::Draining && self.pending.is_empty()
     }
 
-    fn add(&mut self, operation: Vec<u8>, pending: Pending) -> u64 {
+    fn add(&mut self, operation: Vec<u8>, pending: Pending, deadline: Instant) -> u64 {
         self.last_id += 1;
-        let queued = Queued { id: self.last_id, operation, deadline: pending.deadline };
+        let queued = Queued { id: self.last_id, operation, deadline };
         self.queued_bytes += queued.bytes();
         self.queue.push_back(queued);
         self.pending.insert(self.last_id, pending);
@@ -401,7 +423,16 @@ impl PipelineState {
         let ids: Vec<_> = self.pending.iter().filter(|(_, pending)| is_expired(pending)).map(|(id, _)| *id).collect();
         let take_out = |id| match self.withdraw(id) {
             Some(pending) => Some((pending, false)),
-            None => Some((self.pending.remove(&id)?, true)),
+            None => {
+                let expired = self.pending.remove(&id)?;
+                if now < expired.call_ends {
+                    let (slot, reply) = oneshot::channel();
+                    self.pending
+                        .insert(id, Pending { slot, deadline: expired.call_ends, may_finish: false, ..expired });
+                    self.late.insert(id, reply);
+                }
+                Some((expired, true))
+            }
         };
         ids.into_iter().filter_map(take_out).collect()
     }
@@ -506,8 +537,18 @@ impl OperationHandle {
     pub(crate) async fn reply(&mut self) -> Reply {
         let reply = (&mut self.reply).await;
         self.over = true;
+        if matches!(reply, Ok(Reply::Failed(_)))
+            && let Some(late) = self.connection.pipeline.state.lock().late.remove(&self.id)
+        {
+            (self.reply, self.over) = (late, false);
+        }
         // Does not happen: a pipeline sends a reply to every slot.
         reply.unwrap_or_else(|_| Reply::Failed(Failure::Lost(Cause::text("the connection closed without a response"))))
+    }
+
+    /// Whether no further [`reply`](Self::reply) follows. One may follow a timeout.
+    pub(crate) fn is_over(&self) -> bool {
+        self.over
     }
 
     /// Withdraws the operation. Returns true if nothing of it was sent, nor ever will be.

@@ -6,7 +6,7 @@ use super::*;
 fn pending(deadline: Instant) -> (Pending, oneshot::Receiver<Reply>) {
     let (slot, reply) = oneshot::channel();
     let begun = deadline - Duration::from_millis(10);
-    (Pending { slot, begun, deadline, call_ends: deadline, cancelled: false }, reply)
+    (Pending { slot, begun, deadline, call_ends: deadline, may_finish: false, cancelled: false }, reply)
 }
 
 impl PipelineState {
@@ -15,7 +15,7 @@ impl PipelineState {
         let of = |value| frame::operation(&v1::PutRequest { value, ..v1::PutRequest::default() }, 0, None, false);
         let around = of(vec![0; bytes].into()).len() - bytes + ENVELOPE_BYTES;
         let (pending, reply) = pending(deadline);
-        self.add(of(vec![0; bytes.saturating_sub(around)].into()), pending);
+        self.add(of(vec![0; bytes.saturating_sub(around)].into()), pending, deadline);
         reply
     }
 
@@ -117,7 +117,7 @@ fn an_answer_that_is_overdue_is_noticed_now_and_then() {
     let mut state = PipelineState::default();
     let mut pending = pending(far).0;
     pending.begun = now;
-    state.add(Vec::new(), pending);
+    state.add(Vec::new(), pending, far);
     assert!(!state.sweep(now).is_overdue);
     assert_eq!(state.sweep_at, Some(now + SUSPECT_AFTER));
     assert!(state.sweep(now + SUSPECT_AFTER).is_overdue);

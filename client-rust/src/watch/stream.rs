@@ -401,7 +401,7 @@ impl Resumable {
         // A watch can be opened during an outage. But to resume there would report stale data as current again and again.
         if created.is_stale && self.opened {
             let detail = v1::ErrorDetail::of(ErrorCode::Unavailable, v1::Outcome::NotApplied);
-            let message = "the node has no leader".to_owned();
+            let message = "the node has no leader, or is behind it".to_owned();
             return Err(Failure::ServerError(Box::new(DetailedStatus { message, detail })));
         }
         if let Some(active) = &self.active {

@@ -321,20 +321,6 @@ async fn a_node_that_is_slow_to_answer_keeps_its_connection() {
     assert_eq!(muffler.connections(), 1, "the client asked for news over it, and was answered");
 }
 
-/// Every copy takes as long as the first, so one after another would time out.
-#[tokio::test]
-async fn a_call_that_takes_longer_than_its_first_attempts_may_gets_the_rest_of_its_time_for_the_next() {
-    virtual_time::start();
-    let nodes = cluster(1);
-    let client = client(&[&nodes[0]], Duration::from_secs(16));
-    client.put("k", "1").await.unwrap();
-    // The first attempts time out after four seconds each.
-    nodes[0].behave(Behaviour::Slow(Duration::from_secs(5)));
-    client.put("k", "2").await.unwrap();
-    assert_eq!(client.get("k").await.unwrap().into_value().unwrap(), "2");
-    assert_eq!(nodes[0].store().lock().version("k"), 2);
-}
-
 #[tokio::test]
 async fn calls_of_a_short_timeout_find_the_next_leader_when_theirs_falls_silent() {
     virtual_time::start();

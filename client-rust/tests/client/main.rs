@@ -14,6 +14,7 @@ mod observe;
 mod pipeline;
 mod recipes;
 mod runtimes;
+mod slow;
 mod support;
 mod unary;
 mod virtual_time;

@@ -15,6 +15,8 @@ mod faults;
 mod leases;
 #[path = "recipes.rs"]
 mod recipes;
+#[path = "slow.rs"]
+mod slow;
 #[path = "support.rs"]
 mod support;
 

@@ -95,7 +95,7 @@ class Client:
         - `only_endpoints`: connect only to the endpoints, never to discovered addresses. Use it behind a tunnel, a
           forwarded port or a load balancer. If false, `D_ENGINE_ONLY_ENDPOINTS` applies.
         - `call_timeout`: the timeout of requests that have no `timeout` of their own. Default: 5 s.
-        - `connect_timeout`: the timeout of one connection attempt. Default: 1 s.
+        - `connect_timeout`: the timeout of one connection attempt. Default: 20 s.
         - `consistency`: the default consistency of reads. If unset, the servers' configuration applies.
         - `monotonic_reads`: never read older state than the client has already seen, whichever node responds.
         - `sessions`: deduplicate writes, so that a write without a response can be retried safely. Without sessions,

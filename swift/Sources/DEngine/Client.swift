@@ -35,7 +35,7 @@ public final class Client: Sendable {
     ///   - password: The password of `user`. By default, it is read from the file `D_ENGINE_PASSWORD_FILE` or from
     ///     `D_ENGINE_PASSWORD`.
     ///   - callTimeout: The timeout of requests that have no timeout of their own. The maximum is one day.
-    ///   - connectTimeout: The timeout of one connection attempt.
+    ///   - connectTimeout: The timeout of one connection attempt. Zero means 20 seconds.
     ///   - consistency: The default consistency of reads. With `nil`, the servers' configuration applies.
     ///   - monotonicReads: Whether reads never return older state than the client has already seen, whichever node
     ///     responds.
@@ -48,7 +48,7 @@ public final class Client: Sendable {
     /// - Throws: If the options are invalid.
     public init(
         endpoints: [String] = [], onlyEndpoints: Bool = false, tls: TLS = TLS(), user: String? = nil,
-        password: String? = nil, callTimeout: Duration = .seconds(5), connectTimeout: Duration = .seconds(1),
+        password: String? = nil, callTimeout: Duration = .seconds(5), connectTimeout: Duration = .zero,
         consistency: Consistency? = nil, monotonicReads: Bool = false, followRestore: Bool = false,
         logger: (@Sendable (Notice) -> Void)? = nil,
         traceparent: (@Sendable () -> String?)? = nil

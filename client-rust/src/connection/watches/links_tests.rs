@@ -110,7 +110,13 @@ fn a_watch_that_is_opened_as_the_clients_runtime_ends_ends_too() {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let tasks = Tasks::new(runtime.handle());
     drop(runtime);
-    let connections = Connections::new(Duration::ZERO, Security::default(), None, tasks.clone(), || ());
+    let connections = Connections::new(
+        crate::connection::ConnectTimeouts::fixed(Duration::ZERO),
+        Security::default(),
+        None,
+        tasks.clone(),
+        || (),
+    );
     let watches = WatchLinks::default();
     let network = Arc::new(Network { tasks, connections, watches, refresh_requested: Notify::new() });
     let (address, create) = (Address::parse("node:1").unwrap(), v1::WatchCreate::default());

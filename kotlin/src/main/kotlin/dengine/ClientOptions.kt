@@ -20,7 +20,7 @@ public class ClientOptions {
     /** The timeout of requests that have no timeout of their own. Default: 5 seconds. */
     public var callTimeout: Duration? = null
 
-    /** The timeout of one connection attempt. Default: 1 second. */
+    /** The timeout of one connection attempt. Default: 20 seconds. */
     public var connectTimeout: Duration? = null
 
     /** The PEM file of the CA that issued the server certificates. Setting it enables TLS. Default: `D_ENGINE_TLS_CA`. */

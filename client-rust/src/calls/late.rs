@@ -1,0 +1,67 @@
+//! The responses to attempts that have timed out. They still count: the next attempt may be just as slow, and has less
+//! time.
+
+use std::sync::Arc;
+
+use d_engine_common::clock::Moment;
+use d_engine_common::reached;
+use d_engine_proto::ErrorCode;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tokio::time::Instant;
+
+use super::shared::Shared;
+use crate::connection::{OperationHandle, Reply};
+use crate::protocol::{Failure, Unary, frame};
+use crate::topology::Route;
+
+/// The response to an attempt that has timed out, if one arrives. Dropping it cancels the request.
+pub(super) type LateReply<T> = BoxFuture<'static, Option<Result<T, Failure>>>;
+
+/// How an attempt has ended: with its response and, where that is needed, the time at which it was sent.
+pub(super) type Ended<T> = Result<(T, Option<Moment>), (Arc<Route>, Failure)>;
+
+/// Goes on waiting for a pipelined operation, unless it is over.
+pub(super) fn late_reply<R: Unary>(mut submitted: OperationHandle) -> Option<LateReply<R::Reply>> {
+    if submitted.is_over() {
+        return None;
+    }
+    Some(Box::pin(async move {
+        while !submitted.is_over() {
+            if let Reply::Answer(bytes, _) = submitted.reply().await {
+                let mut answer = R::Reply::default();
+                return Some(frame::reply::<R>(&mut answer, &bytes).map(|()| answer));
+            }
+        }
+        None
+    }))
+}
+
+/// Whether only the store itself gives this error. It gives it to every copy of a call, so no copy was applied.
+pub(super) fn is_from_store(failure: &Failure) -> bool {
+    use ErrorCode::{CounterOverflow, LeaseExists, LeaseNotFound, NotANumber, OutOfBounds};
+    matches!(failure.code(), Some(LeaseNotFound | LeaseExists | NotANumber | CounterOverflow | OutOfBounds))
+}
+
+impl Shared {
+    /// Waits for a late response that ends the call. Any other is left to the later attempts.
+    pub(super) fn await_late<R: Unary>(
+        &self,
+        reply: LateReply<R::Reply>,
+        route: Arc<Route>,
+        begun: Instant,
+        sent: Option<Moment>,
+    ) -> BoxFuture<'_, Option<Ended<R::Reply>>> {
+        async move {
+            match reply.await? {
+                Ok(answer) => {
+                    self.record_answer(&route.address, R::header(&answer), begun.elapsed()).ok()?;
+                    reached!("client/late-response");
+                    Some(Ok((answer, sent)))
+                }
+                Err(failure) => is_from_store(&failure).then_some(Err((route, failure))),
+            }
+        }
+        .boxed()
+    }
+}
