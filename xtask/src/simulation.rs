@@ -52,10 +52,12 @@ pub fn build(x: &Checkout) -> Result<PathBuf> {
     Ok(built.join("d-engine-simulation"))
 }
 
-/// The stage `simulation`.
+/// The stage `simulation`: the scenarios, and then a minute of seeds.
 pub fn test(x: &Checkout) -> Result<()> {
     check_guard_table(x)?;
-    Ok(x.cmd(build(x)?).args(["--from", &suite::seed(x), "--minutes", "1"]).run()?)
+    let built = build(x)?;
+    x.cmd(&built).arg("scenarios").run()?;
+    Ok(x.cmd(built).args(["--from", &suite::seed(x), "--minutes", "1"]).run()?)
 }
 
 /// The stage `quick_simulation`: a few seeds, but only if that needs no build.

@@ -50,8 +50,10 @@ pub static HOST: OnceLock<Host> = OnceLock::new();
 pub struct Host {
     /// How long the next write to the log's disk takes.
     pub disk_time: fn() -> Duration,
-    /// How long the state machine hangs before the next entry or snapshot.
+    /// How long the state machine hangs before the next entry.
     pub apply_time: fn() -> Duration,
+    /// How long the installation of the next snapshot takes.
+    pub install_time: fn() -> Duration,
     /// How long the task with this name has to wait, now that it is woken.
     pub task_delay: fn(&'static str) -> Duration,
     /// The free space on a disk of 64 GiB. `None`: it cannot be measured.
@@ -70,6 +72,13 @@ pub(crate) async fn disk_takes_time() {
 /// Waits while the state machine hangs.
 pub(crate) async fn apply_takes_time() {
     if let Some(time) = HOST.get().map(|host| (host.apply_time)()).filter(|time| !time.is_zero()) {
+        tokio::time::sleep(time).await;
+    }
+}
+
+/// Waits for as long as a large store would take to load a snapshot.
+pub(crate) async fn install_takes_time() {
+    if let Some(time) = HOST.get().map(|host| (host.install_time)()).filter(|time| !time.is_zero()) {
         tokio::time::sleep(time).await;
     }
 }

@@ -7,6 +7,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use d_engine_common::simulation;
 
 use crate::focus;
+use crate::scenarios::{self, Scenario};
 
 /// Simulates a cluster and its clients. A seed decides everything that happens.
 #[derive(Clone, Debug, Parser)]
@@ -22,12 +23,15 @@ pub(crate) struct Arguments {
     /// How long to try new seeds.
     #[arg(long, global = true, default_value_t = 10.0, value_parser = minutes)]
     pub(crate) minutes: f64,
-    /// The first of these seeds. By default it is random, or 1 for guards.
+    /// The first of these seeds. By default it is random, or 1 for guards and scenarios.
     #[arg(long, global = true)]
     pub(crate) from: Option<u64>,
     /// Enables only these actions and variants.
     #[arg(long, global = true, value_delimiter = ',', value_parser = action_or_variant)]
     pub(crate) focus: Vec<String>,
+    /// Runs this scenario instead of random rounds.
+    #[arg(long, global = true, value_parser = scenarios::named, conflicts_with = "focus")]
+    pub(crate) scenario: Option<&'static Scenario>,
     /// Disables these guards.
     #[arg(long, global = true, value_parser = guards)]
     pub(crate) without: Vec<String>,
@@ -45,6 +49,8 @@ pub(crate) enum Task {
         #[arg(value_parser = guards)]
         names: Vec<String>,
     },
+    /// Runs each scenario, and checks that it fails without its guards.
+    Scenarios,
 }
 
 impl Arguments {
@@ -62,6 +68,7 @@ impl Arguments {
     /// The arguments that run one seed in the same way.
     pub(crate) fn for_seed(&self, seed: u64) -> Vec<String> {
         let mut arguments = vec![format!("--seed={seed}"), format!("--seconds={}", self.seconds)];
+        arguments.extend(self.scenario.map(|scenario| format!("--scenario={}", scenario.name)));
         for (option, names) in [("focus", &self.focus), ("without", &self.without)] {
             if !names.is_empty() {
                 arguments.push(format!("--{option}={}", names.join(",")));

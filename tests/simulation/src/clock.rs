@@ -10,6 +10,9 @@ const START: Duration = Duration::from_secs(1_000_000);
 /// Wall clocks show a day in 2027, because a restore derives revisions from the time since 2020.
 const WALL_SECONDS: i64 = 1_800_000_000;
 
+/// The end of a fault that outlasts every run.
+pub(crate) const NEVER: Duration = Duration::from_secs(10_000_000);
+
 thread_local! {
     /// `None` on threads that do not simulate.
     static ELAPSED: Cell<Option<Duration>> = const { Cell::new(None) };

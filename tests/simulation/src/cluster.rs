@@ -180,6 +180,11 @@ impl Cluster {
         self.invariants.borrow().last_leader().filter(|leader| self.has(leader))
     }
 
+    /// The last term that has had a leader.
+    pub(crate) fn last_term(&self) -> u64 {
+        self.invariants.borrow().last_term()
+    }
+
     /// Every machine that believes that it leads, also one from before a restore.
     pub(crate) fn leaders(&self) -> Vec<Rc<Machine>> {
         self.machines_and_leftovers().into_iter().filter(|machine| machine.leads()).collect()
@@ -270,7 +275,11 @@ impl Cluster {
 
     /// A new client with all permissions.
     pub(crate) fn client(&self) -> Client {
-        let mut builder = Client::builder().endpoints(self.ids().map(client_address)).call_timeout(OPERATOR_TIMEOUT);
+        self.client_with_timeout(OPERATOR_TIMEOUT)
+    }
+
+    pub(crate) fn client_with_timeout(&self, timeout: Duration) -> Client {
+        let mut builder = Client::builder().endpoints(self.ids().map(client_address)).call_timeout(timeout);
         if self.ledger.borrow().has_authentication {
             builder = builder.user(access::ROOT).password(access::PASSWORD);
         }

@@ -31,12 +31,13 @@ pub(crate) enum Variant {
     FrequentRequests,
     FrequentFaults,
     LongFaults,
+    Liveness,
 }
 
 impl Variant {
     /// True with a chance of one in `number`; with a focus, if that names the variant.
     pub(crate) fn is_drawn(self, number: u32) -> bool {
-        if is_set() { has(&self.name()) } else { one_in(number) }
+        is_drawn(&self.name(), number)
     }
 
     fn name(self) -> String {
@@ -57,6 +58,12 @@ pub(crate) fn check(names: &[String]) -> Result<(), String> {
     if let Some(variant) = of_new_clusters.into_iter().find(is_named).filter(|_| is_named(&Variant::Release)) {
         return Err(format!("the variant release excludes {}", variant.name()));
     }
+    let mut lasting = actions::SLOWNESS.iter().chain(actions::BREAKDOWNS);
+    if let Some(action) = lasting.find(|action| names.iter().any(|name| name == action.name))
+        && !is_named(&Variant::Liveness)
+    {
+        return Err(format!("the action {} needs the variant liveness", action.name));
+    }
     match actions::AUTHENTICATED_REQUESTS.iter().find(|action| names.iter().any(|name| name == action.name)) {
         Some(action) if !is_named(&Variant::Authentication) => {
             Err(format!("the action {} needs the variant authentication", action.name))
@@ -68,6 +75,11 @@ pub(crate) fn check(names: &[String]) -> Result<(), String> {
 /// Sets the focus of this process. Without names, the seed chooses.
 pub(crate) fn set(names: &[String]) {
     FOCUS.get_or_init(|| names.to_vec());
+}
+
+/// True with a chance of one in `number`; with a focus, if that has the name.
+pub(crate) fn is_drawn(name: &str, number: u32) -> bool {
+    if is_set() { has(name) } else { one_in(number) }
 }
 
 pub(crate) fn is_set() -> bool {

@@ -38,6 +38,22 @@ pub(crate) struct Host {
     /// The feature level that its node advertises, unless that is the latest.
     pub(crate) old_level: Cell<Option<u32>>,
     pub(crate) slowdowns: RefCell<Vec<Slowdown>>,
+    pub(crate) delays: Cell<Delays>,
+}
+
+/// How much longer than usual each operation of a host takes, every time.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Delays {
+    /// A write to the log.
+    pub(crate) sync: Duration,
+    /// Applying one entry.
+    pub(crate) apply: Duration,
+    /// Installing a snapshot.
+    pub(crate) install: Duration,
+    /// Between two hosts, the greater one counts.
+    pub(crate) round_trip: Duration,
+    /// Opening a connection from or to the host, besides the round trip.
+    pub(crate) connect: Duration,
 }
 
 /// Delays one in so many wakeups of some tasks, until `end`.
@@ -102,7 +118,11 @@ impl Host {
 
     fn disk_time(&self) -> Duration {
         let time_max = if self.slow_disk.is_active() { self.slow_disk_time.get() } else { DISK_TIME_MAX };
-        self.hung_disk.remaining() + time_max.mul_f64(fastrand::f64())
+        self.hung_disk.remaining() + self.delays.get().sync + time_max.mul_f64(fastrand::f64())
+    }
+
+    fn apply_time(&self) -> Duration {
+        self.hung_state_machine.remaining().max(self.task_delay(STATE_MACHINE)) + self.delays.get().apply
     }
 }
 
@@ -115,7 +135,8 @@ pub(crate) fn current() -> Rc<Host> {
 pub(crate) fn install() {
     d_engine_server::HOST.get_or_init(|| d_engine_server::Host {
         disk_time: || current().disk_time(),
-        apply_time: || current().hung_state_machine.remaining().max(current().task_delay(STATE_MACHINE)),
+        apply_time: || current().apply_time(),
+        install_time: || current().apply_time() + current().delays.get().install,
         task_delay: |task| current().task_delay(task),
         free_disk_bytes: || Some(free_bytes(&current().low_disk)),
         free_memory_bytes: || Some(free_bytes(&current().low_memory)),

@@ -45,6 +45,11 @@ impl Invariants {
         self.leaders.values().next_back().cloned()
     }
 
+    /// The last term that has had a leader.
+    pub(crate) fn last_term(&self) -> u64 {
+        self.leaders.keys().next_back().copied().unwrap_or(0)
+    }
+
     /// The last entry that any node knows to be committed.
     pub(crate) fn commit_index(&self) -> LogIndex {
         self.known
@@ -127,7 +132,7 @@ impl Invariants {
                 }
             }
         }
-        self.deposed.check(machines, self.leaders.keys().next_back().copied().unwrap_or(0), cluster.settings.step)
+        self.deposed.check(machines, self.last_term(), cluster.settings.step)
     }
 
     pub(crate) fn follow_membership(&mut self, cluster: &Cluster, machine: &Machine, node: &Consensus) {

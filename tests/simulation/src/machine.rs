@@ -11,6 +11,7 @@ use std::{fmt, fs};
 
 use d_engine_client::NodeId;
 use d_engine_server::consensus::{Consensus, Member, Membership};
+use d_engine_server::engine::Engine;
 use d_engine_server::node::{NodeBuilder, NodeError};
 use d_engine_server::storage::{Durability, LogPosition, MemoryStorageEngine, SegmentStorageEngine, StorageState};
 use d_engine_tests::cluster::direct::DirectNode;
@@ -62,7 +63,7 @@ pub(crate) struct Machine {
     /// Counts the starts and ends of all processes with its ID.
     starts: Arc<AtomicU64>,
     process: RefCell<Option<Process<Result<(), NodeError>>>>,
-    node: RefCell<Option<Consensus>>,
+    engine: RefCell<Option<Engine>>,
     told_to_stop: Notify,
 }
 
@@ -97,7 +98,7 @@ impl Machine {
             configuration: RefCell::default(),
             starts,
             process: RefCell::default(),
-            node: RefCell::default(),
+            engine: RefCell::default(),
             told_to_stop: Notify::new(),
         })
     }
@@ -117,7 +118,7 @@ impl Machine {
     async fn run(self: Rc<Self>) -> Result<(), NodeError> {
         let config = self.settings.get().config(self.id, self.directory.clone(), &self.placement.borrow());
         let node = NodeBuilder::new(config).storage_engine(self.disk.mount()).start().await?;
-        self.node.replace(node.engine().map(|engine| engine.consensus().clone()));
+        self.engine.replace(node.engine().cloned());
         node.run_until(self.told_to_stop.notified()).await
     }
 
@@ -132,7 +133,7 @@ impl Machine {
         self.disturbance.extend(restart);
         self.starts.fetch_add(1, Ordering::SeqCst);
         self.disk.kill();
-        self.node.take();
+        self.engine.take();
         self.process.take();
     }
 
@@ -171,7 +172,12 @@ impl Machine {
 
     /// `None` unless the node has started.
     pub(crate) fn node(&self) -> Option<Consensus> {
-        self.node.borrow().clone()
+        self.engine.borrow().as_ref().map(|engine| engine.consensus().clone())
+    }
+
+    /// `None` unless the node has started.
+    pub(crate) fn engine(&self) -> Option<Engine> {
+        self.engine.borrow().clone()
     }
 
     /// Whether the node believes that it leads.

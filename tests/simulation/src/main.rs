@@ -3,6 +3,8 @@
 //! ```text
 //! arguments  search  seed     the command line, many seeds, and one seed
 //! run  settings  released     the rounds of a run, and how it begins
+//! scenarios                   scripted runs
+//! liveness  progress          a round whose faults never end, and what it demands
 //! generator  actions  focus   what happens in a round, and when
 //! recovery  restore           how a round ends
 //! fault_model                 what a run may demand after its faults
@@ -30,14 +32,17 @@ mod generator;
 mod host;
 mod invariants;
 mod ledger;
+mod liveness;
 mod machine;
 mod network;
 mod process;
+mod progress;
 mod recovery;
 mod released;
 mod replacement;
 mod restore;
 mod run;
+mod scenarios;
 mod search;
 mod seed;
 mod settings;
@@ -53,6 +58,7 @@ fn main() -> std::process::ExitCode {
     let arguments = Arguments::read();
     match (&arguments.task, arguments.seed) {
         (Some(Task::Guards { names }), _) => search::for_guards(&arguments, names),
+        (Some(Task::Scenarios), _) => search::run_scenarios(&arguments),
         (None, Some(seed)) => seed::run(seed, &arguments),
         (None, None) => search::for_bugs(&arguments),
     }

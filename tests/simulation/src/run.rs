@@ -15,8 +15,9 @@ use crate::focus::Variant;
 use crate::generator::{Generator, Pace};
 use crate::process::Process;
 use crate::restore::OldClient;
+use crate::scenarios::Scenario;
 use crate::settings::{Joining, Settings, one_in, time_between};
-use crate::{clock, host, network, recovery, restore, trace};
+use crate::{clock, host, liveness, network, recovery, restore, trace};
 
 /// The workload gives up after a minute without progress, so faults must end well before.
 const ROUND_MAX: Duration = Duration::from_secs(30);
@@ -42,20 +43,29 @@ impl Seen {
     }
 }
 
-/// Simulates a workload of `duration` on this thread, which must be new: the standard library draws the keys of its
-/// hash maps once for each thread. The nodes keep their files in `place`.
-pub(crate) fn simulate(seed: u64, duration: Duration, place: &Path) -> Result<Seen, String> {
+/// Simulates a scenario, or a workload of `duration`, on this thread, which must be new: the standard library draws the
+/// keys of its hash maps once for each thread. The nodes keep their files in `place`.
+pub(crate) fn simulate(
+    seed: u64,
+    scenario: Option<&'static Scenario>,
+    duration: Duration,
+    place: &Path,
+) -> Result<Seen, String> {
     clock::simulate(seed);
     host::install();
     network::install();
-    let settings = Settings::draw();
+    let settings = scenario.map_or_else(Settings::draw, |scenario| scenario.settings);
     trace::say(&format!("{settings:?}"));
     // Every process refers to it, until this binary exits.
     let cluster: &Cluster = Box::leak(Box::new(Cluster::new(settings, place)));
     let rounds = u32::try_from(duration.as_secs().div_ceil(ROUND_MAX.as_secs())).unwrap_or(u32::MAX).max(1);
     let run = Run { cluster, seen: Seen::default() };
-    let mut clients = Process::start(host::current(), run.all_rounds(rounds, duration / rounds));
-    let seen = step_to_the_end(cluster, &mut clients, FINISH_MAX * rounds);
+    let mut clients = match scenario {
+        Some(scenario) => Process::start(host::current(), run.scenario(scenario)),
+        None => Process::start(host::current(), run.all_rounds(rounds, duration / rounds)),
+    };
+    // One more for a liveness round.
+    let seen = step_to_the_end(cluster, &mut clients, FINISH_MAX * rounds.saturating_add(1));
     trace::count_times("simulated second", clock::elapsed().as_secs());
     // What the nodes log when they are dropped would hide the last events.
     trace::end();
@@ -88,6 +98,13 @@ struct Run {
 }
 
 impl Run {
+    async fn scenario(self, scenario: &Scenario) -> Result<Seen, String> {
+        self.add_machines();
+        self.form().await?;
+        (scenario.run)(self.cluster).await?;
+        Ok(self.seen)
+    }
+
     async fn all_rounds(mut self, rounds: u32, duration: Duration) -> Result<Seen, String> {
         let (cluster, settings) = (self.cluster, self.cluster.settings);
         self.add_machines();
@@ -112,9 +129,13 @@ impl Run {
         // The workload has no credentials.
         if is_up && settings.has_authentication {
             access::enable(cluster).await.map_err(|error| format!("authentication cannot be enabled: {error}"))?;
-            if self.round(AUTHENTICATED_REQUESTS, duration).await? {
+            is_up = self.round(AUTHENTICATED_REQUESTS, duration).await?;
+            if is_up {
                 recovery::check_stores(cluster).await?;
             }
+        }
+        if is_up && Variant::Liveness.is_drawn(4) {
+            liveness::round(cluster).await?;
         }
         Ok(self.seen)
     }

@@ -11,7 +11,11 @@ use d_engine_common::simulation;
 use parking_lot::Mutex;
 
 use crate::arguments::Arguments;
+use crate::scenarios::{self, SCENARIOS};
 use crate::seed::{HAPPENED, LEFT, REACHED, TRACE, list};
+
+/// A scenario may pass without its guard by luck, but not so many times.
+const SEEDS_WITHOUT_GUARD: usize = 5;
 
 /// Searches until a seed fails or the time is over.
 pub(crate) fn for_bugs(arguments: &Arguments) -> ExitCode {
@@ -48,6 +52,31 @@ pub(crate) fn for_bugs(arguments: &Arguments) -> ExitCode {
     ExitCode::SUCCESS
 }
 
+/// Runs every scenario, or the one that the command line names.
+pub(crate) fn run_scenarios(arguments: &Arguments) -> ExitCode {
+    let (seed, mut code) = (arguments.from.unwrap_or(1), ExitCode::SUCCESS);
+    for scenario in arguments.scenario.map_or(SCENARIOS, std::slice::from_ref) {
+        let arguments = Arguments { scenario: Some(scenario), ..arguments.clone() };
+        let passes_without = |guard: &str| {
+            // Otherwise a misspelt name would count as a failed run.
+            assert!(simulation::guards().contains(&guard), "there is no guard {guard}");
+            let without = Arguments { without: vec![guard.to_owned()], ..arguments.clone() };
+            (seed..).take(SEEDS_WITHOUT_GUARD).all(|seed| Run::of(seed, &without).has_passed)
+        };
+        let run = Run::of(seed, &arguments);
+        if !run.has_passed {
+            println!("{}{}: FAILED", run.output, scenario.name);
+            code = ExitCode::FAILURE;
+        } else if let Some(guard) = scenario.guards.iter().find(|guard| passes_without(guard)) {
+            println!("{}: FAILED: it also passes without the guard {guard}", scenario.name);
+            code = ExitCode::FAILURE;
+        } else {
+            println!("{}: ok", scenario.name);
+        }
+    }
+    code
+}
+
 /// Searches for each guard a seed that fails without it and passes with it.
 pub(crate) fn for_guards(arguments: &Arguments, names: &[String]) -> ExitCode {
     let names = if names.is_empty() { simulation::guards() } else { names.iter().map(String::as_str).collect() };
@@ -60,8 +89,7 @@ pub(crate) fn for_guards(arguments: &Arguments, names: &[String]) -> ExitCode {
 }
 
 fn finds_guard(arguments: &Arguments, name: &str) -> bool {
-    let focus = if arguments.focus.is_empty() { focus_of(name) } else { arguments.focus.clone() };
-    let arguments = &Arguments { focus, ..arguments.clone() };
+    let arguments = &with_focus_of(name, arguments.clone());
     let (mut without, mut tried) = (arguments.clone(), 0);
     without.without.push(name.to_owned());
     let failed = find(&without, arguments.from.unwrap_or(1).., |run| {
@@ -80,6 +108,18 @@ fn finds_guard(arguments: &Arguments, name: &str) -> bool {
         println!("{name:<20} NOT FOUND: seed {seed} fails with the guard, too");
     }
     is_found
+}
+
+/// Unless the command line has a focus or a scenario, adds that of the guard.
+fn with_focus_of(guard: &str, arguments: Arguments) -> Arguments {
+    if !arguments.focus.is_empty() || arguments.scenario.is_some() {
+        return arguments;
+    }
+    let focus = focus_of(guard);
+    match scenarios::named(&focus.concat()) {
+        Ok(scenario) => Arguments { scenario: Some(scenario), ..arguments },
+        Err(_) => Arguments { focus, ..arguments },
+    }
 }
 
 /// The last column of the guard's row.

@@ -71,12 +71,12 @@ fn commit() -> String {
 }
 
 fn verdict(seed: u64, arguments: &Arguments, place: &Path) -> Result<(), String> {
-    let duration = Duration::from_secs(arguments.seconds);
+    let (scenario, duration) = (arguments.scenario, Duration::from_secs(arguments.seconds));
     let (start, directory) = (Instant::now(), place.to_owned());
     let (done, seen) = mpsc::sync_channel(1);
     // A thread of its own, whose hash maps are those of the seed.
     let simulation = thread::spawn(move || {
-        let _ = done.send(simulate(seed, duration, &directory));
+        let _ = done.send(simulate(seed, scenario, duration, &directory));
     });
     let mut steps = 0;
     let seen = loop {

@@ -51,18 +51,38 @@ pub(crate) struct Settings {
     pub(crate) load: Load,
     /// Logs are synced later, so the power may not fail.
     pub(crate) syncs_later: bool,
-    lease: Duration,
+    pub(crate) lease: Duration,
     /// Snapshots are made all the time.
-    has_snapshots: bool,
+    pub(crate) has_snapshots: bool,
     /// `cluster.self_replacement`
     pub(crate) has_self_replacement: bool,
     /// Members have a `cluster.name`, as with `d-engine etcd`.
     pub(crate) has_names: bool,
     /// `cluster.leader_priority` of each node.
-    priorities: [u32; 5],
+    pub(crate) priorities: [u32; 5],
 }
 
 impl Settings {
+    /// Three nodes with the server's defaults.
+    pub(crate) const DEFAULT: Self = Self {
+        nodes: 3,
+        upgrades: None,
+        has_early_faults: false,
+        has_disasters: false,
+        grows: false,
+        has_authentication: false,
+        is_reckless: false,
+        old_level: None,
+        step: Duration::from_millis(5),
+        load: Load::Quiet,
+        syncs_later: false,
+        lease: Duration::from_millis(d_engine_server::limits::LEASE_MS_DEFAULT),
+        has_snapshots: false,
+        has_self_replacement: false,
+        has_names: false,
+        priorities: [0; 5],
+    };
+
     pub(crate) fn draw() -> Self {
         let nodes = if Variant::FiveNodes.is_drawn(4) { 5 } else { 3 };
         // The others take several times as long as a quiet run.

@@ -160,7 +160,7 @@ impl RaftStateMachine<Types> for Applier {
     async fn install_snapshot(&mut self, _meta: &SnapshotMeta, snapshot: Arc<Snapshot>) -> Result<(), io::Error> {
         reached!("snapshot/received");
         #[cfg(simulation)]
-        crate::work::apply_takes_time().await;
+        crate::work::install_takes_time().await;
         let started = Instant::now();
         let position = snapshot.position();
         // For the order, see `snapshots::recovery`.

@@ -29,6 +29,11 @@ pub(super) async fn isolate(turn: Turn) {
     cut(&turn, &turn.group(1), move |host| host != CLIENTS || with_clients);
 }
 
+/// Clients still reach the victim. A leader keeps leading while it reaches its quorum, even if no client reaches it.
+pub(super) async fn isolate_from_members(turn: Turn) {
+    cut(&turn, &turn.group(1), |host| host != CLIENTS);
+}
+
 /// Two machines are separated from the others. Clients reach both sides.
 pub(super) async fn partition(turn: Turn) {
     cut(&turn, &turn.group(2), |host| host != CLIENTS);
@@ -56,6 +61,12 @@ pub(super) async fn reset_connections(turn: Turn) {
 pub(super) async fn slow_links(turn: Turn) {
     let host = turn.disturbed_victim().host.number;
     network::disturb(Effect::Delay(time_between(50, 1000)), turn.end, move |route| route.touches(host));
+}
+
+/// All links between members are steadily slow, so the leader needs an extended lease.
+pub(super) async fn slow_network(turn: Turn) {
+    turn.cluster.machines().iter().for_each(|machine| machine.disturbance.extend(turn.end));
+    network::disturb(Effect::Lag(time_between(50, 400)), turn.end, |route| !route.touches(CLIENTS));
 }
 
 fn cut(turn: &Turn, side: &[Rc<Machine>], is_beyond: impl Fn(u16) -> bool + Send + 'static) {

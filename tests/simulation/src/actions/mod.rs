@@ -5,6 +5,7 @@ pub(crate) mod access;
 mod atomicity;
 mod data;
 mod etcd;
+pub(crate) mod lasting;
 pub(crate) mod leases;
 mod links;
 pub(crate) mod moves;
@@ -67,6 +68,7 @@ pub(crate) const FAULTS: &[Action] = actions! {
     "stall-connections",  3, links::stall_connections;
     "reset-connections",  2, links::reset_connections;
     "slow-links",         3, links::slow_links;
+    "slow-network",       3, links::slow_network;
     "client-outage",      2, sessions::client_outage;
     "diverge",            2, data::diverge;
     "wipe",               6, data::wipe;
@@ -133,8 +135,37 @@ pub(crate) const AUTHENTICATED_REQUESTS: &[Action] = actions! {
     "share-lease",        1, access::share_lease;
 };
 
+/// What may stay slow on any member in a liveness round.
+pub(crate) const SLOWNESS: &[Action] = actions! {
+    "lasting-slow-disks",    1, lasting::slow_disks;
+    "lasting-slow-installs", 1, lasting::slow_installs;
+    "lasting-slow-links",    1, lasting::slow_links;
+    "lasting-slow-connects", 1, lasting::slow_connects;
+};
+
+/// How a minority may stay broken in a liveness round.
+pub(crate) const BREAKDOWNS: &[Action] = actions! {
+    "lasting-crash",                   1, nodes::crash;
+    "lasting-pause",                   1, nodes::pause;
+    "lasting-isolation",               1, links::isolate_from_members;
+    "lasting-hung-disk",               1, nodes::hang_disk;
+    "lasting-hung-state-machine",      1, nodes::hang_state_machine;
+    "lasting-throttled-disk",          1, lasting::throttle_disk;
+    "lasting-throttled-state-machine", 1, lasting::throttle_state_machine;
+};
+
+/// The [`FAULTS`] with which a liveness round begins. None of them needs an operator's repair.
+pub(crate) const INTERRUPTIONS: &[Action] = actions! {
+    "crash",              4, nodes::crash;
+    "crash-all",          1, nodes::crash_all;
+    "pause",              1, nodes::pause;
+    "isolate",            2, links::isolate;
+    "reset-connections",  1, links::reset_connections;
+    "transfer",           1, operator::transfer;
+};
+
 pub(crate) fn names() -> impl Iterator<Item = &'static str> {
-    [FAULTS, REQUESTS, AUTHENTICATED_REQUESTS].into_iter().flatten().map(|action| action.name)
+    [FAULTS, REQUESTS, AUTHENTICATED_REQUESTS, SLOWNESS, BREAKDOWNS].into_iter().flatten().map(|action| action.name)
 }
 
 /// What the generator has drawn for one action.

@@ -19,6 +19,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
+use crate::host::Delays;
 use crate::settings::PORT;
 use crate::{clock, host};
 use socket::{Connection, End};
@@ -55,6 +56,8 @@ pub(crate) enum Effect {
     Hold,
     /// They take up to so long.
     Delay(Duration),
+    /// Each takes so much longer than usual.
+    Lag(Duration),
 }
 
 struct Fault {
@@ -83,6 +86,7 @@ struct State {
     connections: Vec<Weak<Connection>>,
     in_flight: BTreeMap<Route, VecDeque<InFlight>>,
     faults: Vec<Fault>,
+    delays: BTreeMap<u16, Delays>,
     last_late_delivery: Duration,
 }
 
@@ -107,6 +111,11 @@ pub(crate) fn resolve(address: &str) -> Option<u16> {
 /// Adds a fault of some routes, until `end`.
 pub(crate) fn disturb(effect: Effect, end: Duration, affects: impl Fn(Route) -> bool + Send + 'static) {
     STATE.lock().faults.push(Fault { effect, end, affects: Box::new(affects) });
+}
+
+/// From now on, every packet from or to this host is delayed.
+pub(crate) fn set_delays(host: u16, delays: Delays) {
+    STATE.lock().delays.insert(host, delays);
 }
 
 /// Closes both ends of some connections. Their packets in flight are lost.
@@ -168,11 +177,15 @@ fn accept(end: End) {
 fn send(connection: &Arc<Connection>, route: Route, packet: Packet) {
     let mut state = STATE.lock();
     let delay = state.faults.iter().find_map(|fault| match fault.effect {
-        Effect::Delay(time) if (fault.affects)(route) => Some(time),
+        Effect::Delay(time) if (fault.affects)(route) => Some(latency(time)),
+        Effect::Lag(time) if (fault.affects)(route) => Some(time + latency(LATENCY_MAX)),
         _ => None,
     });
     let sent = clock::elapsed();
-    let due = sent + latency(delay.unwrap_or(LATENCY_MAX));
+    let is_connecting = matches!(packet, Packet::Open) && route.is_from_caller;
+    let ends = [route.from, route.to].into_iter().filter_map(|host| state.delays.get(&host));
+    let lasting = ends.map(|it| it.round_trip / 2 + if is_connecting { it.connect } else { Duration::ZERO }).max();
+    let due = sent + lasting.unwrap_or_default() + delay.unwrap_or_else(|| latency(LATENCY_MAX));
     state.in_flight.entry(route).or_default().push_back(InFlight {
         sent,
         due,

@@ -1,0 +1,44 @@
+//! Links that are slower than the leader lease, or than the timeout for connecting.
+
+use d_engine_tests::wait;
+
+use super::steps::{SECOND, assert_reached, elect, fail_over, members};
+use crate::actions::lasting::slow_down;
+use crate::clock::{self, NEVER};
+use crate::cluster::Cluster;
+use crate::host::Delays;
+use crate::network::{self, Effect};
+use crate::progress::Progress;
+
+pub(super) async fn slow_links_elect_a_leader(cluster: &'static Cluster) -> Result<(), String> {
+    fail_over(cluster, Delays { round_trip: SECOND, ..Delays::default() }).await?;
+    assert_reached("lease/extended");
+    Ok(())
+}
+
+pub(super) async fn slow_connections_are_opened(cluster: &'static Cluster) -> Result<(), String> {
+    let mut progress = Progress::start(cluster, 1).await;
+    slow_down(&cluster.machines(), |delays| Delays { connect: SECOND, ..delays });
+    network::reset(|_| true);
+    progress.demand(&cluster.machines()).await?;
+    assert_reached("peer/link-timeout-grown");
+    assert_reached("client/slow-handshake");
+    Ok(())
+}
+
+/// The links become fast just as the leader is partitioned, and its followers restart. They could now elect a leader long
+/// before the extended lease ends, which the invariants would notice.
+pub(super) async fn extended_lease_outlasts_restarts(cluster: &'static Cluster) -> Result<(), String> {
+    slow_down(&cluster.machines(), |delays| Delays { round_trip: SECOND * 3 / 4, ..delays });
+    wait::pass(60 * SECOND).await;
+    let [leader, followers @ ..] = members(cluster);
+    let host = leader.host.number;
+    network::disturb(Effect::Hold, NEVER, move |route| route.touches(host));
+    slow_down(&followers, |_| Delays::default());
+    for follower in &followers {
+        follower.kill(clock::elapsed());
+    }
+    elect(&followers, 30 * SECOND).await;
+    assert_reached("vote/extended-promise");
+    Ok(())
+}

@@ -1,0 +1,64 @@
+//! The table of scenarios. A scenario is a test that scripts its faults step by step, in virtual time. It begins with a
+//! healthy cluster, and the invariants are checked as in any run. To add one, write its function and add a row.
+
+mod catching_up;
+mod clients;
+mod leadership;
+mod links;
+mod steps;
+
+use futures_util::future::LocalBoxFuture;
+
+use crate::cluster::Cluster;
+use crate::settings::Settings;
+
+#[derive(Debug)]
+pub(crate) struct Scenario {
+    /// The name of its function.
+    pub(crate) name: &'static str,
+    pub(crate) settings: Settings,
+    /// It must fail without each of these.
+    pub(crate) guards: &'static [&'static str],
+    pub(crate) run: fn(&'static Cluster) -> LocalBoxFuture<'static, Result<(), String>>,
+}
+
+macro_rules! scenarios {
+    ($($module:ident::$run:ident, $settings:expr, $guards:expr;)+) => {
+        &[$(Scenario {
+            name: stringify!($run),
+            settings: $settings,
+            guards: &$guards,
+            run: |cluster| Box::pin($module::$run(cluster)),
+        }),+]
+    };
+}
+
+const DEFAULT: Settings = Settings::DEFAULT;
+const PRIORITIES: Settings = Settings { priorities: [3, 2, 1, 0, 0], ..DEFAULT };
+const SNAPSHOTS: Settings = Settings { has_snapshots: true, ..DEFAULT };
+
+pub(crate) const SCENARIOS: &[Scenario] = scenarios! {
+    leadership::failover_is_fast,                        DEFAULT,    [];
+    leadership::failover_is_fast_after_disks_recover,    DEFAULT,    [];
+    leadership::slow_disks_elect_a_leader,               DEFAULT,    ["election-backoff"];
+    leadership::very_slow_disks_commit,                  DEFAULT,    ["append-timeout"];
+    leadership::leader_with_slow_disk_is_replaced,       DEFAULT,    ["slow-leader"];
+    leadership::leader_that_applies_slowly_is_replaced,  DEFAULT,    ["slow-leader"];
+    leadership::priority_does_not_restore_a_slow_leader, PRIORITIES, ["slow-leader"];
+    leadership::equally_slow_members_keep_their_leader,  DEFAULT,    [];
+    leadership::priorities_do_not_rotate_slow_leaders,   PRIORITIES, [];
+    links::slow_links_elect_a_leader,                    DEFAULT,    ["lease-extension"];
+    links::slow_connections_are_opened,                  DEFAULT,    ["link-timeout", "slow-handshake"];
+    links::extended_lease_outlasts_restarts,             DEFAULT,    ["extended-promise"];
+    catching_up::slow_install_needs_one_snapshot,        SNAPSHOTS,  ["catch-up-log"];
+    catching_up::watches_leave_a_lagging_follower,       DEFAULT,    ["watch-freshness"];
+    catching_up::first_increment_needs_only_a_quorum,    DEFAULT,    ["saved-levels"];
+    clients::session_is_registered_behind_a_backlog,     DEFAULT,    ["session-backlog"];
+};
+
+pub(crate) fn named(name: &str) -> Result<&'static Scenario, String> {
+    SCENARIOS.iter().find(|scenario| scenario.name == name).ok_or_else(|| {
+        let names: Vec<_> = SCENARIOS.iter().map(|scenario| scenario.name).collect();
+        format!("there is no scenario {name:?}; the scenarios are {}", names.join(", "))
+    })
+}
