@@ -68,7 +68,8 @@ async fn leader_whose_apply_hangs_transfers_leadership_and_says_why() {
     let find = || async { nodes[1..].iter().find(|(engine, _)| engine.is_leader()) };
     let (new, _) = wait::until("another leader", PATIENCE, find).await;
     new.client().propose("after").await.unwrap();
-    assert!(!old.is_leader() && old.problem().unwrap().contains("the state machine is hung"), "{:?}", old.problem());
+    assert!(!old.is_leader());
+    until("the reason", || old.problem().is_some_and(|problem| problem.contains("the state machine is hung"))).await;
     drop(release);
     until("the old leader to recover", || old.problem().is_none() && parts.commands() == ["hung", "after"]).await;
 }
