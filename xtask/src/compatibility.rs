@@ -18,7 +18,7 @@ use crate::languages::rust;
 use crate::setup;
 
 /// The release that the next one has to work with.
-pub const LAST_RELEASE: &str = "7b35e835";
+pub const LAST_RELEASE: &str = "4c327bcb";
 
 /// The path in a variable, or else one in the cache directory.
 fn cached(x: &Checkout, variable: &str, default: &str) -> PathBuf {

@@ -20,18 +20,35 @@ const PROTO: &str = "d_engine_proto";
 
 #[test]
 pub(crate) fn every_released_function_and_type_is_there() {
-    let today = match list() {
+    let mut today = match list(Items::All) {
         Ok(today) => today,
+        Err(reason) if ["CI", RECORD].into_iter().any(|name| std::env::var_os(name).is_some()) => {
+            panic!("cannot read rustdoc's format; use a version of `public-api` that fits this Rust: {reason}")
+        }
         // Past the capture of the test runner: what was not run must be seen.
         Err(reason) => return drop(writeln!(std::io::stderr(), "the list of public functions: not run: {reason}")),
     };
+    if std::env::var_os(RECORD).is_some() {
+        // Only lines of both lists: rustdoc gives a type another path while it is hidden, which no later check would find.
+        for ((_, items), (_, shown)) in today.iter_mut().zip(list(Items::Shown).unwrap()) {
+            items.retain(|item| shown.contains(item));
+        }
+    }
     for (name, items) in &today {
         promised(&format!("{name}.txt"), items);
     }
 }
 
+#[derive(Clone, Copy, PartialEq)]
+enum Items {
+    /// What the documentation shows, and so what a release promises.
+    Shown,
+    /// Also what has been hidden or moved.
+    All,
+}
+
 /// The public items of each crate, with everything that the tests were built with.
-fn list() -> Result<Vec<(&'static str, BTreeSet<String>)>, String> {
+fn list(wanted: Items) -> Result<Vec<(&'static str, BTreeSet<String>)>, String> {
     let directory = tempfile::tempdir().unwrap();
     // Cargo calls it for each crate, with what the tests were built of, so that nothing is compiled.
     let rustdoc = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/rustdoc-json");
@@ -39,7 +56,7 @@ fn list() -> Result<Vec<(&'static str, BTreeSet<String>)>, String> {
     cargo.args(["test", "--doc", "--workspace", "--locked", "--quiet"]).current_dir(repository());
     let listed = format!("{} {COMMON}", CRATES.join(" "));
     cargo.env("RUSTDOC", rustdoc).env("RUSTDOC_CRATES", listed).env("RUSTDOC_JSON", directory.path());
-    run(&mut cargo);
+    run(cargo.env("RUSTDOC_HIDDEN", if wanted == Items::All { "yes" } else { "" }));
     let items = |name: &'static str| {
         let file = directory.path().join(format!("{name}.json"));
         assert!(file.exists(), "rustdoc has not listed {name}");
@@ -52,7 +69,7 @@ fn list() -> Result<Vec<(&'static str, BTreeSet<String>)>, String> {
     let mut crates: Vec<_> = CRATES.into_iter().map(items).collect::<Result<_, String>>()?;
     expand_common(&mut crates, &items(COMMON)?.1);
     // A release promises a type once, under each of its names.
-    if std::env::var_os(RECORD).is_none() {
+    if wanted == Items::All {
         expand_moved(&mut crates);
     }
     Ok(crates)

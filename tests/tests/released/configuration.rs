@@ -24,6 +24,7 @@ const SAMPLES: &[(&str, &str)] = &[
     ("cluster.advertise_address", "\"127.0.0.1:9081\""),
     ("cluster.initial_cluster", "\"1=127.0.0.1:9081\""),
     ("store.memory_limit_bytes", "0"),
+    ("runtime.worker_threads", "2"),
     ("cluster.log_dir", "\"logs\""),
     ("raft.persistence.engine", "\"Segments\""),
     ("raft.election.election_timeout_min", "300"),

@@ -1,6 +1,4 @@
-//! Counters during a rolling upgrade from a release that has none.
-
-use std::path::{Path, PathBuf};
+//! Counters during a rolling upgrade.
 
 use d_engine_client::{Client, ErrorKind, Op, Outcome, Txn};
 use d_engine_proto::NodeId;
@@ -9,19 +7,19 @@ use d_engine_tests::cluster::{Cluster, Shape};
 use d_engine_tests::wait::PATIENCE;
 use futures_util::future::join_all;
 
-async fn restart_with(cluster: &mut Cluster, id: u32, binary: &Path) {
-    let node = cluster.node_mut(id);
-    node.stop().await;
-    node.runs_from_now_on(binary);
-    node.start();
-    node.ready().await;
+use super::binary::{printed_version, released, released_cluster, restart_with};
+
+/// A client for each way to send a request: pipelined, unary, and through each member.
+fn clients(cluster: &Cluster) -> Vec<Client> {
+    let builder = || Client::builder().endpoints(cluster.addresses()).call_timeout(PATIENCE);
+    let mut clients = vec![builder().build().unwrap(), builder().pipelined(false).build().unwrap()];
+    clients.extend((0..3).map(|index| cluster.endpoints().client_of_one(index, PATIENCE)));
+    clients
 }
 
 /// Every way to send an increment fails with the same clear error, and disturbs no other request.
 async fn assert_rejected_everywhere(cluster: &Cluster) {
-    let builder = || Client::builder().endpoints(cluster.addresses()).call_timeout(PATIENCE);
-    let mut clients = vec![builder().build().unwrap(), builder().pipelined(false).build().unwrap()];
-    clients.extend((0..3).map(|index| cluster.endpoints().client_of_one(index, PATIENCE)));
+    let clients = clients(cluster);
     for client in &clients {
         let nested = Txn::new().then(Op::put("n", "7")).then(Op::txn(Txn::new().otherwise(Op::increment("m", 1))));
         let puts = join_all((0..20).map(|_| client.put("other", "value").into_future()));
@@ -37,17 +35,34 @@ async fn assert_rejected_everywhere(cluster: &Cluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the server of a release: make upgrade"]
-async fn increments_are_rejected_until_every_member_is_upgraded() {
-    let released: PathBuf = std::env::var_os("RELEASED_D_ENGINE").expect("the server of a release").into();
-    let version = std::process::Command::new(&released).arg("--version").output().unwrap().stdout;
-    if !String::from_utf8_lossy(&version).contains("0.3.0") {
-        return eprintln!("not run: only 0.3.0 forwards requests but has no counters");
+async fn increments_work_during_an_upgrade_once_every_member_supports_them() {
+    match printed_version() {
+        (0, ..3) => eprintln!("not run: releases before 0.3.0 forward no requests"),
+        (0, 3) => upgrade_from_a_release_without_counters().await,
+        _ => upgrade_from_a_release_with_counters().await,
     }
-    let mut cluster = Cluster::prepare(Shape::stable()).await;
-    for id in 1..=3 {
-        cluster.node_mut(id).runs_from_now_on(&released);
+}
+
+/// Both versions lead and follow, and the release then opens what today's version has stored.
+async fn upgrade_from_a_release_with_counters() {
+    let mut cluster = released_cluster(Shape::stable()).await;
+    let (admin, mut expected) = (cluster.client(PATIENCE), 0);
+    for binary in [d_engine(), released()] {
+        restart_with(&mut cluster, 1, &binary).await;
+        for leader in [1, 2] {
+            admin.transfer_leadership().to(NodeId(leader)).await.unwrap();
+            for client in clients(&cluster) {
+                client.txn(Txn::new().then(Op::txn(Txn::new().then(Op::increment("n", 5))))).await.unwrap();
+                expected += 3;
+                assert_eq!(client.increment("n", -2).await.unwrap().value, expected);
+            }
+            admin.check().await.unwrap();
+        }
     }
-    cluster.start_all().await;
+}
+
+async fn upgrade_from_a_release_without_counters() {
+    let mut cluster = released_cluster(Shape::stable()).await;
     let client = cluster.client(PATIENCE);
     restart_with(&mut cluster, 1, &d_engine()).await;
     for leader in [2, 1] {
@@ -63,7 +78,7 @@ async fn increments_are_rejected_until_every_member_is_upgraded() {
     // A member that is rolled back would be a voter that cannot follow the log.
     let node = cluster.node_mut(3);
     node.stop().await;
-    node.runs_from_now_on(&released);
+    node.runs_from_now_on(&released());
     node.start();
     let (succeeded, output) = node.exit().await;
     assert!(!succeeded && output.contains("start the newer version again"), "{output}");

@@ -1,23 +1,86 @@
-//! The data directory of `d-engine etcd`, between the last release and this version.
+//! The data directory of `d-engine etcd`, between the releases and this version.
 
-use std::path::{Path, PathBuf};
+use std::net::Ipv4Addr;
+use std::path::Path;
 use std::process::Command;
 
 use d_engine_client::Client;
-use d_engine_tests::cluster::free_loopback;
 use d_engine_tests::cluster::process::{Process, bound_to_this_thread, d_engine};
+use d_engine_tests::cluster::{Cluster, Node, Shape, free_loopback, network};
 use d_engine_tests::wait::PATIENCE;
 
-use super::folder::run;
+use super::binary::{printed_version, released};
+use super::contents::{add_users, client, describe, fill};
+use super::folder::{Release, run, same_text};
+use super::stored::write_as_etcd;
+
+const DIRECTORY: &str = "store/etcd-mode.tar.gz";
+const CONTENTS: &str = "store/etcd-mode.txt";
+
+/// One member at the recorded address, which needs a network of its own.
+async fn prepared() -> Cluster {
+    let mut cluster = Cluster::prepare(Shape { nodes: 1, ..Shape::default() }).await;
+    cluster.node_mut(1).address = (Ipv4Addr::LOCALHOST, 2379).into();
+    cluster
+}
+
+/// Runs `d-engine etcd` with the addresses and the data directory of `node`, and waits until it serves.
+async fn start_as_etcd(node: &Node) -> Process {
+    let (address, metrics, peer) = (node.address, node.http_address, "http://127.0.0.1:2380");
+    let line = format!(
+        "etcd --name recorded --listen-client-urls http://{address} --advertise-client-urls http://{address} \
+         --listen-peer-urls {peer} --initial-advertise-peer-urls {peer} --listen-metrics-urls http://{metrics} \
+         --snapshot-count 40 --snapshot-catchup-entries 0"
+    );
+    let mut command = bound_to_this_thread(&d_engine());
+    command.args(line.split(' ')).arg("--data-dir").arg(node.data());
+    let process = Process::start(command, &node.log());
+    client(node).get("any").await.unwrap_or_else(|error| panic!("{error}\n{}", process.output()));
+    process
+}
+
+pub(crate) async fn record(release: &Release) {
+    let cluster = prepared().await;
+    let node = cluster.node(1);
+    let mut process = start_as_etcd(node).await;
+    fill(node).await;
+    write_as_etcd(&cluster).await;
+    add_users(node).await;
+    release.write(CONTENTS, describe(node).await);
+    process.kill();
+    release.pack(&node.data(), DIRECTORY);
+}
+
+#[test]
+fn a_released_member_directory_opens_whole() {
+    network::inside(async || {
+        let releases: Vec<_> = Release::all().into_iter().filter(|release| release.path(DIRECTORY).exists()).collect();
+        assert!(!releases.is_empty());
+        for release in releases {
+            let cluster = prepared().await;
+            let node = cluster.node(1);
+            release.unpack(DIRECTORY, &node.data());
+            let mut process = start_as_etcd(node).await;
+            same_text(&release.text(CONTENTS), &describe(node).await, DIRECTORY);
+            client(node).put("new", "beside the old").await.unwrap();
+            let written = describe(node).await;
+            process.kill();
+
+            let _restarted = start_as_etcd(node).await;
+            same_text(&written, &describe(node).await, "the restarted store");
+            let entries: Vec<_> = node.data().read_dir().unwrap().map(|entry| entry.unwrap().file_name()).collect();
+            assert_eq!(entries, ["member"], "a copy of `member` is a backup");
+        }
+    });
+}
 
 #[tokio::test]
 #[ignore = "needs the server of a release: make upgrade"]
-async fn upgrade_moves_the_data_into_member_and_the_release_never_starts_without_it() {
-    let released: PathBuf = std::env::var_os("RELEASED_D_ENGINE").expect("the server of a release").into();
-    let version = Command::new(&released).arg("--version").output().unwrap().stdout;
-    if !String::from_utf8_lossy(&version).contains("0.5.0") {
-        return eprintln!("not run: only 0.5.0 keeps its data beside the marker");
+async fn data_survives_an_upgrade_and_a_rollback() {
+    if printed_version() < (0, 5) {
+        return eprintln!("not run: releases before 0.5.0 do not know the directory `member`");
     }
+    let released = released();
     let (directory, host) = (tempfile::tempdir().unwrap(), free_loopback(0));
     let data = directory.path().join("data");
     let etcd = format!(
@@ -39,7 +102,15 @@ async fn upgrade_moves_the_data_into_member_and_the_release_never_starts_without
     let shell = |script: &str| run(Command::new("sh").current_dir(&data).args(["-ec", script]));
 
     assert_eq!(count_start(&released).await, 1);
+    // 0.5.0 and 0.6.0 print the same version, so only the layout tells them apart.
+    let is_nested = data.join("member/d-engine").exists();
     assert_eq!(count_start(&d_engine()).await, 2);
+    if is_nested {
+        assert_eq!(count_start(&released).await, 3);
+        assert_eq!(count_start(&d_engine()).await, 4);
+        return;
+    }
+    // The upgrade has moved the data into `member`, and 0.5.0 must never start without it.
     for line in [&etcd, &format!("{etcd} --force-new-cluster"), &format!("server --listen-address {host}:2379")] {
         let mut rejected = start(&released, line);
         assert!(!rejected.exit(PATIENCE).await.success() && rejected.output().contains("is an etcd data directory"));

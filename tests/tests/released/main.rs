@@ -1,14 +1,16 @@
 //! What was released keeps working: the recordings of each release, in `tests/released/`, are opened, restored, replayed
 //! and compiled against the code of today. `tests/released/README.md` says what each recording stands for.
 //!
-//! A new release adds a folder, a name in `programs.rs`, and its new lines to the lists in `api/`. In the checkout to be
-//! released, built, in a network of its own:
+//! A new release adds a folder, and its new lines to the lists in `api/`. In the released checkout, built, in a
+//! network of its own:
 //! `D_ENGINE_RECORD=<commit> unshare --net --uts sh -c 'hostname recorder; scripts/cargo test --offline --workspace --test released record -- --ignored'`
 //! Then the lists of the other languages: `D_ENGINE_RECORD=<commit> scripts/test go_client c_client python kotlin swift`
-//! Then set `LAST_RELEASE` in `xtask/src/compatibility.rs`, and delete the `corrected` lines of `exceptions.txt`.
+//! Then add the commit to the README's table, `programs.rs` and `tests/simulation/src/released.rs`, set `LAST_RELEASE` in
+//! `xtask/src/compatibility.rs`, and delete the `corrected` lines of `exceptions.txt`.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a failed step ends the test")]
 
 mod api;
+mod binary;
 mod clients;
 mod command_line;
 mod configuration;
@@ -40,6 +42,7 @@ async fn record() {
     configuration::record(&release);
     programs::record(&release);
     stored::record(&release).await;
+    etcd_mode::record(&release).await;
     clients::record(&release).await;
     peers::record(&release).await;
 }

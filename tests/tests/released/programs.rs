@@ -48,7 +48,14 @@ macro_rules! releases {
         const ALL: &[&[Program]] = &[$($name::ALL),*];
     };
 }
-releases!(v0_1 = "f600031", v0_2 = "dd2df5d3", v0_3 = "c2d6f1e9", v0_4 = "795dfbb8", v0_5 = "7b35e835");
+releases!(
+    v0_1 = "f600031",
+    v0_2 = "dd2df5d3",
+    v0_3 = "c2d6f1e9",
+    v0_4 = "795dfbb8",
+    v0_5 = "7b35e835",
+    v0_6 = "4c327bcb"
+);
 
 /// Copies every example out of the documentation of this checkout that is not as it was in an earlier release.
 pub(crate) fn record(release: &Release) {

@@ -10,7 +10,7 @@ use super::folder::{Release, promised};
 
 const LIST: &str = "protocol.txt";
 /// What differs between two runs of one and the same program.
-const OF_THE_MOMENT: [&str; 15] = [
+const OF_THE_MOMENT: [&str; 16] = [
     ".remaining_ms",
     ".uptime_ms",
     ".unix_time_ms",
@@ -28,6 +28,7 @@ const OF_THE_MOMENT: [&str; 15] = [
     ".StatusResponse.version",
     ".StatusResponse.load",
     ".HelloResponse.process",
+    ".HelloResponse.connected",
 ];
 
 #[derive(Clone, Debug)]

@@ -1,7 +1,6 @@
 //! A cluster of a release's own servers is upgraded node by node, rolled back and upgraded again, while clients write,
 //! watch and hold a lock: none of them notices, and nothing is lost. `make upgrade` builds the release.
 
-use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,6 +16,7 @@ use d_engine_tests::wait;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Response, Status};
 
+use super::binary::{released, released_cluster, restart_with};
 use super::contents::{HISTORY_FOR_EVER, SNAPSHOTS_SOON, fill};
 use super::folder::run;
 
@@ -72,13 +72,8 @@ async fn add_role(cluster: &Cluster, id: u32, name: &str) -> Result<(), Status> 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the server of a release: make upgrade"]
 async fn a_cluster_is_upgraded_and_rolled_back_node_by_node() {
-    let released: PathBuf = std::env::var_os("RELEASED_D_ENGINE").expect("the server of a release").into();
     let extra = format!("{HISTORY_FOR_EVER}{SNAPSHOTS_SOON}");
-    let mut cluster = Cluster::prepare(Shape { extra, ..Shape::default() }).await;
-    for id in 1..=3 {
-        cluster.node_mut(id).runs_from_now_on(&released);
-    }
-    cluster.start_all().await;
+    let mut cluster = released_cluster(Shape { extra, ..Shape::default() }).await;
     let leader = cluster.leader(&[]).await;
     fill(cluster.node(leader)).await;
     let client = Client::builder().endpoints(cluster.addresses()).build().unwrap();
@@ -101,11 +96,7 @@ async fn a_cluster_is_upgraded_and_rolled_back_node_by_node() {
 
     let followers = (1..=3).filter(|id| *id != leader);
     for id in followers.chain([leader]) {
-        let node = cluster.node_mut(id);
-        node.stop().await;
-        node.runs_from_now_on(&d_engine());
-        node.start();
-        node.ready().await;
+        restart_with(&mut cluster, id, &d_engine()).await;
         if id != leader {
             // Older members follow it as well as it follows them.
             let addresses = cluster.addresses().join(",");
@@ -127,14 +118,10 @@ async fn a_cluster_is_upgraded_and_rolled_back_node_by_node() {
     }
 
     // A release without users cannot return, because a role has raised the feature level.
-    for binary in [&released, &d_engine()].into_iter().filter(|_| knew_users) {
+    for binary in [&released(), &d_engine()].into_iter().filter(|_| knew_users) {
         for id in 1..=3 {
-            let node = cluster.node_mut(id);
-            node.stop().await;
-            node.runs_from_now_on(binary);
-            node.start();
-            node.ready().await;
-            assert_eq!(node.direct(wait::PATIENCE).at(filled).await.unwrap(), before, "node {id}");
+            restart_with(&mut cluster, id, binary).await;
+            assert_eq!(cluster.node(id).direct(wait::PATIENCE).at(filled).await.unwrap(), before, "node {id}");
             let reached = written().await + GOING_ON;
             wait::until("writing to go on", wait::PATIENCE, || async { (written().await >= reached).then_some(()) })
                 .await;
@@ -158,7 +145,7 @@ async fn a_cluster_is_upgraded_and_rolled_back_node_by_node() {
     if !knew_users {
         let downgraded = cluster.node_mut(leader);
         downgraded.stop().await;
-        downgraded.runs_from_now_on(&released);
+        downgraded.runs_from_now_on(&released());
         downgraded.start();
         let (succeeded, output) = downgraded.exit().await;
         assert!(!succeeded && output.contains("start the newer version again"), "{output}");
