@@ -10,11 +10,12 @@ fn exists(server: &Server) -> bool {
 fn the_key_is_present_only_while_the_check_passes() {
     let (server, directory) = (Server::start(), tempfile::tempdir().unwrap());
     let (healthy, checked) = (directory.path().join("healthy"), directory.path().join("checked"));
-    let check = format!("touch {}; test -e {}", checked.display(), healthy.display());
+    let check = format!("echo >>{}; test -e {}", checked.display(), healthy.display());
     let flags = ["--ttl", "1h", "--check-command", &check, "--check-interval", "1s"];
     let mut register = server.spawn(&[&["register", "instance", "address"], &flags[..]].concat());
-    until("a check", || checked.exists().then_some(()));
-    assert!(!exists(&server));
+    // The fourth check starts after three failures, which make an application unhealthy.
+    until("four checks", || std::fs::read_to_string(&checked).ok().filter(|checks| checks.lines().count() >= 4));
+    assert_eq!(server.json(&["kv", "range"])["header"]["revision"], 0, "the key was written before a check passed");
     std::fs::write(&healthy, "").unwrap();
     until("the key", || exists(&server).then_some(()));
     assert_eq!(register.line(), "registered");

@@ -5,9 +5,9 @@ use std::time::Duration;
 use d_engine_client::Client;
 use d_engine_proto::v1::control_client::ControlClient;
 use d_engine_proto::v1::{self, HolderState};
-use d_engine_tests::cluster::Cluster;
+use d_engine_tests::cluster::{Cluster, Node};
 use d_engine_tests::wait;
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, future, stream};
 
 const LONG: Duration = Duration::from_secs(600);
 
@@ -64,14 +64,17 @@ async fn a_follower_announces_the_next_leader_and_keeps_its_locks_without_a_read
     assert_eq!(announcements.next().await.unwrap().members.len(), 3);
 
     cluster.node_mut(leader).kill();
-    let killed = tokio::time::Instant::now();
     let next =
         announcements.any(|members| std::future::ready(members.leader.is_some_and(|next| next.node_id != leader)));
     assert!(tokio::time::timeout(wait::PATIENCE, next).await.unwrap());
-    let successor = cluster.node(cluster.leader(&[leader]).await).direct(wait::PATIENCE);
-    let reads = async || successor.status().await.unwrap().load.unwrap().reads;
+    cluster.leader(&[leader]).await;
+    // Any member can serve a read, and only that member counts it.
+    let survivors = || cluster.nodes().iter().filter(|node| node.id != leader);
+    let reads_of = async |node: &Node| node.direct(wait::PATIENCE).status().await.unwrap().load.unwrap().reads;
+    let reads = || future::join_all(survivors().map(reads_of));
     let before = reads().await;
-    wait::until("a renewal", wait::PATIENCE, || async { (killed.elapsed() + guard.remaining() > TTL).then_some(()) })
+    let counted = tokio::time::Instant::now();
+    wait::until("a renewal", wait::PATIENCE, || async { (counted.elapsed() + guard.remaining() > TTL).then_some(()) })
         .await;
     assert!(guard.is_held());
     assert_eq!(reads().await, before);

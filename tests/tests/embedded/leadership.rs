@@ -134,9 +134,18 @@ async fn lease_of_a_sole_voter_expires_once_a_second_voter_has_joined() {
     let fleet = Fleet::of(2).await;
     let (engine, other) = (fleet.leader().await, fleet.follower().await.node_id().into());
     let consensus = engine.consensus().unwrap();
-    for change in [MemberChange::Demote(other), MemberChange::Promote(other)] {
+    let change = async |change: MemberChange| {
         wait::until("the change", PATIENCE, || consensus.change_members(change.clone(), false).map(Result::ok)).await;
-    }
+    };
+    let config = RaftNodeConfig::default().with_override_config(fleet.config(1).with_extension("toml")).unwrap();
+    change(MemberChange::Demote(other)).await;
+    wait::until("a lease that outlasts a blocked runtime", PATIENCE, || async {
+        block_until(wait::pass(config.raft.read_consistency.lease_duration * 5 / 4));
+        engine.is_leader().then_some(())
+    })
+    .await;
+    change(MemberChange::Promote(other)).await;
+    until("a lease with two voters", || engine.is_leader()).await;
     block_until(until("the lease to expire", || !engine.is_leader()));
     fleet.stop().await;
 }

@@ -16,6 +16,8 @@ const KEY_BYTES: usize = 4000;
 const BATCH_KEYS: usize = 125;
 /// More than a node keeps of recent changes.
 const KEYS: usize = 81 * BATCH_KEYS;
+/// One copy of all keys.
+const COPY_BYTES: u64 = (KEYS * KEY_BYTES) as u64;
 
 fn key(number: usize) -> String {
     format!("jobs/{number:07}{}", "k".repeat(KEY_BYTES - 12))
@@ -96,9 +98,21 @@ async fn expect_deletions(mut responses: Streaming<v1::WatchResponse>) {
     }
 }
 
-/// Runs `delete` while three kinds of watch follow the keys.
-async fn copies_no_keys(lease: u64, delete: impl AsyncFnOnce(&DirectNode)) {
-    let (mut cluster, node) = filled(lease).await;
+/// Restarts the node so that its resident memory is what it uses. Otherwise a copy of the keys could fit into memory that
+/// jemalloc has kept, or that the writes still occupy.
+async fn restart_without_spare_memory(cluster: &mut Cluster) {
+    cluster.node_mut(1).stop().await;
+    cluster.node_mut(1).set_environment("_RJEM_MALLOC_CONF", "dirty_decay_ms:0,muzzy_decay_ms:0");
+    cluster.start_all().await;
+}
+
+/// Runs `delete` while three kinds of watch follow the keys. Returns how much memory the deletion has freed before the
+/// watches are read, and so while they keep the deleted versions.
+async fn copies_no_keys(lease: u64, delete: impl AsyncFnOnce(&DirectNode)) -> u64 {
+    let (mut cluster, _) = filled(lease).await;
+    restart_without_spare_memory(&mut cluster).await;
+    // The unread watches fill their connection.
+    let (node, writer) = (cluster.node(1).direct(wait::PATIENCE), cluster.node(1).direct(wait::PATIENCE));
     let create = v1::WatchCreate { range: range("jobs/", "jobs0"), previous: true, ..Default::default() };
     let request = v1::WatchRequest { watch_id: 1, action: Some(Action::Create(create)) };
     let mut native = node.watch().watch(stream::iter([request])).await.unwrap().into_inner();
@@ -106,16 +120,17 @@ async fn copies_no_keys(lease: u64, delete: impl AsyncFnOnce(&DirectNode)) {
     let (whole, fragments) = (etcd_watch(&node, 0, false).await, etcd_watch(&node, 0, true).await);
     let process = cluster.node_mut(1).process().id();
     processes::reset_peak(process);
-    let before = processes::peak_bytes(process);
+    let (before, resident) = (processes::peak_bytes(process), processes::resident_bytes(process));
 
-    let deleting = async {
-        delete(&node).await;
-        node.put("later", "").await.unwrap();
-    };
+    delete(&writer).await;
+    let freed = resident.saturating_sub(processes::resident_bytes(process));
+    writer.put("later", "").await.unwrap();
     let (whole, fragments) = (expect_etcd_deletions(whole, false), expect_etcd_deletions(fragments, true));
-    future::join4(deleting, expect_deletions(native), whole, fragments).await;
+    future::join3(expect_deletions(native), whole, fragments).await;
     let growth = processes::peak_bytes(process).saturating_sub(before);
-    assert!(growth < (KEYS * KEY_BYTES / 4 * 3) as u64, "the node grew by {} MiB", growth >> 20);
+    println!("from {} MiB, the node freed {} MiB and grew by {} MiB", before >> 20, freed >> 20, growth >> 20);
+    assert!(growth < COPY_BYTES / 4 * 3, "the node grew by {} MiB", growth >> 20);
+    freed
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -134,10 +149,12 @@ async fn etcds_api_deletes_keys_without_copying_them() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lease_ends_without_copying_its_keys() {
-    copies_no_keys(7, async |node| {
+    let freed = copies_no_keys(7, async |node| {
         node.lease().revoke(node.timed(v1::LeaseRevokeRequest { lease: 7, ..Default::default() })).await.unwrap();
     })
     .await;
+    // The lease frees its own list of the keys. A copy could take that list's place, and not raise the peak.
+    assert!(freed > COPY_BYTES / 4, "the node freed only {} MiB", freed >> 20);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -304,7 +304,7 @@ async fn a_process_that_the_agent_may_not_kill_does_not_prevent_the_demotion() {
     let trial = Command::new("setpriv").args(no_kill).args(["setpriv", "--reuid=65534", "true"]).status();
     if !trial.is_ok_and(|status| status.success()) {
         // Bypasses the output capture of the test runner, since a test that was not run must be seen.
-        drop(writeln!(std::io::stderr(), "a hook of another user is not tested: this user may not become one"));
+        drop(writeln!(std::io::stderr(), "a hook of another user: not run: this user may not become one"));
         return;
     }
     let hook = r#"
