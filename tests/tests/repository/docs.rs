@@ -33,11 +33,31 @@ fn accepts(path: &Path) -> Result<(), String> {
         .map_err(|error| error.to_string())
 }
 
+/// The version in the first row of the table of recorded releases.
+fn last_recorded_release() -> String {
+    let page = read("tests/released/README.md");
+    for entry in root().join("tests/released").read_dir().unwrap().map(Result::unwrap) {
+        let cell = format!("| {} |", entry.file_name().display());
+        assert!(!entry.path().join("peers").exists() || page.contains(&cell), "the table of releases lacks {cell}");
+    }
+    let mut cells = page.lines().filter_map(|row| row.strip_prefix("| ")?.split(' ').next());
+    cells.find(|cell| cell.starts_with(char::is_numeric)).unwrap().to_owned()
+}
+
+/// Otherwise a build would pass for that release, and reuse its image tag.
 #[test]
-fn the_newest_release_in_the_changelog_is_this_version() {
-    let (changelog, version) = (read("CHANGELOG.md"), env!("CARGO_PKG_VERSION"));
+fn this_version_is_newer_than_the_last_recorded_release() {
+    let numbers = |version: &str| -> Vec<u32> { version.split(['.', '-']).map_while(|it| it.parse().ok()).collect() };
+    let (version, recorded) = (env!("CARGO_PKG_VERSION"), last_recorded_release());
+    assert!(numbers(version) > numbers(&recorded), "{version} is not newer than {recorded}: see RELEASING.md");
+}
+
+#[test]
+fn the_newest_release_in_the_changelog_is_the_last_recorded_one() {
+    let changelog = read("CHANGELOG.md");
     let mut headings = changelog.lines().filter_map(|line| line.strip_prefix("## "));
-    assert_eq!(headings.find(|heading| *heading != "Unreleased"), Some(version));
+    let newest = headings.find(|heading| !["Unreleased", env!("CARGO_PKG_VERSION")].contains(heading));
+    assert_eq!(newest, Some(last_recorded_release().as_str()));
 }
 
 #[test]
