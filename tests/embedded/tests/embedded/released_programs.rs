@@ -41,7 +41,14 @@ macro_rules! releases {
         const ALL: &[&[Program]] = &[$($name::ALL),*];
     };
 }
-releases!(v0_1 = "f600031", v0_2 = "dd2df5d3", v0_3 = "c2d6f1e9", v0_4 = "795dfbb8", v0_5 = "7b35e835");
+releases!(
+    v0_1 = "f600031",
+    v0_2 = "dd2df5d3",
+    v0_3 = "c2d6f1e9",
+    v0_4 = "795dfbb8",
+    v0_5 = "7b35e835",
+    v0_6 = "4c327bcb"
+);
 
 #[test]
 fn programs_of_released_documentation_do_what_they_did() {
