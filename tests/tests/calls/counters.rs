@@ -153,8 +153,8 @@ async fn first_increment_needs_only_a_quorum_after_a_restart() {
     let mut cluster = Cluster::start(3).await;
     for id in 1..=2 {
         let file = cluster.node(id).data().join("PEER_LEVELS");
-        let saved = || async { std::fs::read_to_string(&file).ok().filter(|levels| levels.lines().count() == 2) };
-        wait::until("the levels of the other members", PATIENCE, saved).await;
+        let saved = || async { std::fs::read_to_string(&file).ok().filter(|levels| levels.lines().count() == 3) };
+        wait::until("the levels of all members", PATIENCE, saved).await;
     }
     for id in [3, 2, 1] {
         cluster.node_mut(id).stop().await;
