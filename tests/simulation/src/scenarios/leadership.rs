@@ -72,7 +72,10 @@ pub(super) async fn equally_slow_members_keep_their_leader(cluster: &'static Clu
 pub(super) async fn very_slow_disks_commit(cluster: &'static Cluster) -> Result<(), String> {
     Progress::start(cluster, 0).await;
     slow_down(&cluster.machines(), |delays| Delays { sync: 3 * SECOND, ..delays });
+    wait::pass(30 * SECOND).await;
+    let stalls = times_reached("log/replication-stalled");
     keep_leader(cluster).await?;
+    assert_eq!(times_reached("log/replication-stalled"), stalls, "replication keeps stalling");
     let client = cluster.client_with_timeout(60 * SECOND);
     client.put("key", "").await.map_err(|error| format!("a write has failed: {error}"))?;
     assert_reached("peer/append-timeout-grown");
