@@ -169,8 +169,11 @@ async fn a_cluster_of_the_first_release_serves_the_clients_of_etcd_once_every_me
     // Without a learner, there still is a majority.
     native.demote_member(NodeId(2)).await.unwrap();
     cluster.node_mut(2).kill();
-    // A leader remembers the level of a member that is down, until it restarts.
-    cluster.node_mut(1).restart().await;
+    // As if the leader had never met the other member.
+    cluster.node_mut(1).stop().await;
+    let _ = std::fs::remove_file(cluster.node(1).data().join("PEER_LEVELS"));
+    cluster.node_mut(1).start();
+    cluster.node_mut(1).ready().await;
     native.put("old", "value").await.unwrap();
 
     let mut kv = etcd_client(&cluster, 1);

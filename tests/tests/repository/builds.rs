@@ -33,13 +33,9 @@ fn tests_reuse_what_the_demo_has_compiled() {
 #[test]
 fn the_tests_of_one_package_reuse_what_the_workspace_has_compiled() {
     let workspace = crates("--workspace");
-    let dependents = tree(&["--workspace", "--invert=d-engine-test-features", "--depth=1"]);
-    let mut packages: BTreeSet<&str> = dependents.iter().filter_map(|line| line.split(' ').next()).collect();
-    packages.remove("d-engine-test-features");
-    packages.extend(["d-engine-cli", "d-engine-client", "d-engine-server", "d-engine-tests"]);
-    for package in packages {
-        let features = if ["d-engine-client", "d-engine-server"].contains(&package) { " --all-features" } else { "" };
-        let again = &crates(&format!("-p {package}{features}")) - &workspace;
+    let others = ["bridge", "cli", "cli-common", "common", "console", "embedded-tests", "lead", "proto", "tests"];
+    for package in ["client --all-features", "server --all-features"].into_iter().chain(others) {
+        let again = &crates(&format!("-p d-engine-{package}")) - &workspace;
         assert!(
             again.is_empty(),
             "ask in {FEATURES} or in the dev-dependencies of {package} for what others add to {again:#?}"

@@ -25,7 +25,7 @@ fn a_changed_peer_protocol_has_a_version_of_its_own() {
     assert_eq!(version, PEER_PROTOCOL_VERSION.to_string(), "{PEER_VERSION} is of another version: write the new hash");
     assert!(
         hash == kept,
-        "{PEER_PROTO} changed since PEER_PROTOCOL_VERSION became {version}: if that version was released, raise it; \
+        "{PEER_PROTO} changed since PEER_PROTOCOL_VERSION became {version}: raise it if a release would misread that; \
          then write \"<version> {hash}\" to {PEER_VERSION}"
     );
 }
