@@ -34,6 +34,8 @@ const METHOD: &str = "/d_engine.v1.Control/Exchange";
 /// A renewal is overdue after a sixth of its TTL, within these bounds. A ping has the longest time.
 const TIMEOUT_MIN: Duration = Duration::from_millis(25);
 const TIMEOUT_MAX: Duration = Duration::from_secs(3);
+/// A renewal that a follower forwards and the leader commits takes up to so many round trips.
+const RENEWAL_ROUND_TRIPS: u32 = 4;
 /// Renewals in one request. With the largest holders, that is about 1 MiB.
 const BATCH_MAX: usize = 256;
 /// Renewals without a result. A member reads no more at once.
@@ -216,6 +218,8 @@ struct ControlStream {
     last_served: Option<Instant>,
     /// Whether timeouts are doubled until a renewal is confirmed, so that a slow cluster gets more time.
     is_slow: bool,
+    /// The time of the fastest response.
+    round_trip: Option<Duration>,
     /// A random factor for timeouts, so that the clients of one member do not all leave at once.
     jitter: f64,
 }
@@ -244,6 +248,7 @@ impl ControlStream {
             leaderless_at: None,
             last_served: None,
             is_slow,
+            round_trip: None,
             jitter: 1.0 + shared.state.lock().rng.f64() / 4.0,
         }
     }
@@ -251,7 +256,7 @@ impl ControlStream {
     async fn run(&mut self) -> End {
         let mut next_ping = self.send(Vec::new());
         loop {
-            let awaited = self.pending.values().map(|pending| (pending.begun, pending.timeout));
+            let awaited = self.pending.values().map(|pending| (pending.begun, self.timeout_of(pending)));
             let awaited = awaited.chain(self.pinged.map(|begun| (begun, self.scaled(TIMEOUT_MAX))));
             let overdue = awaited.map(|(begun, timeout)| (begun + timeout, timeout)).min();
             let room = BATCH_MAX.min(PENDING_MAX - self.pending.len());
@@ -272,6 +277,12 @@ impl ControlStream {
                 }
             }
         }
+    }
+
+    /// Over a slow link, the client would otherwise leave a working member at every renewal, maybe for one that hangs.
+    fn timeout_of(&self, pending: &Pending) -> Duration {
+        let round_trip = self.round_trip.filter(|_| !without!("renewal-timeout")).unwrap_or_default();
+        (RENEWAL_ROUND_TRIPS * round_trip).clamp(pending.timeout, 2 * pending.timeout)
     }
 
     fn scaled(&self, timeout: Duration) -> Duration {
@@ -308,7 +319,11 @@ impl ControlStream {
         let v1::ControlResponse { header, results, members } = response.ok_or_else(closed)?.map_err(classify)?;
         let renewed = results.first().and_then(|result| self.pending.get(&result.id)).map(|pending| pending.begun);
         let checked = match self.pinged.take_if(|_| members.is_some()).or(renewed) {
-            Some(begun) => self.shared.record_answer(&self.address, header.as_ref(), begun.elapsed()),
+            Some(begun) => {
+                let took = begun.elapsed();
+                self.round_trip = Some(self.round_trip.map_or(took, |fastest| fastest.min(took)));
+                self.shared.record_answer(&self.address, header.as_ref(), took)
+            }
             None => {
                 let identified = self.shared.state.lock().topology.identify(&header.unwrap_or_default());
                 identified.map_err(|wrong_cluster| Failure::WrongCluster(wrong_cluster.0))

@@ -17,3 +17,13 @@ pub(super) async fn session_is_registered_behind_a_backlog(cluster: &'static Clu
     slow_down(&machines, |delays| Delays { sync: SECOND / 2, ..delays });
     Progress::start(cluster, 0).await.demand(&machines).await
 }
+
+/// A renewal through a follower takes two round trips, which is more than a sixth of the TTL.
+pub(super) async fn leases_are_kept_over_slow_links(cluster: &'static Cluster) -> Result<(), String> {
+    let mut progress = Progress::start(cluster, 12).await;
+    let mut core = cluster.machines();
+    slow_down(&core, |delays| Delays { sync: SECOND / 3, round_trip: SECOND, ..delays });
+    core.sort_by_key(|machine| !machine.leads());
+    core.drain(3..).for_each(|machine| machine.host.hung_disk.extend(clock::NEVER));
+    progress.demand(&core).await
+}

@@ -34,6 +34,7 @@ macro_rules! scenarios {
 }
 
 const DEFAULT: Settings = Settings::DEFAULT;
+const FIVE_NODES: Settings = Settings { nodes: 5, ..DEFAULT };
 const PRIORITIES: Settings = Settings { priorities: [3, 2, 1, 0, 0], ..DEFAULT };
 const SNAPSHOTS: Settings = Settings { has_snapshots: true, ..DEFAULT };
 
@@ -54,6 +55,7 @@ pub(crate) const SCENARIOS: &[Scenario] = scenarios! {
     catching_up::watches_leave_a_lagging_follower,       DEFAULT,    ["watch-freshness"];
     catching_up::first_increment_needs_only_a_quorum,    DEFAULT,    ["saved-levels"];
     clients::session_is_registered_behind_a_backlog,     DEFAULT,    ["session-backlog"];
+    clients::leases_are_kept_over_slow_links,            FIVE_NODES, ["renewal-timeout"];
 };
 
 pub(crate) fn named(name: &str) -> Result<&'static Scenario, String> {
