@@ -8,7 +8,8 @@
  *
  * Raft is taken as given: there is one log, and a failover may discard its uncommitted end. Two nodes lead in turn, so what
  * the leader of term 1 was about to propose can reach the log in term 3. lease_reads.pml shows that only the newest leader
- * has a valid leader lease. Clocks run at the same rate, and revocations are left out.
+ * has a valid leader lease. Clocks run at the same rate, and revocations are left out. So is the extension of a new leader's
+ * grace period (engine/lease/grace.rs): it acts like a renewal in memory that is in time, and promises nothing.
  *
  * Settings: TTL and the end of the run, TIME, are in ticks. TERMS is the last term, and ENTRIES the number of entries that
  * may wait to be applied. With KEPT=1, the leader renews in memory after the first renewal. With KEPT=0, every renewal goes

@@ -45,7 +45,7 @@ pub(crate) use auth::jwt::Issuer;
 #[doc(hidden)]
 pub use custom::CustomEngine;
 pub use error::EngineError;
-pub(crate) use lease::denials::KeepAliveDenials;
+pub(crate) use lease::streams::KeepAliveApi;
 pub(crate) use operation::{OPERATIONS, decode, encode};
 pub(crate) use pipeline::{Answered, ENVELOPE_BYTES, Message, Pipeline};
 pub(crate) use read::responses::{Cost, Permit, Responses, SMALL_RESPONSE_BYTES_MAX};

@@ -398,6 +398,31 @@ async fn a_renewal_that_only_the_leader_knew_of_outlives_its_reign() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn only_returning_holders_extend_the_grace_period_of_a_new_leader() {
+    let cluster = Cluster::start(3).await;
+    let (old, _) = cluster.roles().await;
+    let (returning, absent, unrenewed) = (old.grant(LONG_MS).await, old.grant(LONG_MS).await, old.grant(LONG_MS).await);
+    for lease in [returning, absent] {
+        renew(old, lease).await.unwrap();
+    }
+    old.engine.consensus().transfer_leadership(None).await.unwrap();
+
+    let (new, _) = cluster.roles().await;
+    let deadline = |lease| new.engine.inner.lease_keeper.deadline(&new.kv.current().lease(lease).unwrap());
+    let before = [absent, unrenewed].map(deadline);
+    while !renew(new, returning).await.unwrap() {}
+    let extended = deadline(absent);
+    assert!(extended > before[0]);
+    assert_eq!(deadline(unrenewed), before[1]);
+
+    let newcomer = new.grant(LONG_MS).await;
+    for lease in [returning, newcomer, newcomer] {
+        renew(new, lease).await.unwrap();
+    }
+    assert_eq!(deadline(absent), extended);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_call_under_a_session_is_applied_once() {
     let cluster = Cluster::start(1).await;
     let (leader, _) = cluster.roles().await;

@@ -39,7 +39,7 @@ pub(super) fn serve(
     let (mut leader, mut members) = (engine.consensus().leader_changes(), engine.consensus().membership_changes());
     leader.mark_unchanged();
     members.mark_unchanged();
-    let results = engine.keep_holders(renewals).ready_chunks(KEEP_ALIVES_TOGETHER_MAX).fuse().boxed();
+    let results = engine.clone().keep_holders(renewals).ready_chunks(KEEP_ALIVES_TOGETHER_MAX).fuse().boxed();
     let (draining, crowd) = (calls.draining.clone(), calls.gate.announcements().clone());
     let control = Control { engine, results, pinged, leader, members, draining, crowd };
     Response::new(stream::try_unfold(control, |mut control| async move {

@@ -110,9 +110,12 @@ pub fn due(
     }
 }
 
-/// The same as [`due`] for a lease that was renewed. Every new leader gives it its full time to live again when its
-/// reign begins, at the latest by its first write; so the last reign counts. `writes` are given with the terms in which
-/// they were answered.
+/// The longest grace period of a new leader, in TTLs. Its length depends on when other clients return.
+const GRACE_TTLS_MAX: u32 = 6;
+
+/// The same as [`due`] for a lease that was renewed. It may last until the end of a new leader's grace period, which
+/// begins at the latest with that leader's first write. `writes` are given in order, with the terms in which they were
+/// answered.
 #[must_use]
 pub fn due_if_renewed(
     writes: &[(Duration, u64)],
@@ -122,12 +125,13 @@ pub fn due_if_renewed(
     margin: Duration,
 ) -> Option<Duration> {
     let times: Vec<_> = writes.iter().map(|(at, _)| *at).collect();
-    let due = due(&times, answered, ttl, steady, margin)?;
-    let later = writes.windows(2).filter_map(|pair| match pair {
-        [(last, old), (first, new)] if old != new && *last < due && *first > answered => Some(*first),
-        _ => None,
-    });
-    later.max().map_or(Some(due), |begun| due_if_renewed(writes, begun, ttl, steady, margin))
+    let mut latest = due(&times, answered, ttl, steady, margin)?;
+    for ((last, old), (first, new)) in writes.iter().zip(writes.iter().skip(1)) {
+        if old != new && *last < latest {
+            latest = latest.max(due(&times, *first, GRACE_TTLS_MAX * ttl, steady, margin)?);
+        }
+    }
+    Some(latest)
 }
 
 #[cfg(test)]
@@ -190,8 +194,9 @@ mod tests {
             (0..40).map(|at| (s(at), begins.iter().filter(|begin| **begin <= at).count() as u64)).collect()
         };
         let due = |writes: &[(Duration, u64)]| due_if_renewed(writes, s(5), s(3), s(1), s(2));
-        assert_eq!(due(&reigns([2, 30])), Some(s(10)));
-        assert_eq!(due(&reigns([7, 30])), Some(s(12)));
-        assert_eq!(due(&reigns([7, 11])), Some(s(16)));
+        assert_eq!(due(&reigns([20, 30])), Some(s(10)));
+        assert_eq!(due(&reigns([2, 30])), Some(s(22)));
+        assert_eq!(due(&reigns([7, 30])), Some(s(27)));
+        assert_eq!(due(&reigns([7, 11])), Some(s(31)));
     }
 }

@@ -18,13 +18,13 @@ const OTHER_LEASES_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Decides on the errors of one keep-alive stream.
 #[derive(Clone)]
-pub(crate) struct KeepAliveDenials {
+pub(super) struct KeepAliveDenials {
     has_several_leases: watch::Receiver<bool>,
 }
 
 impl KeepAliveDenials {
     /// Follows the leases that a stream asks for. The returned stream must be read on while a decision is pending.
-    pub(crate) fn follow(leases: impl Stream<Item = u64>) -> (Self, impl Stream<Item = u64>) {
+    pub(super) fn follow(leases: impl Stream<Item = u64>) -> (Self, impl Stream<Item = u64>) {
         let (mut first, several) = (None, watch::Sender::new(false));
         let denials = Self { has_several_leases: several.subscribe() };
         let leases = leases.inspect(move |lease| {
@@ -36,7 +36,7 @@ impl KeepAliveDenials {
     }
 
     /// Whether the error of one lease's renewal ends the stream. If not, that lease gets the TTL 0.
-    pub(crate) async fn ends_stream(&self, engine: &Engine, error: &EngineError) -> bool {
+    pub(super) async fn ends_stream(&self, engine: &Engine, error: &EngineError) -> bool {
         let others = async { self.has_several_leases.clone().wait_for(|several| *several).await.is_ok() };
         !is_for_some_leases(engine, error) || tokio::time::timeout(OTHER_LEASES_TIMEOUT, others).await != Ok(true)
     }

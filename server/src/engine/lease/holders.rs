@@ -1,6 +1,7 @@
 //! Renewals that also tell whether the key of a lock is still its holder's.
 //!
-//! The leader checks the key, because a follower that is behind would go on confirming one that was deleted.
+//! The leader checks the key, because a follower that is behind would go on confirming one that was deleted. The
+//! leader can be behind too, so it confirms no key that an unapplied command may take away. Its holder then reads the key.
 //!
 //! A key alone does not identify its holder:
 //! ```text
@@ -13,17 +14,20 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use d_engine_proto::v1::{self, HolderState, forwarded_answer::Answer, forwarded_call::Call};
-use d_engine_proto::{ErrorCode, LeaseId};
+use d_engine_proto::LeaseId;
+use d_engine_proto::v1::{self, HolderState};
+use prost::Message;
 
 use super::keeper::REMEMBERED_MIN;
 use crate::clock::Moment;
 use crate::engine::{Deadline, Engine, EngineError};
-use crate::state_machine::kv::{Keys, Need, Right, Store};
+use crate::state_machine::kv::{Interval, KeyAccess, Keys, Need, Right, Store, any_access, key_of_put};
 
 /// How often a follower forwards renewals. It divides a second.
 const BATCH_PERIOD_US: u32 = 50_000;
 const BATCHED_TTL_MIN: Duration = Duration::from_secs(5);
+/// How long a check waits for committed entries to be applied, which is cheaper than searching them.
+const APPLY_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// The last holder that this node has confirmed for each lease.
 #[derive(Default)]
@@ -71,51 +75,36 @@ pub(in crate::engine) fn leases_of(renewals: &[v1::Renewal]) -> Vec<u64> {
     renewals.iter().map(|renewal| renewal.lease).collect()
 }
 
-impl Engine {
-    /// Renews leases and checks their holders, on any member. The results are in the order of the renewals.
-    pub(super) async fn renew_holders_anywhere(
-        self,
-        mut renewals: Vec<v1::Renewal>,
-        deadline: Deadline,
-    ) -> Result<Vec<v1::RenewalResult>, EngineError> {
-        self.wait_for_next_batch(&renewals).await;
-        self.drop_unpermitted_holders(&mut renewals);
-        if renewals.iter().any(|renewal| renewal.holder.is_some()) {
-            let call = Call::HolderRenewals(v1::ControlRequest { renewals: renewals.clone() });
-            match self.ask_leader(call, deadline).await {
-                Ok(Answer::HoldersRenewed(response)) => return Ok(response.results),
-                Ok(_) => return Err(EngineError::unexpected_reply()),
-                // An older leader checks no keys, so their holders read them.
-                Err(EngineError::Rejected { code: ErrorCode::Unsupported, .. }) => {}
-                Err(error) => return Err(error),
-            }
-        }
-        let ttls_ms = self.renew_anywhere(leases_of(&renewals), deadline).await?;
-        let renewed = renewals.iter().zip(ttls_ms);
-        Ok(renewed
-            .map(|(renewal, ttl_ms)| v1::RenewalResult { id: renewal.id, ttl_ms, ..Default::default() })
-            .collect())
-    }
+/// The renewal of a lease alone. Its ID is that of the lease.
+pub(in crate::engine) fn without_holder(lease: u64) -> v1::Renewal {
+    v1::Renewal { id: lease, lease, holder: None }
+}
 
-    /// The same on the leader.
+impl Engine {
+    /// Renews leases and checks their holders, on the leader.
     pub(in crate::engine) async fn renew_holders(
         &self,
         mut renewals: Vec<v1::Renewal>,
         deadline: Deadline,
     ) -> Result<Vec<v1::RenewalResult>, EngineError> {
-        let renewed = self.renew(leases_of(&renewals), deadline).await?;
+        let renewed = self.renew_here(&leases_of(&renewals), deadline).await?;
         self.drop_unpermitted_holders(&mut renewals);
+        // Before the store is read, so that a deletion is found either in the log or there.
+        let applied = tokio::time::timeout(APPLY_TIMEOUT, self.inner.consensus.confirm_read_by_lease()).await;
+        if !matches!(applied, Ok(Ok(Some(_)))) {
+            self.inner.consensus.visit_unapplied(|command| drop_endangered_holders(command, &mut renewals));
+        }
         let (store, mut holders, now) = (self.inner.kv.current(), self.inner.holders.lock(), Moment::now());
-        let results = renewals.into_iter().zip(renewed).map(|(v1::Renewal { id, lease, holder }, renewed)| {
+        let results = renewals.into_iter().zip(renewed).map(|(v1::Renewal { id, lease, holder }, ttl_ms)| {
             let holder = holder.map(|holder| holders.check(&store, LeaseId(lease), &holder, now));
-            v1::RenewalResult { id, ttl_ms: renewed.ttl_ms, denied: false, holder: holder.unwrap_or_default().into() }
+            v1::RenewalResult { id, ttl_ms, denied: false, holder: holder.unwrap_or_default().into() }
         });
         Ok(results.collect())
     }
 
     /// A follower forwards the renewals of all its clients at the same moments, so that they share a packet. Short leases
     /// cannot spare the time.
-    async fn wait_for_next_batch(&self, renewals: &[v1::Renewal]) {
+    pub(super) async fn wait_for_next_batch(&self, renewals: &[v1::Renewal]) {
         let can_wait = |store: &Store, renewal: &v1::Renewal| {
             store.lease(LeaseId(renewal.lease)).is_some_and(|lease| lease.ttl >= BATCHED_TTL_MIN)
         };
@@ -126,12 +115,32 @@ impl Engine {
     }
 
     /// A check reveals the value of a key, and can supersede its holder. So it needs both permissions.
-    fn drop_unpermitted_holders(&self, renewals: &mut [v1::Renewal]) {
+    pub(super) fn drop_unpermitted_holders(&self, renewals: &mut [v1::Renewal]) {
         let is_denied = |right, key: &[u8]| self.permit_need(Need::Keys(right, Keys::One(key))).is_err();
         for renewal in renewals {
             renewal
                 .holder
                 .take_if(|holder| is_denied(Right::Read, &holder.key) || is_denied(Right::Write, &holder.key));
         }
+    }
+}
+
+/// Drops the holders whose keys an encoded command may delete, or detach from their leases.
+fn drop_endangered_holders(command: &[u8], renewals: &mut [v1::Renewal]) {
+    let is_held = |key: &[u8]| renewals.iter().filter_map(|it| it.holder.as_ref()).any(|holder| holder.key == key);
+    // Most commands are puts of other keys, and decoding would copy their values.
+    if key_of_put(command).is_some_and(|key| !is_held(key)) {
+        return;
+    }
+    let Ok(v1::Command { command: Some(command), .. }) = v1::Command::decode(command) else { return };
+    for v1::Renewal { lease: own, holder, .. } in renewals {
+        holder.take_if(|holder| {
+            any_access(&command, |access| match access {
+                KeyAccess::Delete(Keys::One(key)) => holder.key == key,
+                KeyAccess::Delete(Keys::Range(range)) => Interval::from(range.clone()).contains(&holder.key),
+                KeyAccess::Put { key, lease, .. } => holder.key == key && lease != *own,
+                KeyAccess::Read(_) | KeyAccess::Increment { .. } => false,
+            })
+        });
     }
 }

@@ -6,7 +6,8 @@
 //! key whose lease is over.
 //!
 //! A lease lives for its time to live from the latest of: its last renewal in the log, its last one in memory, and the
-//! beginning of the reign, since what an earlier leader remembered is lost.
+//! beginning of the reign, since what an earlier leader remembered is lost. That [grace period](super::grace) is extended
+//! while holders are returning.
 //! ```text
 //! leader A    renewal 0: logged ── renewal 1: remembered, answered ── killed
 //! log         due at 0 + TTL                                           that passes, and ends nothing
@@ -35,6 +36,7 @@ use d_engine_common::{guard, without};
 use d_engine_proto::{LeaseId, v1};
 use parking_lot::{Mutex, MutexGuard};
 
+use super::grace::Grace;
 use crate::consensus::{Consensus, Stamp};
 use crate::limits::{EXPIRIES_PER_ENTRY_MAX, LEASE_REVIEW_LEAD, LEASE_REVIEW_SPAN};
 use crate::state_machine::StoreTime;
@@ -162,7 +164,7 @@ impl LeaseKeeper {
 #[derive(Default)]
 struct Memory {
     term: u64,
-    began: StoreTime,
+    grace: Grace,
     /// Leases that have ended stay until `renewed_max` is exceeded.
     renewed: HashMap<LeaseId, StoreTime>,
     /// When more are remembered, those that have ended are dropped.
@@ -180,7 +182,7 @@ impl Memory {
         match reign {
             Some(Stamp { term, .. }) if term == self.term => {}
             Some(Stamp { term, .. }) if without!("renewals") => *self = Self { term, ..Self::default() },
-            Some(Stamp { term, store_time }) => *self = Self { term, began: store_time, ..Self::default() },
+            Some(Stamp { term, store_time }) => *self = Self { term, grace: Grace::new(store_time), ..Self::default() },
             None if self.term == 0 => {}
             None => *self = Self::default(),
         }
@@ -196,8 +198,8 @@ impl Memory {
         if !self.keeps(lease) {
             return lease.deadline;
         }
-        let renewed = self.renewed.get(&lease.id).map_or(self.began, |renewed| self.began.max(*renewed));
-        lease.deadline.max(renewed.after(lease.ttl))
+        let renewed = self.renewed.get(&lease.id).copied().unwrap_or_default();
+        lease.deadline.max(renewed.after(lease.ttl)).max(self.grace.end(lease.ttl))
     }
 
     /// Renews a lease and returns its time to live in milliseconds; `None` if it is over, or not kept by the leader.
@@ -205,6 +207,10 @@ impl Memory {
         let lease = store
             .lease(id)
             .filter(|lease| self.keeps(lease) && guard!("renewal-in-time", self.deadline(lease) > now))?;
+        // A lease that was granted in this term has been remembered since its hand-over.
+        if !self.renewed.contains_key(&id) {
+            self.grace.note_return(lease.ttl, now);
+        }
         self.remember(store, id, now);
         u64::try_from(lease.ttl.as_millis()).ok()
     }

@@ -54,16 +54,11 @@ impl Renewals {
 }
 
 impl Engine {
-    /// Renews leases, at most [`RENEWALS_PER_COMMAND_MAX`], and answers in their order; a time to live of 0 means that
-    /// there is no such lease. Repeating it is harmless.
-    pub(in crate::engine) async fn renew(
-        &self,
-        leases: Vec<u64>,
-        deadline: Deadline,
-    ) -> Result<Vec<v1::LeaseRenewResponse>, EngineError> {
-        self.leave_denial_to_leader(self.permit_as_leader(deadline, || self.permit_renewal(&leases).map(drop)).await)?;
+    /// The leader's part of [`renew`](Self::renew). A TTL of 0 means that there is no such lease. It is idempotent.
+    pub(in crate::engine) async fn renew_here(&self, leases: &[u64], deadline: Deadline) -> Answer {
+        self.leave_denial_to_leader(self.permit_as_leader(deadline, || self.permit_renewal(leases).map(drop)).await)?;
         self.inner.renewals.metrics.leases_renewed(leases.len());
-        let mut ttls_ms = self.inner.lease_keeper.renew(&leases);
+        let mut ttls_ms = self.inner.lease_keeper.renew(leases);
         let unconfirmed = leases.iter().zip(&mut ttls_ms).filter(|(_, ttl_ms)| **ttl_ms == 0);
         let (late, on_time): (Vec<_>, Vec<_>) =
             unconfirmed.partition(|(lease, _)| self.inner.lease_keeper.is_over(**lease));
@@ -75,9 +70,7 @@ impl Engine {
             self.renew_by_log(late, deadline).await
         };
         try_join(self.renew_by_log(on_time, deadline), after_expiry).await?;
-        let header = self.header(self.revision());
-        let renewed = leases.into_iter().zip(ttls_ms);
-        Ok(renewed.map(|(lease, ttl_ms)| v1::LeaseRenewResponse { header, lease, ttl_ms }).collect())
+        Ok(ttls_ms)
     }
 
     /// Renews each lease through the log, and stores its TTL in milliseconds beside it.

@@ -1,36 +1,18 @@
-//! Leases: renewed in batches, and read.
+//! Requests that renew and read leases.
 
-use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use d_engine_proto::fields::bytes_len;
-use d_engine_proto::v1;
-use d_engine_proto::{LeaseId, limits};
-use futures_util::future::{BoxFuture, Either, join_all, ready};
-use futures_util::{FutureExt, Stream, StreamExt, stream};
-use tokio::sync::Semaphore;
+use d_engine_proto::v1::{self, forwarded_answer::Answer, forwarded_call::Call};
+use d_engine_proto::{ErrorCode, LeaseId, limits};
 
-use super::denials::{KeepAliveDenials, is_for_some_leases};
+use super::holders::{leases_of, without_holder};
 use crate::clock::milliseconds;
+use crate::engine::write::OnFollower;
 use crate::engine::{Deadline, Engine, EngineError};
-use crate::limits::{CALL_TIMEOUT_DEFAULT, KEEP_ALIVES_PER_STREAM_MAX, KEEP_ALIVES_TOGETHER_MAX};
 use crate::state_machine::StoreTime;
 use crate::state_machine::kv::{KvError, LeaseView, Need, ReadPoint, Store};
 use crate::work::{cooperate, deliver};
-
-/// How long a renewal waits for other leases of its stream. Well below etcd's shortest TTL, 2 s.
-const BATCH_TIMEOUT: Duration = Duration::from_millis(250);
-
-/// The method in the audit log.
-const KEEP_ALIVE: &str = "Lease/KeepAlive";
-
-/// The responses to a batch of renewals: one for each, or an error.
-type Batch = Vec<Result<v1::LeaseRenewResponse, EngineError>>;
-
-/// Renews a batch of leases, and returns a result for each, in their order.
-type Renew<Lease, Renewed> = fn(Engine, Vec<Lease>, Deadline) -> Renewing<Renewed>;
-type Renewing<Renewed> = BoxFuture<'static, Result<Vec<Renewed>, EngineError>>;
 
 impl Engine {
     /// Renews a lease for its full time to live from now on.
@@ -42,154 +24,50 @@ impl Engine {
         request: v1::LeaseRenewRequest,
         deadline: Deadline,
     ) -> Result<v1::LeaseRenewResponse, EngineError> {
+        let results = self.renew(vec![without_holder(request.lease)], OnFollower::Redirect, deadline).await?;
+        self.renewed_or_not_found(request.lease, &results)
+    }
+
+    /// Renews leases and checks their [holders](super::holders), for every RPC. The results are in the order of the
+    /// renewals, of which there are at most [`RENEWALS_PER_COMMAND_MAX`](crate::limits::RENEWALS_PER_COMMAND_MAX).
+    pub(in crate::engine) async fn renew(
+        &self,
+        mut renewals: Vec<v1::Renewal>,
+        on_follower: OnFollower,
+        deadline: Deadline,
+    ) -> Result<Vec<v1::RenewalResult>, EngineError> {
         cooperate().await;
-        let renewed = self.renew(vec![request.lease], deadline).await?;
-        renewed
-            .into_iter()
-            .find(|renewed| renewed.ttl_ms > 0)
-            .ok_or_else(|| KvError::LeaseNotFound { lease: LeaseId(request.lease) }.into())
-    }
-
-    /// Renews leases for as long as requests come: one answer for each, in their order; a time to live of 0 means that
-    /// there is no such lease, or that the caller may not renew this one of its several leases. Only so many requests are
-    /// under way at a time; the others wait in their stream. The answers end with the first error, which also comes when
-    /// this node no longer leads.
-    pub fn keep_leases<Requests>(
-        &self,
-        requests: Requests,
-    ) -> impl Stream<Item = Result<v1::LeaseRenewResponse, EngineError>> + Send + use<Requests>
-    where
-        Requests: Stream<Item = v1::LeaseRenewRequest> + Send + 'static,
-    {
-        let engine = self.clone();
-        let (denials, requests) = KeepAliveDenials::follow(requests.map(|request| request.lease));
-        // Requests that have arrived by now are renewed, and answered, as one batch.
-        let renew = move |leases| engine.clone().renew_batch(leases, denials.clone());
-        // The bound counts requests, not batches: leases are still renewed behind a batch that waits for the log.
-        let slots = Arc::new(Semaphore::new(KEEP_ALIVES_PER_STREAM_MAX));
-        let admitted = requests.ready_chunks(KEEP_ALIVES_TOGETHER_MAX).then(move |requests| {
-            let slots = Arc::clone(&slots).acquire_many_owned(u32::try_from(requests.len()).unwrap_or(u32::MAX));
-            async move { (requests, slots.await) }
-        });
-        let renewed = admitted.map(move |(requests, slots)| {
-            let batch = renew(requests);
-            async move { (batch.await, slots) }
-        });
-        let answers = Box::pin(renewed.buffered(KEEP_ALIVES_PER_STREAM_MAX).map(|(batch, _slots)| batch));
-        let answers = stream::unfold(Some((self.clone(), answers)), |state| async {
-            let (engine, mut answers) = state?;
-            let mut batch = engine.next_batch(&mut answers).await?;
-            let first_error = batch.iter().position(Result::is_err).inspect(|at| batch.truncate(at + 1));
-            Some((stream::iter(batch), first_error.is_none().then_some((engine, answers))))
-        });
-        answers.flatten()
-    }
-
-    /// A batch that is denied is renewed lease by lease, since the denial may be due to only one of them.
-    async fn renew_batch(self, leases: Vec<u64>, denials: KeepAliveDenials) -> Batch {
-        let (engine, denials, deadline) = (&self, &denials, Deadline::now() + CALL_TIMEOUT_DEFAULT);
-        let alone = |lease| async move {
-            match engine.audit(KEEP_ALIVE, engine.renew(vec![lease], deadline).await) {
-                Ok(mut renewed) => renewed.pop().ok_or_else(EngineError::unexpected_reply),
-                Err(error) if denials.ends_stream(engine, &error).await => Err(error),
-                Err(_) => Ok(v1::LeaseRenewResponse { header: engine.header(engine.revision()), lease, ttl_ms: 0 }),
+        self.drop_unpermitted_holders(&mut renewals);
+        let ask = |call| self.route(call, on_follower, deadline);
+        if renewals.iter().any(|renewal| renewal.holder.is_some()) {
+            match ask(Call::HolderRenewals(v1::ControlRequest { renewals: renewals.clone() })).await {
+                Ok(Answer::HoldersRenewed(response)) => return Ok(response.results),
+                Ok(_) => return Err(EngineError::unexpected_reply()),
+                // An older leader checks no keys, so their holders read them.
+                Err(EngineError::Rejected { code: ErrorCode::Unsupported, .. }) => {}
+                Err(error) => return Err(error),
             }
-        };
-        match self.renew(leases.clone(), deadline).await {
-            Err(error) if is_for_some_leases(engine, &error) => join_all(leases.into_iter().map(alone)).await,
-            renewed => match self.audit(KEEP_ALIVE, renewed) {
-                Ok(renewed) => renewed.into_iter().map(Ok).collect(),
-                Err(error) => vec![Err(error)],
-            },
+        }
+        let call = Call::Renewals(v1::LeaseRenewals { leases: leases_of(&renewals), kept: true });
+        let Answer::Renewed(renewed) = ask(call).await? else { return Err(EngineError::unexpected_reply()) };
+        let results = renewals.iter().zip(renewed.ttl_ms);
+        Ok(results.map(|(it, ttl_ms)| v1::RenewalResult { id: it.id, ttl_ms, ..Default::default() }).collect())
+    }
+
+    /// The response to `Lease/Renew`.
+    pub(in crate::engine) fn renewed_or_not_found(
+        &self,
+        lease: u64,
+        results: &[v1::RenewalResult],
+    ) -> Result<v1::LeaseRenewResponse, EngineError> {
+        match results.first().ok_or_else(EngineError::unexpected_reply)?.ttl_ms {
+            0 => Err(KvError::LeaseNotFound { lease: LeaseId(lease) }.into()),
+            ttl_ms => Ok(self.renewed(lease, ttl_ms)),
         }
     }
 
-    /// Renews leases on any member, and yields each with an error or its TTL in milliseconds; 0:
-    /// there is no such lease.
-    pub(crate) fn keep_leases_anywhere<Leases>(
-        &self,
-        leases: Leases,
-    ) -> impl Stream<Item = (u64, Result<u64, EngineError>)> + Send + use<Leases>
-    where
-        Leases: Stream<Item = u64> + Send + 'static,
-    {
-        self.in_batches(leases, |engine, leases, deadline| {
-            async move { engine.renew_anywhere(leases, deadline).await }.boxed()
-        })
-    }
-
-    /// Renews leases and checks their [holders](super::holders), on any member. A denial is a result, and no error.
-    pub(crate) fn keep_holders<Renewals>(
-        &self,
-        renewals: Renewals,
-    ) -> impl Stream<Item = Result<v1::RenewalResult, EngineError>> + Send + use<Renewals>
-    where
-        Renewals: Stream<Item = v1::Renewal> + Send + 'static,
-    {
-        let engine = self.clone();
-        let results =
-            self.in_batches(renewals, |engine, batch, deadline| engine.renew_holders_anywhere(batch, deadline).boxed());
-        results.map(move |(renewal, result)| match engine.audit(KEEP_ALIVE, result) {
-            Err(error) if is_for_some_leases(&engine, &error) => {
-                Ok(v1::RenewalResult { id: renewal.id, denied: true, ..Default::default() })
-            }
-            result => result,
-        })
-    }
-
-    /// Renews the leases that have arrived as one batch, and yields each with its result.
-    ///
-    /// Results keep the order of the requests, unless a batch takes longer than [`BATCH_TIMEOUT`]. Its leases are then
-    /// renewed one by one, because clients give up a lease whose response is late. So are those of a batch that is
-    /// denied, which may be due to only one of them.
-    fn in_batches<Leases, Lease, Renewed>(
-        &self,
-        leases: Leases,
-        renew: Renew<Lease, Renewed>,
-    ) -> impl Stream<Item = (Lease, Result<Renewed, EngineError>)> + Send + use<Leases, Lease, Renewed>
-    where
-        Leases: Stream<Item = Lease> + Send + 'static,
-        Lease: Clone + Send + 'static,
-        Renewed: Send + 'static,
-    {
-        let engine = self.clone();
-        let batches = leases.ready_chunks(KEEP_ALIVES_TOGETHER_MAX).map(move |mut leases| {
-            // Most clients have one lease, and thousands of them may wait for a leader.
-            leases.shrink_to_fit();
-            let (engine, deadline) = (engine.clone(), Deadline::now() + CALL_TIMEOUT_DEFAULT);
-            async move {
-                let mut batch = renew(engine.clone(), leases.clone(), deadline);
-                let done = |lease, renewed| Either::Left(ready((lease, renewed)));
-                let responses: Vec<_> = match tokio::time::timeout(BATCH_TIMEOUT, &mut batch).await {
-                    Ok(Ok(all)) => leases.into_iter().zip(all).map(|(lease, one)| done(lease, Ok(one))).collect(),
-                    Ok(Err(error)) if !is_for_some_leases(&engine, &error) => {
-                        leases.into_iter().map(|lease| done(lease, Err(error.clone()))).collect()
-                    }
-                    // Sending it again would only add to the load of a slow leader.
-                    Err(_) if leases.len() == 1 => vec![Either::Right(only_result(leases.remove(0), batch))],
-                    Ok(Err(_)) | Err(_) => {
-                        let alone =
-                            |lease: Lease| only_result(lease.clone(), renew(engine.clone(), vec![lease], deadline));
-                        leases.into_iter().map(alone).map(Either::Right).collect()
-                    }
-                };
-                stream::iter(responses)
-            }
-        });
-        let responses = batches.buffered(KEEP_ALIVES_PER_STREAM_MAX / KEEP_ALIVES_TOGETHER_MAX).flatten();
-        responses.buffer_unordered(KEEP_ALIVES_PER_STREAM_MAX)
-    }
-
-    async fn next_batch<Answers>(&self, answers: &mut Pin<Box<Answers>>) -> Option<Batch>
-    where
-        Answers: Stream<Item = Batch>,
-    {
-        let mut reigning = self.inner.consensus.reigning();
-        tokio::select! {
-            biased;
-            batch = answers.next() => batch,
-            _ = reigning.wait_for(|reigning| !reigning) => Some(vec![Err(self.not_leading())]),
-        }
+    pub(super) fn renewed(&self, lease: u64, ttl_ms: u64) -> v1::LeaseRenewResponse {
+        v1::LeaseRenewResponse { header: self.header(self.revision()), lease, ttl_ms }
     }
 
     /// How long a lease has left, and its keys.
@@ -289,9 +167,4 @@ impl Engine {
             key_count: lease.key_count,
         }
     }
-}
-
-/// The result of a batch of one lease.
-async fn only_result<Lease, Renewed>(lease: Lease, batch: Renewing<Renewed>) -> (Lease, Result<Renewed, EngineError>) {
-    (lease, batch.await.and_then(|mut results| results.pop().ok_or_else(EngineError::unexpected_reply)))
 }

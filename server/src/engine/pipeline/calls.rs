@@ -4,13 +4,12 @@
 //! The latter go to the leader once, with their session and their deadline. The client repeats one under the same
 //! session number if the outcome is unknown, so it is applied once whichever way it takes.
 
-use d_engine_proto::LeaseId;
 use d_engine_proto::v1::{self, Consistency, answer::Reply, command::Command, operation::Request};
 
+use crate::engine::lease::holders::without_holder;
 use crate::engine::operation::{Query, Work, header_of, is_read, with_header};
 use crate::engine::write::{OnFollower, revision_of};
 use crate::engine::{Deadline, Engine, EngineError};
-use crate::state_machine::kv::KvError;
 
 /// An operation that is a call of its own.
 pub(super) enum Call {
@@ -66,13 +65,8 @@ async fn forward(engine: &Engine, request: Request, deadline: Deadline) -> Resul
     match Work::of(request.clone()) {
         Work::Command(command) => engine.write(command, OnFollower::Forward, deadline).await,
         Work::Other(Request::LeaseRenew(v1::LeaseRenewRequest { lease })) => {
-            match engine.audit("Lease/Renew", engine.renew_on_leader(lease, deadline).await)? {
-                0 => Err(KvError::LeaseNotFound { lease: LeaseId(lease) }.into()),
-                ttl_ms => {
-                    let header = engine.header(engine.revision());
-                    Ok(Reply::LeaseRenew(v1::LeaseRenewResponse { header, lease, ttl_ms }))
-                }
-            }
+            let results = engine.renew(vec![without_holder(lease)], OnFollower::Forward, deadline).await;
+            engine.renewed_or_not_found(lease, &engine.audit("Lease/Renew", results)?).map(Reply::LeaseRenew)
         }
         _ => {
             let event = engine.audited_request(&request);

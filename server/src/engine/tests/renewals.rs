@@ -148,8 +148,41 @@ async fn an_etcd_stream_confirms_a_live_lease_while_a_dead_one_waits_on_any_memb
     let lease = kept(&cluster.0[0], LONG_MS).await.get();
     let _release = stall(&cluster, &hold).await;
     for node in &cluster.0 {
-        let responses = node.engine.keep_leases_anywhere(stream::iter([UNKNOWN, lease]));
-        let (first, renewed) = within(Box::pin(responses).next()).await.unwrap();
-        assert_eq!((first, renewed.unwrap()), (lease, LONG_MS));
+        let responses = node.engine.clone().keep_alive(KeepAliveApi::Etcd, stream::iter([UNKNOWN, lease]));
+        let first = within(Box::pin(responses).next()).await.unwrap().unwrap();
+        assert_eq!((first.lease, first.ttl_ms), (lease, LONG_MS));
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_holder_is_not_confirmed_after_another_member_has_shown_its_loss() {
+    use v1::HolderState::{Confirmed, Unspecified};
+    use v1::operation::Request;
+
+    let hold = Hold::default();
+    let cluster = start(&hold).await;
+    let leader = &cluster.0[0];
+    let mut renewals = Vec::new();
+    for key in ["deleted", "in range", "overwritten", "proclaimed", "untouched"] {
+        let lease = kept(leader, LONG_MS).await.get();
+        let written = leader.engine.put(v1::PutRequest { lease, ..put(key) }, soon()).await.unwrap();
+        let create_revision = written.header.unwrap().revision;
+        let holder = v1::LockHolder { key: key.into(), value: "v".into(), create_revision, ..Default::default() };
+        renewals.push(v1::Renewal { id: lease, lease, holder: Some(holder) });
+    }
+    let _release = stall(&cluster, &hold).await;
+    let range = Some(v1::KeyRange { start: "i".into(), end: "j".into() });
+    for write in [
+        Request::Delete(v1::DeleteRequest { key: "deleted".into(), ..Default::default() }),
+        Request::DeleteRange(v1::DeleteRangeRequest { range, ..Default::default() }),
+        Request::Put(put("overwritten")),
+        Request::Put(v1::PutRequest { lease: renewals[3].lease, ..put("proclaimed") }),
+    ] {
+        let (engine, before) = (leader.engine.clone(), cluster.0[1].kv.current().revision());
+        tokio::spawn(async move { engine.run(write, soon()).await });
+        until("the learner shows it", || cluster.0[1].kv.current().revision() > before).await;
+    }
+    let results = leader.engine.renew_holders(renewals, soon()).await.unwrap();
+    let states: Vec<_> = results.iter().map(v1::RenewalResult::holder).collect();
+    assert_eq!(states, [Unspecified, Unspecified, Unspecified, Confirmed, Confirmed]);
 }

@@ -20,13 +20,14 @@ use d_engine_proto::v1::{
     self, answer, command::Command, command_reply::Reply, forwarded_answer::Answer, forwarded_call::Call, operation,
 };
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use prost::Message;
 
 use super::admission::{Admitted, Source};
 use super::{OnFollower, Replied};
 use crate::consensus::{FeatureLevel, Flow, ForwardError, ForwardHandler, Load, Role, Unsupported};
 use crate::engine::auth::caller::Caller;
-use crate::engine::lease::holders::leases_of;
+use crate::engine::lease::holders::{leases_of, without_holder};
 use crate::engine::operation::method_of;
 use crate::engine::write::pacing::Permit;
 use crate::engine::{Deadline, Engine, EngineError, Inner, TURN, deadline_exceeded};
@@ -242,21 +243,9 @@ impl Engine {
     /// # Errors
     /// As [`put`](Self::put), but any member may be asked.
     pub async fn renew_anywhere(&self, leases: Vec<u64>, deadline: Deadline) -> Result<Vec<u64>, EngineError> {
-        cooperate().await;
-        let renewals = v1::LeaseRenewals { leases, kept: true };
-        match self.ask_leader(Call::Renewals(renewals), deadline).await? {
-            Answer::Renewed(renewed) => Ok(renewed.ttl_ms),
-            _ => Err(EngineError::unexpected_reply()),
-        }
-    }
-
-    /// Renews a lease, without a retry, and returns its time to live in milliseconds; 0: there is no such lease.
-    pub(in crate::engine) async fn renew_on_leader(&self, lease: u64, deadline: Deadline) -> Result<u64, EngineError> {
-        let renewals = v1::LeaseRenewals { leases: vec![lease], kept: true };
-        match self.ask_leader_once(Call::Renewals(renewals), deadline).await? {
-            Answer::Renewed(renewed) => renewed.ttl_ms.first().copied().ok_or_else(EngineError::unexpected_reply),
-            _ => Err(EngineError::unexpected_reply()),
-        }
+        let renewals = leases.into_iter().map(without_holder).collect();
+        let results = self.renew(renewals, OnFollower::ForwardAndRetry, deadline).await?;
+        Ok(results.iter().map(|result| result.ttl_ms).collect())
     }
 
     /// As [`lease_time_to_live`](Self::lease_time_to_live), answered by the leader, and with more keys.
@@ -334,8 +323,22 @@ impl Engine {
         Ok(reply)
     }
 
+    /// Serves a call that is no command. The future is boxed, because an operation may make such a call in turn.
+    pub(in crate::engine) fn route(
+        &self,
+        call: Call,
+        on_follower: OnFollower,
+        deadline: Deadline,
+    ) -> BoxFuture<'_, Result<Answer, EngineError>> {
+        match on_follower {
+            OnFollower::Redirect => self.run_here(call, deadline).boxed(),
+            OnFollower::Forward => self.ask_leader_once(call, deadline).boxed(),
+            OnFollower::ForwardAndRetry => self.ask_leader(call, deadline).boxed(),
+        }
+    }
+
     /// Has the leader serve a call that is no command, on behalf of the caller.
-    pub(in crate::engine) async fn ask_leader(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
+    async fn ask_leader(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
         let attempt = || async { self.as_author_of(&call)?.run_on_leader(call.clone(), deadline).await };
         self.recheck_denial(deadline, attempt).await
     }
@@ -490,10 +493,7 @@ impl Engine {
                 Answer::Answered(v1::Answer::default())
             }
             Call::Renewals(renewals) => {
-                let renewed = self.renew(renewals.leases, deadline).await?;
-                Answer::Renewed(v1::LeaseRenewed {
-                    ttl_ms: renewed.into_iter().map(|renewed| renewed.ttl_ms).collect(),
-                })
+                Answer::Renewed(v1::LeaseRenewed { ttl_ms: self.renew_here(&renewals.leases, deadline).await? })
             }
             Call::HolderRenewals(request) => {
                 let results = self.renew_holders(request.renewals, deadline).await?;

@@ -29,7 +29,7 @@ use crate::state_machine::kv::Denied;
 use crate::trace;
 use admission::Source;
 
-/// What a follower does with a write. After it has forwarded one, it waits until the effects can be read here.
+/// What a follower does with a request. After it has forwarded a write, it waits until the effects can be read here.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum OnFollower {
     /// It names the leader.

@@ -11,8 +11,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::error::{LEASE_NOT_FOUND, LEASE_TTL_TOO_LARGE, STOPPED, status, to_status};
 use super::{Call, Etcd, has_ended, header};
-use crate::engine::{Engine, EngineError, KeepAliveDenials};
-use crate::limits::{KEEP_ALIVES_TOGETHER_MAX, WATCH_WITHOUT_LEADER_MAX};
+use crate::engine::{Engine, EngineError, KeepAliveApi};
+use crate::limits::WATCH_WITHOUT_LEADER_MAX;
 
 /// The shortest time to live that etcd grants.
 const TTL_SECONDS_MIN: i64 = 2;
@@ -61,11 +61,8 @@ impl Lease for Etcd {
         let engine = self.gate.engine_for(&request);
         // A request that cannot be read ends the stream.
         let requests = request.into_inner().scan((), |(), request| ready(request.ok()));
-        let (denials, leases) = KeepAliveDenials::follow(requests.map(|request| request.id.cast_unsigned()));
-        let renewed = engine.keep_leases_anywhere(leases);
-        let answers = renewed.map(move |(lease, renewed)| respond(engine.clone(), denials.clone(), lease, renewed));
-        // Further requests must be read while a denial waits for them.
-        let answers = answers.buffered(KEEP_ALIVES_TOGETHER_MAX);
+        let leases = requests.map(|request| request.id.cast_unsigned());
+        let answers = engine.clone().keep_alive(KeepAliveApi::Etcd, leases).map(move |it| respond(&engine, it));
         let answers: Self::LeaseKeepAliveStream = Box::pin(answers);
         let answers = stream::unfold(Some((answers, leaderless)), |state| async move {
             let (mut answers, mut leaderless) = state?;
@@ -116,21 +113,14 @@ impl Lease for Etcd {
 }
 
 /// The response to one keep-alive. An error ends the stream.
-async fn respond(
-    engine: Engine,
-    denials: KeepAliveDenials,
-    lease: u64,
-    renewed: Result<u64, EngineError>,
+fn respond(
+    engine: &Engine,
+    renewed: Result<v1::LeaseRenewResponse, EngineError>,
 ) -> Result<etcd::LeaseKeepAliveResponse, Status> {
     engine.note_token_use();
-    let ttl_ms = match engine.audit("Lease/KeepAlive", renewed) {
-        Ok(ttl_ms) => ttl_ms,
-        Err(_) if has_ended(&engine) => return Err(status(STOPPED)),
-        Err(error) if denials.ends_stream(&engine, &error).await => return Err(to_status(error)),
-        Err(_) => 0,
-    };
-    let header = header(engine.header(engine.revision()));
-    Ok(etcd::LeaseKeepAliveResponse { header, id: lease.cast_signed(), ttl: seconds(ttl_ms) })
+    let renewed = renewed.map_err(|error| if has_ended(engine) { status(STOPPED) } else { to_status(error) })?;
+    let (id, ttl) = (renewed.lease.cast_signed(), seconds(renewed.ttl_ms));
+    Ok(etcd::LeaseKeepAliveResponse { header: header(renewed.header), id, ttl })
 }
 
 fn seconds(milliseconds: u64) -> i64 {

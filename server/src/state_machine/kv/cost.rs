@@ -32,6 +32,14 @@ pub(crate) fn revoked_lease(command: &[u8]) -> Option<LeaseId> {
     }
 }
 
+/// The key that an encoded command writes, if it is a put.
+pub(crate) fn key_of_put(command: &[u8]) -> Option<&[u8]> {
+    match Fields::of(command).next()? {
+        Ok((1, Field::Bytes(request))) => Some(bytes(request, 1)),
+        _ => None,
+    }
+}
+
 impl Store {
     /// The extra cost of an encoded command. Takes a few microseconds for each range in it, however many keys there are.
     pub(super) fn extra_cost(&self, command: &[u8]) -> u64 {

@@ -42,7 +42,7 @@ mod tests;
 pub(crate) use access::{Access, Author, Need, ROOT, Right};
 pub use access::{AccessError, Denied};
 pub(crate) use budget::{answered, fitting, key_only, key_value};
-pub(crate) use cost::revoked_lease;
+pub(crate) use cost::{key_of_put, revoked_lease};
 pub(crate) use epoch::epoch_of_bump;
 #[doc(hidden)]
 pub use epoch::{REVISION_GAP, revision_at};

@@ -1,0 +1,85 @@
+//! The grace period in which a new leader expires no lease that is being kept alive.
+//!
+//! It lasts one TTL. But thousands of clients may need longer to reconnect, so it starts again whenever a holder
+//! *returns*: renews its lease for the first time in this term. It also covers holders that have returned, which may lose
+//! their connections again in the crowd.
+//!
+//! A return counts only for leases with the same or a longer TTL, for two reasons:
+//!
+//! - A holder that is on time returns within its own TTL. So an ordinary failover extends the period by at most one TTL,
+//!   however late the holders of longer leases renew.
+//! - The period of a longer TTL never ends before that of a shorter one. So a return restarts no period that has ended,
+//!   and a lease that the leader has found over stays over.
+
+use std::time::Duration;
+
+use crate::state_machine::StoreTime;
+
+/// The longest extension, in TTLs. A fleet with the default TTL has a minute in all to return.
+const EXTENSION_TTLS_MAX: u32 = 5;
+
+/// The grace periods of one term, for all TTLs.
+#[derive(Default)]
+pub(super) struct Grace {
+    began: StoreTime,
+    /// The latest return with at most this TTL. Both ascend. There is at most one entry for each lease.
+    returns: Vec<(Duration, StoreTime)>,
+}
+
+impl Grace {
+    pub(super) fn new(began: StoreTime) -> Self {
+        Self { began, returns: Vec::new() }
+    }
+
+    /// When the period ends for leases with this TTL.
+    pub(super) fn end(&self, ttl: Duration) -> StoreTime {
+        let counted = self.returns.partition_point(|(other, _)| *other <= ttl);
+        let start = self.returns[..counted].last().map_or(self.began, |(_, returned)| *returned);
+        start.min(self.began.after(ttl.saturating_mul(EXTENSION_TTLS_MAX))).after(ttl)
+    }
+
+    /// Records the return of a holder whose lease has this TTL. `now` never decreases.
+    pub(super) fn note_return(&mut self, ttl: Duration, now: StoreTime) {
+        if now < self.end(ttl) {
+            self.returns.truncate(self.returns.partition_point(|(other, _)| *other < ttl));
+            self.returns.push((ttl, now));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The ends for the TTLs 5, 10 and 60, after returns given as (TTL, time). All in seconds since the term began.
+    fn ends(returns: impl IntoIterator<Item = (u64, u64)>) -> [u64; 3] {
+        let began = StoreTime(Duration::from_secs(1000));
+        let mut grace = Grace::new(began);
+        for (ttl, time) in returns {
+            grace.note_return(Duration::from_secs(ttl), began.after(Duration::from_secs(time)));
+        }
+        [5, 10, 60].map(|ttl| grace.end(Duration::from_secs(ttl)).before(began.0).0.as_secs())
+    }
+
+    #[test]
+    fn grace_ends_one_ttl_after_the_last_return() {
+        assert_eq!(ends([]), [5, 10, 60]);
+        assert_eq!(ends((0..=20).map(|time| (10, time))), [5, 30, 80]);
+        assert_eq!(ends([(60, 1), (10, 2), (5, 3)]), [8, 13, 63]);
+    }
+
+    #[test]
+    fn holders_that_are_on_time_add_at_most_one_ttl() {
+        assert_eq!(ends((1..200).map(|ttl| (ttl, ttl - 1))), [9, 19, 119]);
+    }
+
+    #[test]
+    fn grace_ends_although_holders_keep_returning() {
+        assert_eq!(ends((0..1000).flat_map(|time| [(5, time), (10, time), (60, time)])), [30, 60, 360]);
+    }
+
+    #[test]
+    fn grace_that_has_ended_does_not_start_again() {
+        assert_eq!(ends([(10, 10), (5, 11)]), [5, 10, 60]);
+    }
+}

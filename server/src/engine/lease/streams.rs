@@ -1,0 +1,141 @@
+//! The streams on which clients renew leases. All APIs share one loop, [`Engine::renew_stream`].
+
+use std::time::Duration;
+
+use d_engine_proto::v1;
+use futures_util::future::{Either, ready};
+use futures_util::{FutureExt, Stream, StreamExt, stream};
+
+use super::denials::{KeepAliveDenials, is_for_some_leases};
+use super::holders::without_holder;
+use crate::engine::write::OnFollower;
+use crate::engine::{Deadline, Engine, EngineError};
+use crate::limits::{CALL_TIMEOUT_DEFAULT, KEEP_ALIVES_PER_STREAM_MAX, KEEP_ALIVES_TOGETHER_MAX};
+
+/// How long a renewal waits for other leases of its stream. Well below etcd's shortest TTL, 2 s.
+const BATCH_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// The RPC that a stream serves.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum KeepAliveApi {
+    /// `Lease/KeepAlive`: only on the leader, and strictly in the order of the requests.
+    Lease,
+    /// etcd's `LeaseKeepAlive`: on any member.
+    Etcd,
+    /// `Control/Exchange`: on any member, which forwards the renewals of all its clients together.
+    Control,
+}
+
+impl Engine {
+    /// Renews leases for as long as requests come: one answer for each, in their order; a time to live of 0 means that
+    /// there is no such lease, or that the caller may not renew this one of its several leases. Only so many requests are
+    /// under way at a time; the others wait in their stream. The answers end with the first error, which also comes when
+    /// this node no longer leads.
+    pub fn keep_leases<Requests>(
+        &self,
+        requests: Requests,
+    ) -> impl Stream<Item = Result<v1::LeaseRenewResponse, EngineError>> + Send + use<Requests>
+    where
+        Requests: Stream<Item = v1::LeaseRenewRequest> + Send + 'static,
+    {
+        let responses = self.clone().keep_alive(KeepAliveApi::Lease, requests.map(|request| request.lease)).boxed();
+        stream::try_unfold((self.clone(), responses), |(engine, mut responses)| async {
+            let mut reigning = engine.inner.consensus.reigning();
+            let response = tokio::select! {
+                biased;
+                response = responses.next() => response.transpose()?,
+                _ = reigning.wait_for(|reigning| !reigning) => return Err(engine.not_leading()),
+            };
+            Ok(response.map(|response| (response, (engine, responses))))
+        })
+    }
+
+    /// Serves a protocol that cannot report the [denial](super::denials) of one lease.
+    pub(crate) fn keep_alive(
+        self,
+        api: KeepAliveApi,
+        leases: impl Stream<Item = u64> + Send + 'static,
+    ) -> impl Stream<Item = Result<v1::LeaseRenewResponse, EngineError>> + Send {
+        let (denials, leases) = KeepAliveDenials::follow(leases);
+        let responses = self.clone().renew_stream(api, leases.map(without_holder)).map(move |(lease, result)| {
+            let (engine, denials) = (self.clone(), denials.clone());
+            async move {
+                match result {
+                    Err(error) if denials.ends_stream(&engine, &error).await => Err(error),
+                    result => Ok(engine.renewed(lease, result.map_or(0, |result| result.ttl_ms))),
+                }
+            }
+        });
+        // Further requests must be read while a denial waits for them.
+        responses.buffered(KEEP_ALIVES_TOGETHER_MAX)
+    }
+
+    /// Serves the control stream, on which a denial is a result, and no error.
+    pub(crate) fn keep_holders(
+        self,
+        renewals: impl Stream<Item = v1::Renewal> + Send + 'static,
+    ) -> impl Stream<Item = Result<v1::RenewalResult, EngineError>> + Send {
+        self.clone().renew_stream(KeepAliveApi::Control, renewals).map(move |(id, result)| match result {
+            Err(error) if is_for_some_leases(&self, &error) => {
+                Ok(v1::RenewalResult { id, denied: true, ..Default::default() })
+            }
+            result => result,
+        })
+    }
+
+    /// Renews the leases that have arrived as one batch, and yields the ID of each renewal with its result.
+    ///
+    /// If a batch takes longer than [`BATCH_TIMEOUT`], its leases are renewed one by one, and their results may overtake
+    /// each other, because clients give up a lease whose response is late. The same goes for a batch that is denied, which
+    /// may be due to only one of its leases.
+    fn renew_stream(
+        self,
+        api: KeepAliveApi,
+        renewals: impl Stream<Item = v1::Renewal> + Send + 'static,
+    ) -> impl Stream<Item = (u64, Result<v1::RenewalResult, EngineError>)> + Send {
+        let on_follower = if api == KeepAliveApi::Lease { OnFollower::Redirect } else { OnFollower::ForwardAndRetry };
+        let renew = move |engine: Self, batch: Vec<v1::Renewal>, deadline| async move {
+            if api == KeepAliveApi::Control {
+                engine.wait_for_next_batch(&batch).await;
+            }
+            engine.renew(batch, on_follower, deadline).await
+        };
+        let engine = self.clone();
+        let batches = renewals.ready_chunks(KEEP_ALIVES_TOGETHER_MAX).map(move |mut batch| {
+            // Most clients have one lease, and thousands of them may wait for a leader.
+            batch.shrink_to_fit();
+            let (engine, deadline) = (engine.clone(), Deadline::now() + CALL_TIMEOUT_DEFAULT);
+            async move {
+                let start = |batch| renew(engine.clone(), batch, deadline).boxed();
+                let mut renewing = start(batch.clone());
+                let done = |id, result| Either::Left(ready((id, result)));
+                let alone = |id, renewing| Either::Right(only_result(id, renewing));
+                let results: Vec<_> = match tokio::time::timeout(BATCH_TIMEOUT, &mut renewing).await {
+                    Ok(Ok(all)) => all.into_iter().map(|result| done(result.id, Ok(result))).collect(),
+                    Ok(Err(error)) if !is_for_some_leases(&engine, &error) => {
+                        batch.into_iter().map(|renewal| done(renewal.id, Err(error.clone()))).collect()
+                    }
+                    // Sending it again would only add to the load of a slow leader.
+                    Err(_) if batch.len() == 1 => vec![alone(batch.remove(0).id, renewing)],
+                    Ok(Err(_)) | Err(_) => batch.into_iter().map(|one| alone(one.id, start(vec![one]))).collect(),
+                };
+                stream::iter(results)
+            }
+        });
+        let results = batches.buffered(KEEP_ALIVES_PER_STREAM_MAX / KEEP_ALIVES_TOGETHER_MAX).flatten();
+        let results = if api == KeepAliveApi::Lease {
+            results.buffered(KEEP_ALIVES_PER_STREAM_MAX).boxed()
+        } else {
+            results.buffer_unordered(KEEP_ALIVES_PER_STREAM_MAX).boxed()
+        };
+        results.map(move |(id, result)| (id, self.audit("Lease/KeepAlive", result)))
+    }
+}
+
+/// The result of a batch of one renewal.
+async fn only_result(
+    id: u64,
+    batch: impl Future<Output = Result<Vec<v1::RenewalResult>, EngineError>>,
+) -> (u64, Result<v1::RenewalResult, EngineError>) {
+    (id, batch.await.and_then(|mut results| results.pop().ok_or_else(EngineError::unexpected_reply)))
+}
