@@ -22,15 +22,26 @@ const (
 	registrationTTL = 10 * time.Second
 	// The key that every instance watches.
 	settingKey = keyPrefix + "setting"
+	// The prefix of the instances' own keys.
+	servicePrefix = keyPrefix + "services/"
 	// How long a host may take to register all its instances.
 	registrationTimeout = 3 * time.Minute
 )
+
+// The instances that a host runs.
+type assignment struct {
+	load.Target
+	// Whether d-engine's client uses Register, instead of a lease and a put.
+	Register bool
+}
 
 // A service instance, with a client of its own. It keeps a key alive, and watches the setting.
 type instance struct {
 	// Also keeps the client from being garbage-collected.
 	client io.Closer
-	lost   atomic.Bool
+	// Only with Register, which never reports a lost lease.
+	registration *dengine.Registration
+	lost         atomic.Bool
 	// The revision of the latest setting that it has seen.
 	seen atomic.Int64
 }
@@ -38,13 +49,13 @@ type instance struct {
 // Counts the instances that have registered, that have lost their lease, and that have seen a revision.
 type census struct{ Registered, Lost, Informed int }
 
-// The main function of a host. It reads a [load.Target] and registers its instances, until one fails. It responds with a
-// census to the target, and to each revision that it reads afterwards.
+// The main function of a host. It reads an [assignment] and registers its instances, until one fails. It responds with a
+// census to the assignment, and to each revision that it reads afterwards.
 func hostInstances(input io.Reader, output io.Writer) error {
 	decoder, encoder := json.NewDecoder(input), json.NewEncoder(output)
-	var target load.Target
+	var target assignment
 	if err := decoder.Decode(&target); err != nil {
-		return fmt.Errorf("cannot read the target: %w", err)
+		return fmt.Errorf("cannot read the assignment: %w", err)
 	}
 	register := (*instance).registerWithEtcd
 	if target.API == dEngineAPI {
@@ -55,7 +66,7 @@ func hostInstances(input io.Reader, output io.Writer) error {
 	var instances []*instance
 	for number := range target.Clients {
 		i := &instance{}
-		if err := register(i, ctx, target, fmt.Sprintf("%sservices/%d/%d", keyPrefix, os.Getpid(), number)); err != nil {
+		if err := register(i, ctx, target, fmt.Sprintf("%s%d/%d", servicePrefix, os.Getpid(), number)); err != nil {
 			fmt.Fprintf(os.Stderr, "a host has registered only %d of %d instances: %v\n", number, target.Clients, err)
 			break
 		}
@@ -82,27 +93,24 @@ func hostInstances(input io.Reader, output io.Writer) error {
 	}
 }
 
-func (i *instance) registerWithDEngine(ctx context.Context, target load.Target, key string) error {
-	client, err := newDEngineClient(target)
+func (i *instance) registerWithDEngine(ctx context.Context, target assignment, key string) error {
+	client, err := newDEngineClient(target.Target)
 	if err != nil {
 		return err
 	}
 	i.client = client
-	lease, err := client.KeepLease(ctx, registrationTTL)
-	if err != nil {
-		return err
+	if target.Register {
+		i.registration, err = client.Register(ctx, key, []byte("address"), dengine.WithRegistrationTTL(registrationTTL))
+	} else {
+		err = i.putWithKeptLease(ctx, client, key)
 	}
-	if _, err := client.Put(ctx, key, []byte("address"), dengine.WithLease(lease.ID())); err != nil {
+	if err != nil {
 		return err
 	}
 	watch, err := client.Watch(context.Background(), dengine.Prefix(settingKey))
 	if err != nil {
 		return err
 	}
-	go func() {
-		<-lease.Lost()
-		i.lost.Store(true)
-	}()
 	go func() {
 		for update, err := range watch.Updates(context.Background()) {
 			if err == nil {
@@ -113,8 +121,21 @@ func (i *instance) registerWithDEngine(ctx context.Context, target load.Target, 
 	return nil
 }
 
-func (i *instance) registerWithEtcd(ctx context.Context, target load.Target, key string) error {
-	client, err := newEtcdClient(target)
+func (i *instance) putWithKeptLease(ctx context.Context, client *dengine.Client, key string) error {
+	lease, err := client.KeepLease(ctx, registrationTTL)
+	if err != nil {
+		return err
+	}
+	go func() {
+		<-lease.Lost()
+		i.lost.Store(true)
+	}()
+	_, err = client.Put(ctx, key, []byte("address"), dengine.WithLease(lease.ID()))
+	return err
+}
+
+func (i *instance) registerWithEtcd(ctx context.Context, target assignment, key string) error {
+	client, err := newEtcdClient(target.Target)
 	if err != nil {
 		return err
 	}

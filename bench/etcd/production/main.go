@@ -43,6 +43,7 @@ type settings struct {
 	rounds         int
 	rates, clients []int
 	instances      []int
+	register       bool
 	transports     []string
 	neighbours     []string
 	catchUpMiB     int
@@ -117,6 +118,7 @@ func parse(arguments []string) (*settings, error) {
 	flags.IntVar(&s.catchUpMiB, "mib", 400, "data that a member misses in the catch-up part, in MiB")
 	flags.IntVar(&s.deletedKeys, "keys", 490_000, "keys that one request deletes in the deletion part")
 	flags.StringVar(&s.picture, "picture", "", "SVG `file` for the chart of the latency part")
+	flags.BoolVar(&s.register, "register", false, "in the registry part, use Register with d-engine's client, and count deleted keys instead of lost leases")
 	systemNames := flags.String("systems", list(systems, systemName), "systems to measure")
 	neighbourNames := flags.String("neighbours", list(neighbours, neighbourName), "neighbours in the neighbour part")
 	rates := flags.String("rates", "100,1000,2000,4000", "offered loads of the latency part, in requests/s")

@@ -13,6 +13,7 @@ import (
 
 	"d-engine/bench/etcd/internal/cluster"
 	"d-engine/bench/etcd/internal/process"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sys/unix"
 )
 
@@ -21,7 +22,7 @@ var registryPart = part{
 	title: "A fleet of registered instances",
 	describe: func(*settings) string {
 		return fmt.Sprintf("Each instance has its own client, a lease of %v and a watch. The servers share half of the cores, "+
-			"and the instances the other half.\nThe leader is killed, and later all servers. Lost leases add up over the steps, "+
+			"and the instances the other half.\nThe leader is killed, and later all servers. Losses add up over the steps, "+
 			"and instances that could not register count as failed.", registrationTTL)
 	},
 	measure: func(t *trial) {
@@ -40,6 +41,8 @@ const (
 	leaderDowntime = 5 * time.Second
 	// How long a new setting may take to reach all instances.
 	pushTimeout = 30 * time.Second
+	// The longest time for which a new leader of d-engine keeps a lease that is not renewed.
+	longestGrace = 6 * registrationTTL
 )
 
 // The instances of one trial.
@@ -48,6 +51,8 @@ type fleet struct {
 	hosts []*process.Helper
 	size  int
 	label string
+	// The revision at which all instances had registered.
+	registeredAt int64
 }
 
 func measureRegistry(t *trial, instances int, tls bool, label string) {
@@ -66,9 +71,10 @@ func measureRegistry(t *trial, instances int, tls bool, label string) {
 		host, target := process.StartHelper(pinned(exec.Command(self, hostArgument), instanceCores)), t.target
 		defer host.Stop()
 		f.hosts, target.Clients = append(f.hosts, host), (instances+number)/hosts
-		registering.Go(func() { host.Call(target, &census{}) })
+		registering.Go(func() { host.Call(assignment{target, t.register}, &census{}) })
 	}
 	registering.Wait()
+	f.registeredAt = f.listServices(clientv3.WithCountOnly()).Header.Revision
 	time.Sleep(settleTime)
 
 	servers, clients := f.coresUsed(registrationTTL)
@@ -111,6 +117,10 @@ func (f fleet) observe(step string, downtime time.Duration, restart func()) {
 	<-pushed
 	// A lease that is no longer renewed shows as lost only after its TTL.
 	watchCPU(max(took, downtime) + registrationTTL)
+	if f.register {
+		// Until then, the key of an instance that has not returned may still exist.
+		watchCPU(max(took, downtime) + longestGrace)
+	}
 	label := f.label + ", " + step
 	f.recordLosses(step)
 	f.record(row{label + ", until all have a new setting", seconds, compared}, took.Seconds(), uninformed)
@@ -120,7 +130,23 @@ func (f fleet) observe(step string, downtime time.Duration, restart func()) {
 
 func (f fleet) recordLosses(step string) {
 	found := f.census(0)
-	f.record(row{f.label + ", " + step + ", lost leases", count, control}, float64(found.Lost), f.size-found.Registered)
+	kind, losses := "lost leases", found.Lost
+	if f.register {
+		// A key that was deleted and written again has a later create revision.
+		original := f.listServices(clientv3.WithKeysOnly(), clientv3.WithMaxCreateRev(f.registeredAt))
+		kind, losses = "deleted keys", max(0, found.Registered-len(original.Kvs))
+	}
+	f.record(row{f.label + ", " + step + ", " + kind, count, control}, float64(losses), f.size-found.Registered)
+}
+
+func (f fleet) listServices(options ...clientv3.OpOption) (listed *clientv3.GetResponse) {
+	client := f.admin(f.target.Endpoints...)
+	defer client.Close()
+	process.Await("the keys of the instances", func(ctx context.Context) (err error) {
+		listed, err = client.Get(ctx, servicePrefix, append(options, clientv3.WithPrefix())...)
+		return err
+	})
+	return listed
 }
 
 // Writes the setting, and waits until all instances have it. Returns how many do not after [pushTimeout].
