@@ -66,7 +66,7 @@ impl Sample {
 }
 
 impl LeaderLag {
-    /// To be called once in each round. `has_slow_links`: this node needs slow links for a quorum, and another does not.
+    /// To be called once in each round. `has_slow_links`: another voter is better connected than this node.
     pub(crate) fn observe(&mut self, last_index: u64, applied: u64, has_slow_links: bool) {
         // A follower's log may have been truncated.
         self.samples.retain(|sample| sample.index <= last_index);
@@ -104,10 +104,11 @@ impl LeaderLag {
         is_late && self.samples.iter().any(|sample| sample.index <= committed && sample.elsewhere.is_none())
     }
 
-    /// Records that another voter has applied the log up to `applied`.
-    pub(crate) fn note_report(&mut self, applied: u64) {
+    /// Records that another voter has applied the log up to `applied`. Two round trips to that voter do not count:
+    /// the commit has to reach it and its report has to return, and it would wait for neither as the leader.
+    pub(crate) fn note_report(&mut self, applied: u64, round_trip: Duration) {
         for sample in self.samples.iter_mut().take_while(|sample| sample.index <= applied) {
-            sample.elsewhere = sample.elsewhere.or(Some(sample.age(self.now)));
+            sample.elsewhere = sample.elsewhere.or(Some(sample.age(self.now).saturating_sub(2 * round_trip)));
         }
     }
 
@@ -163,7 +164,7 @@ mod tests {
         let transfers = (1..6000).filter(|round| {
             lag.observe(*round, here(*round), false);
             if lag.needs_reports(*round) {
-                lag.note_report(elsewhere(*round));
+                lag.note_report(elsewhere(*round), Duration::ZERO);
             }
             lag.overdue_entry().inspect(|_| lag.note_transfer()).is_some()
         });
@@ -189,7 +190,7 @@ mod tests {
             let applied = round / 5;
             lag.observe(applied + 1, applied, false);
             if lag.needs_reports(applied + 1) {
-                lag.note_report(applied + 1);
+                lag.note_report(applied + 1, Duration::ZERO);
             }
             lag.overdue_entry().is_some()
         });

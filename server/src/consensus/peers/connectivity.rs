@@ -34,19 +34,21 @@ pub(crate) struct Connectivity {
     callers: Mutex<BTreeSet<u32>>,
     /// Once set, it stays set: a link that breaks later must not take both of its ends out of service.
     has_connected: AtomicBool,
+    was_called: AtomicBool,
     /// Notified when a process calls that this node is not connected to.
     pub(super) new_caller: Notify,
 }
 
 impl Connectivity {
     pub(super) fn new(id: u32, process: u64) -> Self {
-        let (reached, callers, has_connected, new_caller) = Default::default();
+        let (reached, callers, has_connected, was_called, new_caller) = Default::default();
         Self {
             own: v1::MemberProcess { id, process },
             started: Moment::now(),
             reached,
             callers,
             has_connected,
+            was_called,
             new_caller,
         }
     }
@@ -66,6 +68,7 @@ impl Connectivity {
 
     /// The processes to which this one is connected, and itself, for the response to a hello.
     pub(crate) fn report_to(&self, caller: &v1::Route) -> Vec<v1::MemberProcess> {
+        self.was_called.fetch_or(caller.from != self.own.id, Ordering::Relaxed);
         let reached = self.reached.lock();
         self.callers.lock().extend(reached.contains_key(&caller.from).then_some(caller.from));
         let others = reached.iter().map(|(id, hello)| v1::MemberProcess { id: *id, process: hello.process });
@@ -74,6 +77,11 @@ impl Connectivity {
             self.new_caller.notify_one();
         }
         report
+    }
+
+    /// Whether a hello of another node has arrived since the last call.
+    pub(super) fn take_was_called(&self) -> bool {
+        self.was_called.swap(false, Ordering::Relaxed)
     }
 
     /// Why a rolling restart must not stop the next member yet.

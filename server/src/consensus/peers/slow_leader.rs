@@ -14,8 +14,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use d_engine_common::quorum::Quorum;
 use d_engine_common::{reached, without};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -46,7 +48,8 @@ impl SlowLeader {
         // No round waits for a response: one slow voter would make all of them look slow.
         let (mut asked, mut reports) = (BTreeSet::new(), FuturesUnordered::new());
         while let Some(View { last_index, committed, voters }) = self.view() {
-            let better_connected = self.better_connected(&voters);
+            let reachable = self.reachable_instead(&voters);
+            let better_connected = reachable.or_else(|| self.better_connected(&voters));
             lag.observe(last_index, self.stalls.applied_index(), better_connected.is_some());
             self.stalls.is_still_slow.store(lag.is_still_slow(), Ordering::Relaxed);
             applied_by.retain(|id, _| voters.contains(id));
@@ -61,7 +64,8 @@ impl SlowLeader {
                 let part = if self.stalls.durable_index() < index { "Raft log's disk" } else { "state machine" };
                 self.transfer_to(successor, part, &mut lag).await;
             } else if let Some(successor) = better_connected.filter(|_| lag.has_slow_links()) {
-                self.transfer_to(successor, "network", &mut lag).await;
+                let part = if reachable.is_some() { "network for incoming connections" } else { "network" };
+                self.transfer_to(successor, part, &mut lag).await;
             } else if overdue.is_some() || lag.needs_reports(committed) {
                 reports.extend(voters.into_iter().filter(|id| asked.insert(*id)).map(|id| self.ask(id, committed)));
             }
@@ -72,7 +76,8 @@ impl SlowLeader {
                     Some((id, applied)) = reports.next() => {
                         asked.remove(&id);
                         applied_by.insert(id, applied);
-                        lag.note_report(applied);
+                        let round_trip = self.peers.latency.slow_round_trip(id).filter(|_| !without!("report-delay"));
+                        lag.note_report(applied, round_trip.unwrap_or_default());
                     }
                     () = &mut round => break,
                 }
@@ -104,6 +109,24 @@ impl SlowLeader {
         }
         let hellos = self.peers.last_hellos.lock();
         voters.iter().copied().find(|id| hellos.get(id).is_some_and(|(hello, _)| hello.has_fast_quorum))
+    }
+
+    /// A voter that is connected to a quorum, if no voter can connect to this node, as behind a firewall. This node reaches
+    /// that voter, so the same rule does not move leadership again.
+    fn reachable_instead(&self, voters: &[u32]) -> Option<u32> {
+        // A voter also reports no connection if only one of its connections is congested.
+        if self.peers.connectivity.take_was_called() || voters.is_empty() || without!("unreachable-leader") {
+            return None;
+        }
+        let membership = Arc::clone(&self.transfer.raft.metrics().borrow_watched().membership_config);
+        let hellos = self.peers.last_hellos.lock();
+        let reaches = |from: u32, to: u32| {
+            hellos.get(&from).is_some_and(|(hello, _)| hello.connected.iter().any(|it| it.id == to))
+        };
+        if voters.iter().any(|id| reaches(*id, self.peers.local.node_id)) {
+            return None;
+        }
+        voters.iter().copied().find(|id| Quorum::is_reached_in(membership.get_joint_config(), |to| reaches(*id, to)))
     }
 
     /// A voter with the last index that it has applied; 0 if it does not respond.

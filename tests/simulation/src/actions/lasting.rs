@@ -29,11 +29,9 @@ pub(super) async fn slow_connects(turn: Turn) {
     slow_down(&some_or_all(&turn), |delays| Delays { connect, ..delays });
 }
 
-/// The disk is far slower than any other, but does not hang. It is also far slower than the links, because a leader
-/// counts their round trips towards the time that the other voters take.
+/// The disk is far slower than any other, but does not hang.
 pub(super) async fn throttle_disk(turn: Turn) {
-    let round_trip = turn.cluster.machines().iter().map(|machine| machine.host.delays.get().round_trip).max();
-    let sync = time_between(2000, 8000) + 8 * round_trip.unwrap_or_default();
+    let sync = time_between(2000, 8000);
     slow_down(&[turn.victim], |delays| Delays { sync, ..delays });
 }
 

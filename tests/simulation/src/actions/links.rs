@@ -29,11 +29,6 @@ pub(super) async fn isolate(turn: Turn) {
     cut(&turn, &turn.group(1), move |host| host != CLIENTS || with_clients);
 }
 
-/// Clients still reach the victim. A leader keeps leading while it reaches its quorum, even if no client reaches it.
-pub(super) async fn isolate_from_members(turn: Turn) {
-    cut(&turn, &turn.group(1), |host| host != CLIENTS);
-}
-
 /// Two machines are separated from the others. Clients reach both sides.
 pub(super) async fn partition(turn: Turn) {
     cut(&turn, &turn.group(2), |host| host != CLIENTS);

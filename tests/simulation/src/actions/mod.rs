@@ -147,7 +147,7 @@ pub(crate) const SLOWNESS: &[Action] = actions! {
 pub(crate) const BREAKDOWNS: &[Action] = actions! {
     "lasting-crash",                   1, nodes::crash;
     "lasting-pause",                   1, nodes::pause;
-    "lasting-isolation",               1, links::isolate_from_members;
+    "lasting-isolation",               1, links::isolate;
     "lasting-hung-disk",               1, nodes::hang_disk;
     "lasting-hung-state-machine",      1, nodes::hang_state_machine;
     "lasting-throttled-disk",          1, lasting::throttle_disk;
