@@ -10,9 +10,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use d_engine_proto::v1;
+use d_engine_common::without;
+use d_engine_proto::{NodeId, v1};
 use futures_util::future::join_all;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::links::{ConnectionClass, Link};
 use super::network::Peers;
@@ -27,7 +28,33 @@ const SHORT_PAUSE: Duration = Duration::from_millis(200);
 const STANDING: [ConnectionClass; 3] = [ConnectionClass::Control, ConnectionClass::Data, ConnectionClass::Forwarding];
 
 /// Runs until `membership` is closed.
-pub(crate) async fn keep_connected(peers: Peers, mut membership: watch::Receiver<Membership>) {
+pub(crate) async fn keep_connected(peers: Peers, membership: watch::Receiver<Membership>) {
+    let round_ended = Notify::new();
+    // Apart from the rounds, which must not wait for a hung disk.
+    let keep_saving = async {
+        loop {
+            round_ended.notified().await;
+            let current = membership.borrow().clone();
+            save(&peers, &current).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = run_rounds(&peers, membership.clone(), &round_ended) => {}
+        () = keep_saving => {}
+    }
+}
+
+async fn save(peers: &Peers, membership: &Membership) {
+    let members = &membership.members;
+    if !members.is_empty() {
+        let addresses: Vec<_> = members.iter().map(|(id, (member, _))| peers.address_of(id.get(), member)).collect();
+        peers.links.address_book.save(&peers.file_access, |saved| addresses.iter().any(|it| it == saved)).await;
+        peers.levels.save(&peers.file_access, |saved| members.contains_key(&NodeId(saved))).await;
+    }
+}
+
+async fn run_rounds(peers: &Peers, mut membership: watch::Receiver<Membership>, round_ended: &Notify) {
     let (mut unresolved, mut has_found_itself) = (BTreeSet::new(), false);
     loop {
         let current = membership.borrow_and_update().clone();
@@ -39,22 +66,21 @@ pub(crate) async fn keep_connected(peers: Peers, mut membership: watch::Receiver
         let round = async {
             let (own, others): (Vec<_>, Vec<_>) = members.iter().partition(|(id, ..)| *id == peers.local.node_id);
             peers.links.set_peer_count(others.len());
-            join_all(others.iter().map(|(id, address, member)| check_all(&peers, *id, address, member.incarnation)))
+            join_all(others.iter().map(|(id, address, member)| check_all(peers, *id, address, member.incarnation)))
                 .await;
             for (id, address, _) in &others {
-                log_dns_failure(&peers, *id, address, &mut unresolved);
+                log_dns_failure(peers, *id, address, &mut unresolved);
             }
             // A node listens on its own name by default, so a restart needs that address too.
             if let Some((id, address, member)) = own.first().filter(|_| !has_found_itself && !others.is_empty()) {
                 has_found_itself =
-                    check(&peers, *id, address, member.incarnation, ConnectionClass::Data).await.is_some();
+                    check(peers, *id, address, member.incarnation, ConnectionClass::Data).await.is_some();
                 peers.links.close(address, ConnectionClass::Data);
             }
-            if !members.is_empty() {
-                let is_member = |saved: &str| members.iter().any(|(_, address, _)| address == saved);
-                peers.links.address_book.save(&peers.file_access, is_member).await;
-                peers.levels.save(&peers.file_access, |saved| members.iter().any(|(id, ..)| *id == saved)).await;
+            if without!("background-save") {
+                save(peers, &current).await;
             }
+            round_ended.notify_one();
             tokio::time::sleep(SHORT_PAUSE).await;
             if peers.connectivity.problem(&current).is_none() {
                 let rest = (ROUND_STALLS * peers.links.stall).saturating_sub(SHORT_PAUSE);

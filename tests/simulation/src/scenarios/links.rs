@@ -1,4 +1,4 @@
-//! Links that are slower than the leader lease, or than the timeout for connecting.
+//! Links that are slower than the leader lease, or than the timeout for connecting, or that work in one direction.
 
 use d_engine_tests::wait;
 
@@ -6,7 +6,7 @@ use super::steps::{SECOND, assert_reached, elect, fail_over, members};
 use crate::actions::lasting::slow_down;
 use crate::clock::{self, NEVER};
 use crate::cluster::Cluster;
-use crate::host::Delays;
+use crate::host::{Delays, Slowdown, Tasks};
 use crate::network::{self, Effect};
 use crate::progress::Progress;
 
@@ -41,4 +41,33 @@ pub(super) async fn extended_lease_outlasts_restarts(cluster: &'static Cluster) 
     elect(&followers, 30 * SECOND).await;
     assert_reached("vote/extended-promise");
     Ok(())
+}
+
+/// A firewall drops the connections to the leader, and lets the leader's own connections pass.
+pub(super) async fn unreachable_leader_is_replaced(cluster: &'static Cluster) -> Result<(), String> {
+    let mut progress = Progress::start(cluster, 1).await;
+    let [leader, followers @ ..] = members(cluster);
+    block_connections_to(leader.host.number);
+    elect(&followers, 30 * SECOND).await;
+    assert_reached("transfer/slow-leader");
+    progress.demand(&followers).await
+}
+
+/// The leader's disk hangs while it saves a member's new feature level. Only its hellos tell it that it is unreachable.
+pub(super) async fn hellos_continue_while_a_save_hangs(cluster: &'static Cluster) -> Result<(), String> {
+    wait::pass(5 * SECOND).await;
+    let [leader, followers @ ..] = members(cluster);
+    let tasks = Tasks::Named("blocking work");
+    leader.host.slow_down(Slowdown { tasks, except: &[], one_in: 1, delay_max: NEVER, end: NEVER });
+    followers[0].host.old_level.set(Some(3));
+    wait::pass(5 * SECOND).await;
+    block_connections_to(leader.host.number);
+    elect(&followers, 30 * SECOND).await;
+    Ok(())
+}
+
+fn block_connections_to(host: u16) {
+    network::disturb(Effect::Hold, NEVER, move |route| {
+        host == if route.is_from_caller { route.to } else { route.from }
+    });
 }
