@@ -25,7 +25,7 @@ pub(crate) use leader_lag::{LAG_ROUND, LeaderLag};
 pub use leadership::{LeaderInfo, Role, Stamp};
 pub(crate) use leadership::{Leadership, Monitor, Promises, publish_new};
 pub(crate) use liveness::{UnresponsiveMembers, lag, responsive_members};
-pub(crate) use preference::{Candidate, Ineligible, Preference, Requirements};
+pub(crate) use preference::{Candidate, Ineligible, Preference, Requirements, STALLED_DISK};
 pub(crate) use priorities::{MANUAL_TRANSFER_HOLD, Priorities, Ranking};
 pub(crate) use restored::{RESTORED_POSITION, may_predate_restore, read_restore_time, term_of_restore};
 pub(crate) use set_back::SetBack;

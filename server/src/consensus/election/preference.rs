@@ -27,6 +27,9 @@ const ELIGIBLE_FOR: Duration = Duration::from_secs(10);
 const BACKOFF_MIN: Duration = Duration::from_secs(30);
 const BACKOFF_MAX: Duration = Duration::from_secs(600);
 
+/// The obstacle that a voter reports during a long fsync. Leaders compare the text, so it must not change.
+pub(crate) const STALLED_DISK: &str = "its disk is stalled";
+
 /// Why a voter of higher priority does not get leadership.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Ineligible {
@@ -45,12 +48,14 @@ pub(crate) enum Ineligible {
 /// What a leader expects of its successor.
 #[derive(Clone, Debug)]
 pub(crate) struct Requirements {
-    /// The leader's last and last committed entry, as of one minimum election timeout ago. A successor has that long to
-    /// store the last entry, or the transfer fails.
+    /// The leader's last and last committed entry, as of so long ago as a transfer waits for the successor to store
+    /// the last entry.
     pub(crate) last_index: u64,
     pub(crate) committed_index: u64,
     /// The voters that respond to the leader, including itself. A transfer must not leave any without a leader.
     pub(crate) voters: BTreeSet<u32>,
+    /// The leader's own disk is slow, so only the indexes tell whether the successor's is worse.
+    pub(crate) allows_slow_disk: bool,
 }
 
 /// A voter of higher priority, as its leader sees it in one check.
@@ -67,7 +72,8 @@ pub(crate) struct Candidate {
 impl Candidate {
     fn check(&self, required: &Requirements) -> Result<(), Ineligible> {
         let (matched, behind) = self.log.ok_or(Ineligible::Unresponsive)?;
-        if !self.report.obstacle.is_empty() {
+        let is_allowed = required.allows_slow_disk && self.report.obstacle == STALLED_DISK;
+        if !self.report.obstacle.is_empty() && !is_allowed {
             return Err(Ineligible::Reported(self.report.obstacle.clone()));
         }
         let has_applied = self.report.applied_index >= required.committed_index;
@@ -138,7 +144,7 @@ mod tests {
 
     /// Those of leader 1.
     fn required() -> Requirements {
-        Requirements { last_index: 500, committed_index: 490, voters: [1, 2, 3].into() }
+        Requirements { last_index: 500, committed_index: 490, voters: [1, 2, 3].into(), allows_slow_disk: false }
     }
 
     fn healthy(id: u32, priority: u32) -> Candidate {

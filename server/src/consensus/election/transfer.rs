@@ -188,6 +188,7 @@ impl Transfer {
         }
         tracing::info!(successor, "transferring leadership");
         let _no_lease_meanwhile = (!without!("transfer")).then(|| self.leadership.renounce(term));
+        self.drain(term, successor).await?;
         let mut leaders = self.leadership.subscribe();
         self.raft.trigger().transfer_leader(successor).await.map_err(|_| TransferError::Stopped)?;
         let patience = self.patience();
@@ -196,6 +197,27 @@ impl Transfer {
             Ok(Ok(info)) => (*info).ok_or(TransferError::Stopped),
             Ok(Err(_)) => Err(TransferError::Stopped),
             Err(_) => Err(TransferError::NotTaken { to: NodeId(successor), patience }),
+        }
+    }
+
+    /// How long a voter with a disk like this node's needs to store an entry that has just missed an fsync. `None` if the
+    /// minimum election timeout suffices.
+    pub(crate) fn slow_store_time(&self) -> Option<Duration> {
+        let time = 2 * self.latency.writes.lock().last.min(STEP_MAX);
+        (time > self.timings.election_min && !without!("slow-successor")).then_some(time)
+    }
+
+    /// On slow disks, waits for the successor to store the log. openraft allows it only the minimum election timeout.
+    async fn drain(&self, term: u64, successor: u32) -> Result<(), TransferError> {
+        let Some(time) = self.slow_store_time().filter(|_| !without!("transfer-drain")) else { return Ok(()) };
+        let until = Moment::now() + time;
+        loop {
+            // Only the lease of `term` was given up.
+            let voters = self.voters().filter(|voters| voters.term == term).ok_or(TransferError::NotLeader)?;
+            if voters.ready.contains(&(0, successor)) || Moment::now() >= until {
+                return Ok(());
+            }
+            tokio::time::sleep(self.timings.heartbeat).await;
         }
     }
 

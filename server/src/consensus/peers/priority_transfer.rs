@@ -83,7 +83,8 @@ impl PriorityTransfer {
     /// Checks the preferred voters once, and transfers leadership if that is due. `logged` has why each of them was
     /// ineligible in the previous check.
     async fn check(&self, before: &View, preference: &mut Preference, logged: &mut BTreeMap<u32, Ineligible>) {
-        tokio::time::sleep(self.transfer.timings.election_min).await;
+        let slow_store_time = self.transfer.slow_store_time();
+        tokio::time::sleep(self.transfer.timings.election_min + slow_store_time.unwrap_or_default()).await;
         let Some(view) = self.view() else { return };
         let asked = view.preferred.iter().map(|(id, member)| self.ask(&view, *id, member));
         let mut candidates = join_all(asked).await;
@@ -96,6 +97,7 @@ impl PriorityTransfer {
             last_index: before.last_index,
             committed_index: before.committed_index,
             voters: view.responsive.keys().copied().collect(),
+            allows_slow_disk: slow_store_time.is_some(),
         };
         let decision = preference.decide(Moment::now(), &required, &candidates);
         for (id, reason) in decision.ineligible.iter().filter(|(id, reason)| logged.get(id) != Some(reason)) {

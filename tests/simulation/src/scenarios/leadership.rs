@@ -82,14 +82,38 @@ pub(super) async fn very_slow_disks_commit(cluster: &'static Cluster) -> Result<
     Ok(())
 }
 
-/// The preferred member keeps leading, and does not take over again with its slow disk once it has restarted.
+/// The preferred member keeps leading, and takes over again, once, after it has restarted.
 pub(super) async fn priorities_do_not_rotate_slow_leaders(cluster: &'static Cluster) -> Result<(), String> {
     elect(&[cluster.machine(1)], 30 * SECOND).await;
     equally_slow_members_keep_their_leader(cluster).await?;
     cluster.machine(1).kill(clock::elapsed() + 20 * SECOND);
     elect(&[cluster.machine(2), cluster.machine(3)], 60 * SECOND).await;
-    wait::pass(20 * SECOND).await;
-    keep_leader(cluster).await
+    elect(&[cluster.machine(1)], 90 * SECOND).await;
+    keep_leader(cluster).await?;
+    assert_eq!(times_reached("transfer/priority-failed"), 0);
+    Ok(())
+}
+
+pub(super) async fn slow_links_do_not_hide_a_slow_leader(cluster: &'static Cluster) -> Result<(), String> {
+    let mut progress = Progress::start(cluster, 1).await;
+    slow_down(&cluster.machines(), |delays| Delays { round_trip: SECOND, ..delays });
+    progress.demand(&cluster.machines()).await?;
+    let [leader, followers @ ..] = members(cluster);
+    slow_down(&[leader], |delays| Delays { sync: 3 * SECOND, ..delays });
+    elect(&followers, 30 * SECOND).await;
+    assert_reached("transfer/slow-leader");
+    progress.demand(&followers).await
+}
+
+pub(super) async fn slow_links_do_not_rotate_slow_leaders(cluster: &'static Cluster) -> Result<(), String> {
+    let mut progress = Progress::start(cluster, 0).await;
+    slow_down(&cluster.machines(), |delays| Delays { round_trip: SECOND, ..delays });
+    progress.demand(&cluster.machines()).await?;
+    for sync in [SECOND, 3 * SECOND] {
+        slow_down(&cluster.machines(), |delays| Delays { sync, ..delays });
+        keep_leader(cluster).await?;
+    }
+    Ok(())
 }
 
 /// Only the leader gets slow.
