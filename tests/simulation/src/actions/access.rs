@@ -246,15 +246,15 @@ fn with_password(user: &str, text: &str) -> v1::UserPassword {
 }
 
 /// The credentials for requests that the Rust client would not send.
-struct Token(String);
+pub(crate) struct Token(String);
 
 impl Token {
-    async fn of(user: &str, node: &DirectNode) -> Option<Self> {
+    pub(crate) async fn of(user: &str, node: &DirectNode) -> Option<Self> {
         let login = v1::LoginRequest { user: user.into(), password: PASSWORD.into() };
         Some(Self(AccessClient::new(node.channel()).login(node.timed(login)).await.ok()?.into_inner().token))
     }
 
-    fn sign<T>(&self, message: T) -> Request<T> {
+    pub(crate) fn sign<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         request.metadata_mut().insert("token", self.0.parse().expect("a token is ASCII"));
         request

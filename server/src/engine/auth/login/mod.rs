@@ -61,13 +61,17 @@ impl Engine {
         // This member may lag behind, and not know yet that the password was set or revoked.
         let timeout = LOGIN_QUORUM_TIMEOUT.min(deadline.saturating_duration_since(Deadline::now()) / 2);
         let is_current = self.catch_up(Deadline::now() + timeout).await.is_ok();
-        if !is_current && timeout < LOGIN_QUORUM_TIMEOUT && self.inner.consensus.leader().is_some() {
-            // A short deadline is no sign of a lost quorum.
+        let confirmation = &self.inner.logins.confirmation;
+        // Neither a short deadline nor a slow quorum is a sign of a lost quorum.
+        let needs_longer = timeout < LOGIN_QUORUM_TIMEOUT || confirmation.quorum_is_slow();
+        if !is_current && needs_longer && self.inner.consensus.leader().is_some() {
+            let began = Deadline::now();
             self.catch_up(deadline).await?;
+            confirmation.note_barrier(began);
         } else if !is_current {
             match self.check_password(request, deadline).await {
                 Ok(Some((stored, secret))) => {
-                    self.inner.logins.confirmation.doubt();
+                    confirmation.doubt();
                     return Ok(token::provisional(&stored, &secret, self.inner.logins.expiry.now()));
                 }
                 // Not `LoginFailed`, on which clients give up: another member may know a newer password.

@@ -19,7 +19,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use d_engine_common::without;
 use d_engine_proto::v1::{AccessMode, Consistency};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::consensus::Consensus;
@@ -27,6 +29,9 @@ use crate::engine::read::read_barrier;
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::limits::{CALL_TIMEOUT_MAX, FORWARD_RETRY_PAUSE};
 use crate::state_machine::kv::{Access, Author, KvStateMachine};
+
+/// After a barrier has been passed, the quorum counts as slow, not lost, for this many times as long as it took.
+const SLOW_QUORUM_FACTOR: u32 = 4;
 
 /// Whether this member is confirmed.
 #[derive(Default)]
@@ -36,6 +41,8 @@ pub(super) struct Confirmation {
     /// One more than `doubts` was when the last successful barrier began; 0: there was none.
     settled: AtomicU64,
     wanted: Notify,
+    /// Until when a barrier that takes long is no sign of a lost quorum.
+    slow_until: Mutex<Option<Deadline>>,
 }
 
 impl Confirmation {
@@ -43,6 +50,19 @@ impl Confirmation {
     pub(super) fn doubt(&self) {
         self.doubts.fetch_add(1, Ordering::SeqCst);
         self.wanted.notify_one();
+    }
+
+    /// Records that a barrier has just been passed.
+    pub(super) fn note_barrier(&self, began: Deadline) {
+        let until = Deadline::now() + SLOW_QUORUM_FACTOR * began.elapsed();
+        let mut slow_until = self.slow_until.lock();
+        *slow_until = slow_until.max(Some(until));
+    }
+
+    /// Whether logins should wait for their barriers. If each got a provisional token instead, the next login would end
+    /// the confirmation before a slow barrier could restore it.
+    pub(super) fn quorum_is_slow(&self) -> bool {
+        *self.slow_until.lock() > Some(Deadline::now()) && !without!("slow-login")
     }
 
     fn holds(&self) -> bool {
@@ -58,9 +78,12 @@ impl Confirmation {
                 && kv.with_store(|store| store.access().mode() == AccessMode::On);
             let confirm = async {
                 let doubts = self.doubts.load(Ordering::SeqCst);
-                let deadline = Deadline::now() + CALL_TIMEOUT_MAX;
-                match read_barrier(&consensus, Consistency::Linearizable, deadline).await {
-                    Ok(_) => self.settled.store(doubts + 1, Ordering::SeqCst),
+                let began = Deadline::now();
+                match read_barrier(&consensus, Consistency::Linearizable, began + CALL_TIMEOUT_MAX).await {
+                    Ok(_) => {
+                        self.note_barrier(began);
+                        self.settled.store(doubts + 1, Ordering::SeqCst);
+                    }
                     Err(_) => tokio::time::sleep(FORWARD_RETRY_PAUSE).await,
                 }
             };
