@@ -12,6 +12,7 @@
 //! | the last record is cut off, or zeros follow | a write that was never acknowledged | it is dropped |
 //! | a record whose checksum fails | damage | `Corrupt` |
 //! | a record cut off, with sound records after it | damage to its length | `Corrupt`, by [`rocksdb_records`] |
+//! | a file is cut off, and the next one has writes | writes are missing | `Corrupt`, by [`rocksdb_records`] |
 //! | anything wrong before the end | damage | `Corrupt`, on opening or on reading the entry |
 //!
 //! So RocksDB recovers in the mode that tolerates a cut-off tail and nothing else; "point in time" would drop what was
@@ -106,6 +107,7 @@ impl RocksDBStorageEngine {
         if !is_new {
             rocksdb_records::check_types(directory.path())?;
             rocksdb_records::check_tails(directory.path())?;
+            rocksdb_records::check_gaps(directory.path())?;
         }
         let mut state_options = family_options(STATE_MEMTABLE_BYTES);
         rocksdb_options::fail_when_disk_is_full(&mut state_options, path).map_err(|error| open_error(path, &error))?;

@@ -13,11 +13,17 @@
 //!
 //! RocksDB also acts on the type of a record before it verifies the checksum. If one flipped bit turns it into a type
 //! for recycled files, `log::Reader::ReadPhysicalRecord` returns without advancing, and its caller loops forever.
-//! [`check_types`] looks for such records. Both checks only read.
+//! [`check_types`] looks for such records.
+//!
+//! And RocksDB tolerates a lost end in each write-ahead log, not only in the last. It would apply the writes after such a
+//! gap to the state before it. [`check_gaps`] compares the writes' sequence numbers. All checks only read.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
+
+use rocksdb::{DB, Options, properties};
 
 use super::StorageError;
 use super::directory::io_error;
@@ -26,6 +32,10 @@ const BLOCK_BYTES: u64 = 32 << 10;
 const HEADER_BYTES: usize = 7;
 /// RocksDB numbers its record types from 1; 0 is space never written.
 const RECORD_TYPE_MAX: u8 = 13;
+/// The types of a record that has a whole write, its first part, and its last part.
+const FULL: u8 = 1;
+const FIRST: u8 = 2;
+const LAST: u8 = 4;
 /// The types in `db/log_format.h` for recycled files. No database here recycles its files.
 const RECYCLABLE_TYPES: [u8; 6] = [5, 6, 7, 8, 11, 131];
 
@@ -60,6 +70,60 @@ pub(super) fn check_tails(directory: &Path) -> Result<(), StorageError> {
         }
     }
     Ok(())
+}
+
+/// Checks that each write-ahead log in `directory` ends where the next one begins.
+///
+/// # Errors
+/// [`StorageError::Corrupt`] naming the file, or [`StorageError::Io`].
+pub(super) fn check_gaps(directory: &Path) -> Result<(), StorageError> {
+    let number = |path: &Path| path.file_name()?.to_str()?.strip_suffix(".log")?.parse::<u64>().ok();
+    let mut logs: Vec<_> =
+        record_files(directory)?.into_iter().filter_map(|path| Some((number(&path)?, path))).collect();
+    logs.sort();
+    let mut next_start = 0;
+    for (number, path) in logs.into_iter().rev() {
+        let written = sequence_numbers(&path).map_err(|error| io_error("read", &path, &error))?;
+        if written.end < next_start && !is_obsolete(directory, number) {
+            return Err(corrupt(path, "its last writes are missing, and later ones follow in the next file".into()));
+        }
+        next_start = written.start;
+    }
+    Ok(())
+}
+
+/// Whether tables have all that a write-ahead log has. A crash can leave any of such files behind.
+fn is_obsolete(directory: &Path, number: u64) -> bool {
+    let oldest = DB::open_for_read_only(&Options::default(), directory, false)
+        .and_then(|db| db.property_int_value(properties::MIN_LOG_NUMBER_TO_KEEP));
+    matches!(oldest, Ok(Some(oldest)) if number < oldest)
+}
+
+/// The sequence numbers of the complete writes in a write-ahead log; `0..0` if it has none. A write begins with its first
+/// number, a `u64` from 1, and their count, a `u32` (`db/write_batch.cc`).
+fn sequence_numbers(path: &Path) -> io::Result<Range<u64>> {
+    let file = File::open(path)?;
+    let (mut block, mut beginning, mut written) = (Vec::new(), Vec::<u8>::new(), 0..0);
+    while (&file).take(BLOCK_BYTES).read_to_end(&mut block)? > 0 {
+        let mut rest = &block[..];
+        while let Some(record) = record_length(rest).and_then(|length| rest.split_off(..length)) {
+            let kind = record[HEADER_BYTES - 1];
+            if matches!(kind, FULL | FIRST) {
+                beginning.clear();
+            }
+            beginning.extend(record[HEADER_BYTES..].iter().take(size_of::<u64>() + size_of::<u32>()));
+            if matches!(kind, FULL | LAST)
+                && let Some((first, after)) = beginning.split_first_chunk()
+                && let Some(count) = after.first_chunk()
+            {
+                let first = u64::from_le_bytes(*first);
+                let start = if written.start == 0 { first } else { written.start };
+                written = start..first.saturating_add(u32::from_le_bytes(*count).into());
+            }
+        }
+        block.clear();
+    }
+    Ok(written)
 }
 
 fn corrupt(path: PathBuf, message: String) -> StorageError {

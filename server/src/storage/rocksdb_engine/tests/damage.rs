@@ -82,6 +82,31 @@ fn a_write_ahead_log_cut_anywhere_leaves_the_writes_before_the_cut() {
     assert!(original.history.last() == original.history.get(oldest), "seed {seed}: lost something without a cut");
 }
 
+/// The manifest has the size of a write-ahead log only once that was closed and synced.
+#[test]
+fn a_gap_between_write_ahead_logs_is_corruption_unless_the_older_one_is_obsolete() {
+    let root = small_log();
+    let last_log = || files(root.path(), |name| name.ends_with(".log")).pop().unwrap();
+    let (obsolete, obsolete_bytes) = (last_log(), fs::read(last_log()).unwrap());
+    let engine = RocksDBStorageEngine::open(root.path()).unwrap();
+    let log = last_log();
+    let ends = [append(1, 4, b"old"), vote(2), vote(3)].map(|operation| {
+        engine.write(&[operation], Durability::Fsync).unwrap();
+        fs::read(&log).unwrap().len()
+    });
+    drop(engine);
+    let bytes = fs::read(&log).unwrap();
+    fs::write(obsolete, &obsolete_bytes[..10]).unwrap();
+    fs::write(root.path().join("000099.log"), &bytes[ends[1]..]).unwrap();
+    for cut in [0, ends[0], ends[1] - 1] {
+        fs::write(&log, &bytes[..cut]).unwrap();
+        let opened = RocksDBStorageEngine::open(root.path());
+        assert!(matches!(opened, Err(StorageError::Corrupt { .. })), "cut at {cut}: {opened:?}");
+    }
+    fs::write(&log, &bytes[..ends[1]]).unwrap();
+    assert_eq!(RocksDBStorageEngine::open(root.path()).unwrap().state().unwrap().vote.unwrap().term, Term(3));
+}
+
 #[test]
 fn any_file_cut_anywhere_shows_an_error_or_the_truth() {
     let seed = seed();
