@@ -14,7 +14,7 @@ import (
 // The cache shows a committed state of these keys, which lags behind the cluster only by the time that changes take to
 // arrive. Use WaitFor where a read has to include a certain revision, such as that of your own write.
 //
-// An error that its watch cannot recover from, such as a revoked permission, ends the cache permanently. [Cache.Err]
+// An error such as a revoked permission stops the updates until its cause is gone. [Cache.Err]
 // then returns that error, as do TryGet and TryRange. Get and Range keep returning the last contents, and the first
 // such read logs the error to [Config.Logger], or to [slog.Default] if there is none.
 type Cache struct {
@@ -111,7 +111,7 @@ func (c *Cache) TryRange(keys Keys) ([]*KeyValue, error) {
 	return found, nil
 }
 
-// Err returns the [*Error] that has ended the cache permanently. To recover, open a new cache. Err returns nil during
+// Err returns the [*Error] that has stopped the updates, until the cache has recovered by itself. Err returns nil during
 // an outage, and if the cache or its client was closed.
 func (c *Cache) Err() error {
 	var err error

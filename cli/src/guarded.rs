@@ -18,6 +18,7 @@ use futures_util::FutureExt;
 use rustix::process::{Pid, Signal, getpid, kill_process, kill_process_group};
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::args::ClientArgs;
 use crate::failure::Failure;
 use crate::signals::{EndSignals, KEYBOARD_SIGNALS};
 
@@ -30,6 +31,15 @@ Exit codes:
   7         the lock or the leadership was lost; COMMAND was terminated
   126, 127  COMMAND could not be run, or was not found
 Other failures have the exit codes that `d-engine --help` lists.";
+
+/// What is left of the [`release_timeout`] after a signal.
+pub(crate) const LAST_TRY: Duration = Duration::from_secs(1);
+
+/// How long to wait for the cluster after the command has ended, unless --timeout is given. A cluster that comes back gives
+/// a lease its whole TTL again, and only a release spares the next holder that wait.
+pub(crate) fn release_timeout(ttl: Duration, args: &ClientArgs) -> Duration {
+    args.timeout.unwrap_or(ttl.saturating_mul(3).clamp(Duration::from_secs(5), Duration::from_secs(30)))
+}
 
 /// The command to run.
 #[derive(Debug, Args)]

@@ -21,8 +21,8 @@ use crate::output;
 use crate::signals::EndSignals;
 use crate::table;
 
-/// The time that a campaign with --wait gets at least if the election has no leader, unless --timeout is given.
-const UNCONTESTED_TIMEOUT: Duration = Duration::from_secs(5);
+/// The default of --timeout.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time to look up the holders for the message after --wait has passed.
 const HOLDERS_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -89,7 +89,7 @@ pub(crate) async fn lock(lock: LockArgs, args: &ClientArgs) -> Result<ExitCode, 
     }
     let mut signals = EndSignals::listen()?;
     let guard = signals.unless_ended(acquire(request, &lock)).await?;
-    let holding = Holding { variable: "D_ENGINE_LOCK_NAME", name: &lock.name, held: guard };
+    let holding = Holding { variable: "D_ENGINE_LOCK_NAME", name: &lock.name, ttl: lock.ttl, held: guard };
     holding.keep(&lock.work, args, &mut signals).await
 }
 
@@ -110,7 +110,7 @@ async fn acquire(request: Lock, lock: &LockArgs) -> Result<LockGuard, Failure> {
         Err(error) if is_outage(&error) && began.elapsed() < wait => false,
         Err(error) => return Err(error.into()),
     };
-    let late = match request.clone().through_outages().timeout(rest(wait, began)).acquire().await {
+    let late = match request.clone().timeout(rest(wait, began)).acquire().await {
         Err(late) if late.kind() == ErrorKind::DeadlineExceeded => late,
         acquired => return Ok(acquired?),
     };
@@ -148,11 +148,11 @@ pub(crate) async fn elect(elect: ElectArgs, args: &ClientArgs) -> Result<ExitCod
         let began = Instant::now();
         let (limit, has_responded) = match election.leader().await {
             Ok(Some(_)) => (rest(wait, began), true),
-            Ok(None) => (rest(wait, began).max(args.timeout.unwrap_or(UNCONTESTED_TIMEOUT)), true),
+            Ok(None) => (rest(wait, began).max(args.timeout.unwrap_or(REQUEST_TIMEOUT)), true),
             Err(error) if is_outage(&error) && began.elapsed() < wait => (rest(wait, began), false),
             Err(error) => return Err(error),
         };
-        let late = match election.clone().through_outages().timeout(limit).campaign(value).await {
+        let late = match election.clone().timeout(limit).campaign(value).await {
             Err(late) if late.kind() == ErrorKind::DeadlineExceeded => late,
             won => return won.map(Some),
         };
@@ -165,7 +165,7 @@ pub(crate) async fn elect(elect: ElectArgs, args: &ClientArgs) -> Result<ExitCod
             "election {name} was not won within {wait} (--wait): another candidate is the leader"
         ))
     })?;
-    let holding = Holding { variable: "D_ENGINE_ELECTION_NAME", name: &elect.name, held: leadership };
+    let holding = Holding { variable: "D_ENGINE_ELECTION_NAME", name: &elect.name, ttl: elect.ttl, held: leadership };
     holding.keep(&elect.work, args, &mut signals).await
 }
 
@@ -237,7 +237,7 @@ trait Held {
     /// For how long it is certainly still held, by the clock.
     fn remaining(&self) -> Duration;
     fn lost(&self) -> impl Future<Output = ()>;
-    async fn release(self) -> Result<(), Error>;
+    async fn release(&self, timeout: Duration) -> Result<(), Error>;
 }
 
 impl Held for LockGuard {
@@ -250,8 +250,8 @@ impl Held for LockGuard {
     fn lost(&self) -> impl Future<Output = ()> {
         self.lost()
     }
-    async fn release(self) -> Result<(), Error> {
-        self.release().await
+    async fn release(&self, timeout: Duration) -> Result<(), Error> {
+        self.release_within(timeout).await
     }
 }
 
@@ -265,8 +265,8 @@ impl Held for Leadership {
     fn lost(&self) -> impl Future<Output = ()> {
         self.lost()
     }
-    async fn release(self) -> Result<(), Error> {
-        self.resign().await
+    async fn release(&self, timeout: Duration) -> Result<(), Error> {
+        self.resign_within(timeout).await
     }
 }
 
@@ -274,6 +274,7 @@ impl Held for Leadership {
 struct Holding<'a, H> {
     variable: &'static str,
     name: &'a str,
+    ttl: Duration,
     held: H,
 }
 
@@ -281,6 +282,7 @@ impl<H: Held> Holding<'_, H> {
     /// Holds it while the command runs; without one, until a signal comes.
     async fn keep(self, work: &WorkArgs, args: &ClientArgs, signals: &mut EndSignals) -> Result<ExitCode, Failure> {
         let token = self.held.token();
+        let mut release_timeout = args.timeout.unwrap_or(REQUEST_TIMEOUT);
         let code = if work.command.is_empty() {
             match args.output {
                 OutputFormat::Json => output::json_line(&json!({ "name": self.name, "token": token.to_string() }))?,
@@ -288,19 +290,27 @@ impl<H: Held> Holding<'_, H> {
             }
             tokio::select! {
                 () = self.held.lost() => return Err(self.lost()),
-                _ = signals.next() => ExitCode::SUCCESS,
+                _ = signals.next() => Some(0),
             }
         } else {
             let remaining = || self.held.remaining();
-            match work.run(&[(self.variable, self.name)], token, remaining, self.held.lost(), signals).await? {
-                End::Lost => return Err(self.lost()),
-                End::Finished(code) | End::Interrupted(code) => code.into(),
+            let end = work.run(&[(self.variable, self.name)], token, remaining, self.held.lost(), signals).await?;
+            if !matches!(end, End::Interrupted(_)) {
+                release_timeout = guarded::release_timeout(self.ttl, args);
+            }
+            match end {
+                End::Lost => None,
+                End::Finished(code) | End::Interrupted(code) => Some(code),
             }
         };
-        let lost = self.lost();
-        if let Err(error) = self.held.release().await {
+        let released = tokio::select! {
+            released = self.held.release(release_timeout) => released,
+            _ = signals.next() => self.held.release(guarded::LAST_TRY).await,
+        };
+        let Some(code) = code else { return Err(self.lost()) };
+        if let Err(error) = released {
             if error.kind() == ErrorKind::LeaseNotFound {
-                return Err(lost);
+                return Err(self.lost());
             }
             // The command held its lock to the end. Releasing it only saves others from waiting until it expires.
             let name = self.name;
@@ -308,7 +318,7 @@ impl<H: Held> Holding<'_, H> {
                 "d-engine: {name} could not be released, and stays held until its lease expires: {error}"
             ));
         }
-        Ok(code)
+        Ok(code.into())
     }
 
     fn lost(&self) -> Failure {

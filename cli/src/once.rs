@@ -5,14 +5,16 @@ use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
 
 use clap::{ArgGroup, Args};
+use d_engine_cli_common::units::format_duration;
 use d_engine_client::{Client, Error, ErrorKind, JobRun, Once, OnceResult, RunRecord};
 use d_engine_common::text::{parse_duration, visible};
+use futures_util::FutureExt;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::args::{ClientArgs, OutputFormat};
 use crate::failure::Failure;
-use crate::guarded::{End, WorkArgs};
+use crate::guarded::{self, End, WorkArgs};
 use crate::signals::EndSignals;
 use crate::{output, table};
 
@@ -20,6 +22,8 @@ use crate::{output, table};
 const TAKEOVER_RETRY: Duration = Duration::from_secs(3600);
 /// How long a claim may take before the command checks whether the cluster responds.
 const PROBE_DELAY: Duration = Duration::from_secs(1);
+/// The exit code that a shell gives to SIGTERM.
+const TERMINATED: u8 = 128 + 15;
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -71,6 +75,12 @@ pub(crate) struct OnceArgs {
     work: WorkArgs,
 }
 
+impl OnceArgs {
+    fn retry_for(&self) -> Option<Duration> {
+        self.retry_for.or_else(|| self.takeover.then(|| self.every.unwrap_or(TAKEOVER_RETRY)))
+    }
+}
+
 #[derive(Debug, Args)]
 pub(crate) struct JobsArgs {
     /// List only the jobs whose names have this prefix
@@ -90,7 +100,10 @@ pub(crate) async fn once(once: OnceArgs, args: &ClientArgs) -> Result<ExitCode, 
     let client = args.client()?;
     let request = client.once(&once.name, scheduled.into()).overlap(once.overlap).takeover(once.takeover);
     let mut request = request.ttl(once.ttl).label(once.label.as_deref().unwrap_or_default());
-    if let Some(duration) = once.retry_for.or_else(|| once.takeover.then(|| once.every.unwrap_or(TAKEOVER_RETRY))) {
+    if let Some(period) = once.every {
+        request = request.period(period);
+    }
+    if let Some(duration) = once.retry_for() {
         request = request.retry_for(duration);
     }
     if let Some(retention) = once.retention {
@@ -103,7 +116,7 @@ pub(crate) async fn once(once: OnceArgs, args: &ClientArgs) -> Result<ExitCode, 
         output::message(&format!("d-engine: warning: {name} at {scheduled}: {warning}"));
     }
     match result {
-        OnceResult::Won(run) => return execute(&run, &once, &mut signals).await,
+        OnceResult::Won(run) => return execute(&run, &once, args, &mut signals).await,
         OnceResult::Skipped { .. } if once.quiet => {}
         OnceResult::Skipped { reason, record } if args.output == OutputFormat::Json => {
             output::json_line(&json!({ "skipped": reason.name(), "last_run": document(&once.name, &record) }))?;
@@ -140,22 +153,43 @@ fn start_of_period(now: Timestamp, period: Duration) -> Option<Timestamp> {
     Timestamp::from_millisecond(now - now.checked_rem_euclid(period)?).ok()
 }
 
-async fn execute(run: &JobRun, once: &OnceArgs, signals: &mut EndSignals) -> Result<ExitCode, Failure> {
+async fn execute(
+    run: &JobRun,
+    once: &OnceArgs,
+    args: &ClientArgs,
+    signals: &mut EndSignals,
+) -> Result<ExitCode, Failure> {
     let (name, scheduled) = (once.name.as_str(), time(run.record().scheduled));
     let lost = || Failure::Lost { name: name.to_owned(), token: run.token().to_string() };
     let variables = [("D_ENGINE_JOB_NAME", name), ("D_ENGINE_SCHEDULED_TIME", scheduled.as_str())];
-    let (code, result) = match once.work.run(&variables, run.token(), || run.remaining(), run.lost(), signals).await? {
-        End::Lost => return Err(lost()),
-        End::Finished(0) | End::Interrupted(0) => (0, Ok(())),
-        End::Finished(code) => (code, Err(format!("exit code {code}"))),
-        // A machine that shuts down abandons its run, so that another one can take over.
+    let release_timeout = guarded::release_timeout(once.ttl, args);
+    let code = match once.work.run(&variables, run.token(), || run.until_expiry(), run.lost(), signals).await? {
+        End::Finished(code) => code,
+        End::Lost => {
+            // Until the lease is revoked, other machines take this run for one in progress.
+            let _ = signals.unless_ended(run.release_within(release_timeout)).await;
+            return Err(lost());
+        }
+        // A machine that shuts down abandons its run, so that another one can take over. Many commands exit with 0 on
+        // SIGTERM, however little of their work is done.
+        End::Interrupted(0) => return Ok(TERMINATED.into()),
         End::Interrupted(code) => return Ok(code.into()),
     };
-    match run.finish(result).await {
-        Ok(()) => {}
-        Err(error) if error.kind() == ErrorKind::LeaseNotFound => return Err(lost()),
-        Err(error) => output::message(&format!("d-engine: the result of {name} may not have been recorded: {error}")),
-    }
+    let result = if code == 0 { Ok(()) } else { Err(format!("exit code {code}")) };
+    let timeout = once.retry_for().unwrap_or_default().max(release_timeout);
+    let problem = tokio::select! {
+        biased;
+        finished = run.finish_within(result, timeout) => match finished {
+            Ok(()) => return Ok(code.into()),
+            Err(error) if error.kind() == ErrorKind::LeaseNotFound => return Err(lost()),
+            Err(error) if error.kind() == ErrorKind::DeadlineExceeded => {
+                format!("the cluster was unavailable for {} (--retry-for)", format_duration(timeout))
+            }
+            Err(error) => error.to_string(),
+        },
+        () = signals.next().then(|_| tokio::time::sleep(guarded::LAST_TRY)) => "a signal ended the wait".to_owned(),
+    };
+    output::message(&format!("d-engine: the result of {name} may not have been recorded: {problem}"));
     Ok(code.into())
 }
 

@@ -18,8 +18,8 @@ const watched = new WeakMap<SnapshotWatch, Cache>();
  * A local copy of a range of keys, which other threads keep up to date. Reads are synchronous and send no request, even
  * while no node is reachable. A cache does not keep the process alive.
  *
- * An error that its watch cannot recover from, such as a revoked permission, ends the cache. From then on, `get` and
- * `range` throw that error: open a new cache.
+ * An error such as a revoked permission stops the updates until its cause is gone. Meanwhile, `get` and
+ * `range` throw that error.
  */
 export class Cache implements AsyncDisposable {
   readonly #resource: Resource;

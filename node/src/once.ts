@@ -93,7 +93,8 @@ export class JobRun extends Lock {
 
   /**
    * Records that the run has succeeded, or failed with `error`, and releases it. Only the first call records. It fails
-   * with `LeaseNotFound` if the run was lost. After any error, the run is no longer held, and may count as abandoned.
+   * with `LeaseNotFound` if the run was lost. After any error, the run is no longer held.
+   * With takeover, the default timeout is an hour. After a timeout, the client keeps trying to record the result.
    */
   async finish(error?: unknown, options: CallOptions = {}): Promise<void> {
     const { scope, handle } = this.#resource;

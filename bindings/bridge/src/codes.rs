@@ -26,12 +26,12 @@ pub fn message(error: &Error) -> v1::OperationError {
     }
 }
 
-/// Encodes the error that has ended a cache for good. `None` while the cache is updated or waits out an outage, and
+/// Encodes the error that keeps a cache from updating. `None` while the cache is updated or waits out an outage, and
 /// after its client was closed: the application did that itself.
 #[must_use]
 pub fn cache_failure(cache: &Cache) -> Option<v1::OperationError> {
     let error = cache.error().filter(|error| error.kind() != ErrorKind::Closed)?;
-    let text = format!("the cache is no longer updated and must be opened again: {error}");
+    let text = format!("the cache is no longer updated, and keeps retrying: {error}");
     Some(v1::OperationError { message: text, ..message(&error) })
 }
 

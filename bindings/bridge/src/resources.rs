@@ -456,7 +456,7 @@ impl Handles {
     ) -> Result<ClientReply, ResourceError> {
         // The client rejects numbers that are too large.
         let permits = permits.map_or(1, |permits| u32::try_from(permits).unwrap_or(u32::MAX));
-        let mut lock = client.semaphore(name, permits).label(String::from_utf8_lossy(&label)).through_outages();
+        let mut lock = client.semaphore(name, permits).label(String::from_utf8_lossy(&label));
         if !value.is_empty() {
             lock = lock.value(value);
         }
@@ -485,7 +485,7 @@ impl Handles {
         timeout: Option<Duration>,
         cancel: CancellationToken,
     ) -> Result<ClientReply, ResourceError> {
-        let mut election = client.election(name).through_outages();
+        let mut election = client.election(name);
         if ttl_ms != 0 {
             election = election.ttl(Duration::from_millis(ttl_ms));
         }
@@ -579,18 +579,13 @@ impl Handles {
         // An unknown handle was released before.
         let Ok(Entry { resource, .. }) = self.find(handle) else { return Ok(ClientReply::Done(Done {})) };
         let mut release = Box::pin(async move {
-            let released = match (&resource, result, timeout) {
+            match (&resource, result, timeout) {
                 (Resource::Run(run), Some(result), None) => run.finish(result).await.map_err(ResourceError::Call),
                 (Resource::Run(run), Some(result), Some(budget)) => {
                     run.finish_within(result, budget).await.map_err(ResourceError::Call)
                 }
                 _ => release_resource(resource.clone(), timeout.unwrap_or(RELEASE)).await,
-            };
-            if released.is_err() && resource.is_claimed() {
-                // Otherwise other claimants would wait until the host tries again.
-                release_in_background(resource);
             }
-            released
         });
         let released = tokio::select! {
             // The release begins in any case.
@@ -632,7 +627,7 @@ impl Handles {
         let Entry { resource, gone } = self.find(handle)?;
         if let Resource::CacheChanges(changes, cache) = resource {
             let batch = gone.run_until_cancelled(async { changes.lock().await.next_batch().await }).await.flatten();
-            let failure = || self.cache(cache).and_then(|cache| cache.error()).map(ResourceError::Call);
+            let failure = || self.cache(cache).and_then(|cache| cache.last_error()).map(ResourceError::Call);
             return batch.map(cache_update).ok_or_else(|| failure().unwrap_or(ResourceError::UnknownHandle));
         }
         let Resource::Watch(updates, _) = resource else { return Err(ResourceError::UnknownHandle) };

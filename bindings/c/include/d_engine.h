@@ -573,8 +573,8 @@ d_engine_cache *d_engine_cache_of(const d_engine_client *client, uint64_t handle
 // Reads a key from the cache: d_engine_answer_key_value returns null if it does not exist. The answer's revision is
 // that of the cache, which has all changes up to it. Free the response.
 //
-// Reads succeed during an outage. If an error has ended the cache permanently, such as a revoked permission, they
-// return that error: open a new cache. The answer then still has the last, stale contents.
+// Reads succeed during an outage. After an error such as a revoked permission, and until its cause is gone, they
+// return that error. The answer then still has the last, stale contents.
 int32_t d_engine_cache_get(const d_engine_cache *cache, d_engine_bytes key, d_engine_answer **answer);
 
 // Reads a range from the cache, all keys as of one revision; d_engine_answer_key_values returns them. Free the

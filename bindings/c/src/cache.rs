@@ -65,8 +65,8 @@ fn answer_of(cache: &Cache) -> d_engine_answer {
 /// Reads a key from the cache: d_engine_answer_key_value returns null if it does not exist. The answer's revision is
 /// that of the cache, which has all changes up to it. Free the response.
 ///
-/// Reads succeed during an outage. If an error has ended the cache permanently, such as a revoked permission, they
-/// return that error: open a new cache. The answer then still has the last, stale contents.
+/// Reads succeed during an outage. After an error such as a revoked permission, and until its cause is gone, they
+/// return that error. The answer then still has the last, stale contents.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_cache_get(
     cache: *const d_engine_cache,

@@ -61,3 +61,14 @@ fn a_failed_run_fails_its_strict_retry_and_the_check() {
     assert_eq!(server.spawn(&once("2020-01-03T12:00:00Z", "false")).code(), 1);
     assert_eq!(["1h", "1ms"].map(|limit| server.spawn(&check(limit)).code()), [0, 5]);
 }
+
+#[test]
+fn a_terminated_command_that_exits_with_zero_has_not_succeeded() {
+    let server = Server::start();
+    let script = "trap 'exit 0' TERM; echo started; while :; do sleep 0.1; done";
+    let mut once = server.spawn(&["once", "report", "--at", NOON, "--", "sh", "-c", script]);
+    once.line();
+    once.signal("TERM");
+    assert_eq!(once.code(), 143);
+    assert_eq!(server.json(&["jobs"])[0]["last_success"], json!(null));
+}

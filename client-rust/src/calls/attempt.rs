@@ -118,6 +118,27 @@ impl Shared {
         }
     }
 
+    /// Like [`connection`](Self::connection), but waits for a slow handshake, because no other node will do.
+    pub(crate) async fn sole_connection(
+        &self,
+        address: &Address,
+        deadline: &Deadline<'_>,
+    ) -> Result<Arc<Connection>, Failure> {
+        // Keeps the connection to an address that is neither an endpoint nor a member's.
+        let _in_use = Target::begin(self, self.route(address));
+        let (started, mut overdue) = (Instant::now(), None);
+        loop {
+            let may_connect = || Instant::now() < deadline.at && self.network.connections.may_connect(address);
+            match self.connection(address, deadline, started).await {
+                Err(failure @ Failure::NotSent(_)) if may_connect() && !self.closed().is_cancelled() => {
+                    overdue = Some(failure)
+                }
+                Err(failure @ Failure::TimedOut { .. }) => return Err(overdue.unwrap_or(failure)),
+                connected => return connected,
+            }
+        }
+    }
+
     /// Sends a request to one node as a unary call, and again only after a new login.
     pub(crate) async fn ask_node<R: Unary>(
         &self,
@@ -126,25 +147,22 @@ impl Shared {
         deadline: &Deadline<'_>,
         trace: Option<v1::TraceContext>,
     ) -> Result<R::Reply, Failure> {
-        let mut logged_in = false;
+        let mut retries = 0;
         loop {
             let target = Target::begin(self, self.route(address));
             let answer = self.attempt_unary(target, request.clone(), deadline, trace.clone(), &mut None).await;
-            match answer {
-                Err(refusal) if self.can_log_in_after(&refusal, &mut logged_in) => {}
-                answer => return answer,
+            if !answer.as_ref().is_err_and(|failure| self.logs_in_after(failure))
+                || (retries > 0 && deadline.wait(tokio::time::sleep(self.backoff(retries))).await.is_err())
+            {
+                return answer;
             }
+            retries += 1;
         }
     }
 
-    /// Whether a request may succeed after a new login, which its next attempt waits for. `logged_in`: whether there was
-    /// one for it before, as a second one would not help.
-    pub(crate) fn can_log_in_after(&self, failure: &Failure, logged_in: &mut bool) -> bool {
-        // The login itself may have timed out, or lost its connection.
-        *logged_in &= !matches!(failure, Failure::NotSent(_));
-        failure.is_refused_as(ErrorCode::Unauthenticated)
-            && self.network.connections.can_log_in()
-            && !std::mem::replace(logged_in, true)
+    /// Whether a request may succeed after a new login, which its next attempt waits for.
+    pub(crate) fn logs_in_after(&self, failure: &Failure) -> bool {
+        failure.is_refused_as(ErrorCode::Unauthenticated) && self.network.connections.can_log_in()
     }
 
     /// Sends a request to one node, once, as a unary call.

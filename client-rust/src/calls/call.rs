@@ -156,7 +156,10 @@ impl Shared {
         let call = async {
             let _permit = self.in_flight.permit(R::OPERATION, request.encoded_len(), deadline).await?;
             let attempt = observed.attempt(&address);
-            let result = self.ask_node(&address, request, deadline, attempt.trace()).instrument(attempt.span()).await;
+            let result = match self.sole_connection(&address, deadline).await {
+                Ok(_) => self.ask_node(&address, request, deadline, attempt.trace()).instrument(attempt.span()).await,
+                Err(failure) => Err(failure),
+            };
             attempt.ends(&result, Idempotency::NoSideEffects);
             result.map_err(|failure| failure.into_error(R::OPERATION, Idempotency::NoSideEffects, address.as_str()))
         };
@@ -299,8 +302,6 @@ struct Attempts<'a> {
     in_doubt: bool,
     /// Number of attempts that may have failed only for lack of time.
     short_of_time: u32,
-    /// Whether the client has logged in anew for this call.
-    logged_in: bool,
     /// The current time, read once for several steps, as reading the clock is a good part of the cost of an attempt.
     now: Instant,
 }
@@ -327,7 +328,6 @@ impl<'a> Attempts<'a> {
             last: None,
             in_doubt: false,
             short_of_time: 0,
-            logged_in: false,
             now: Instant::now(),
         }
     }
@@ -540,7 +540,7 @@ impl<'a> Attempts<'a> {
 
     /// Decides what to do after a failure. The failure may also concern the session.
     fn decide(&mut self, failure: &Failure, idempotency: Idempotency) -> Decision {
-        if self.shared.can_log_in_after(failure, &mut self.logged_in) {
+        if self.shared.logs_in_after(failure) {
             return Decision::Retry { elsewhere: false, at_least: Duration::ZERO };
         }
         if self.shared.settings.in_process.is_some()

@@ -228,7 +228,7 @@ impl Shared {
                 }
                 News::AskForMembers
             }
-            Failure::Closed { .. } | Failure::Cancelled { .. } => News::Nothing,
+            Failure::LoginFailed(..) | Failure::Closed { .. } | Failure::Cancelled { .. } => News::Nothing,
             Failure::ServerError(status) => self.note_refusal(address, status, state, now),
         }
     }

@@ -4,15 +4,15 @@
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use d_engine_common::clock::Moment;
 use d_engine_proto::v1;
-use futures_util::{StreamExt, stream};
+use futures_util::{FutureExt, StreamExt, stream};
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedMutexGuard, Semaphore};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
@@ -40,6 +40,9 @@ const ENTRANCES: u8 = 64;
 /// that time, so the lease is revoked without reading the holder's key first.
 const BRIEF: Duration = Duration::from_millis(100);
 
+/// For how long a release, a deregistration or the result of a job is retried in the background.
+pub(crate) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(3600);
+
 /// The claims of one client that were not given up yet, whether they are first or still wait.
 #[derive(Debug)]
 pub(crate) struct Claims {
@@ -63,7 +66,9 @@ struct Entry {
     hold: Arc<Hold>,
     began: Moment,
     /// Whether a revocation may have been sent. It is locked during a release, so that releases take turns.
-    revoking: tokio::sync::Mutex<bool>,
+    revoking: Arc<tokio::sync::Mutex<bool>>,
+    /// Whether a task retries the release.
+    is_retried: AtomicBool,
 }
 
 impl Claims {
@@ -90,7 +95,7 @@ impl Claims {
 
     pub(crate) fn add(&self, hold: Arc<Hold>) -> ClaimId {
         let id = ClaimId(self.last_id.fetch_add(1, Ordering::Relaxed));
-        let entry = Entry { hold, began: Moment::now(), revoking: tokio::sync::Mutex::new(false) };
+        let entry = Entry { hold, began: Moment::now(), revoking: Arc::default(), is_retried: AtomicBool::new(false) };
         self.entries.lock().insert(id, Arc::new(entry));
         id
     }
@@ -115,6 +120,11 @@ impl Claims {
         self.releasing.lock().iter().filter(|(_, other)| **other == name).map(|(id, _)| *id).collect()
     }
 
+    /// Makes releases of the claim wait until the guard is dropped. `None` if one has begun.
+    pub(crate) fn delay_release(&self, id: ClaimId) -> Option<OwnedMutexGuard<bool>> {
+        Arc::clone(&self.entries.lock().get(&id)?.revoking).try_lock_owned().ok()
+    }
+
     fn contains(&self, id: ClaimId) -> bool {
         self.entries.lock().contains_key(&id)
     }
@@ -134,16 +144,33 @@ impl Shared {
     pub(crate) async fn end_claims(self: &Arc<Self>, deadline: Instant) {
         self.claims.ended.cancel();
         let ids: Vec<ClaimId> = self.claims.entries.lock().keys().copied().collect();
-        let revocations = stream::iter(ids).for_each_concurrent(REVOCATIONS_MAX, |id| self.abandon_claim(id));
-        let _ = timeout_at(deadline, revocations).await;
+        let revoke = |id| self.revoke_claim(id, self.settings.call_timeout).map(drop);
+        let _ = timeout_at(deadline, stream::iter(ids).for_each_concurrent(REVOCATIONS_MAX, revoke)).await;
     }
 
-    /// Makes the last attempt to revoke the lease of a claim.
-    pub(crate) async fn abandon_claim(self: &Arc<Self>, id: ClaimId) {
-        if let Err(error) = self.revoke_claim(id, self.settings.call_timeout).await {
-            tracing::debug!(%error, "could not revoke a lease; it will expire");
-            self.claims.remove(id);
-        }
+    /// Revokes the lease of a claim in the background, and retries through an outage: a cluster that comes back gives the
+    /// lease its whole TTL again. Only the first attempt keeps the `client` from being dropped or closed.
+    pub(crate) fn abandon_claim(self: &Arc<Self>, id: ClaimId, client: impl Send + 'static) {
+        let Some(entry) = self.claims.entries.lock().get(&id).cloned() else { return };
+        let (shared, generation) = (Arc::clone(self), self.generation());
+        let keeps_open = (client, self.in_flight.reserve());
+        self.network.tasks.spawn_until_closed(async move {
+            let (end, timeout) = (Instant::now() + CLEANUP_TIMEOUT, shared.settings.call_timeout);
+            let (mut result, mut retries) = (shared.revoke_claim(id, timeout).await, 0);
+            drop(keeps_open);
+            if entry.is_retried.swap(true, Ordering::Relaxed) {
+                return;
+            }
+            while let Err(error) = result {
+                tracing::debug!(%error, "could not revoke a lease");
+                tokio::time::sleep(shared.backoff(retries)).await;
+                // In a restored cluster, the ID may be that of another client's lease.
+                if !error.may_pass() || Instant::now() >= end || shared.generation() != generation {
+                    return shared.claims.remove(id);
+                }
+                (result, retries) = (shared.revoke_claim(id, timeout).await, retries + 1);
+            }
+        });
     }
 
     /// Revokes the lease of a claim that is no longer held, even while the client refuses new calls. If the claim turns

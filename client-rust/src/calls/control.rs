@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine_common::clock::Moment;
-use d_engine_common::without;
+use d_engine_common::{reached, without};
 use d_engine_proto::{DetailedStatus, ErrorCode, v1};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryFutureExt};
@@ -36,6 +36,9 @@ const TIMEOUT_MIN: Duration = Duration::from_millis(25);
 const TIMEOUT_MAX: Duration = Duration::from_secs(3);
 /// A renewal that a follower forwards and the leader commits takes up to so many round trips.
 const RENEWAL_ROUND_TRIPS: u32 = 4;
+/// An HTTP/2 proxy may pass any stream to a hung member. A working member responds to a new stream at once, so this many
+/// streams of a connection get only an eighth of the time for their first response.
+const PROXY_RETRIES: u32 = 3;
 /// Renewals in one request. With the largest holders, that is about 1 MiB.
 const BATCH_MAX: usize = 256;
 /// Renewals without a result. A member reads no more at once.
@@ -101,8 +104,6 @@ struct Attempts {
     /// The addresses that were given up since a stream last worked, or since each had its turn.
     tried: Vec<Address>,
     failures: u32,
-    logged_in: bool,
-    was_overdue: bool,
     needs_own_connection: bool,
 }
 
@@ -136,24 +137,31 @@ impl Attempts {
             Ok(Err(failure)) => return shared.note_stream_failure(&address, &failure),
             Err(_) => return,
         };
-        let (mut stream, opened) =
-            (ControlStream::open(shared, &address, &connection, self.was_overdue), Instant::now());
-        let end = stream.run().await;
-        let announcer = shared.state.lock().control.open.take();
-        shared.renewals.put_back(stream.pending.values().map(|pending| pending.renewal.clone()));
+        let opened = Instant::now();
+        let mut retries = if shared.state.lock().topology.may_be_balancer(&address) { PROXY_RETRIES } else { 0 };
+        let (stream, end) = loop {
+            let mut stream =
+                ControlStream::open(shared, &address, &connection, retries > 0 && !without!("proxy-retries"));
+            let end = stream.run().await;
+            shared.renewals.put_back(stream.pending.values().map(|pending| pending.renewal.clone()));
+            match end {
+                End::Overdue(after) if stream.is_on_trial() => stream.read_late_results(after),
+                end => break (stream, end),
+            }
+            retries -= 1;
+        };
+        shared.state.lock().control.open = None;
         if stream.last_served.is_some_and(|served| served >= opened + SETTLED_AFTER) {
             (self.tried, self.failures) = (vec![address.clone()], 0);
         }
-        self.logged_in &= announcer.is_none();
-        self.was_overdue = matches!(end, End::Overdue(_));
         match end {
             End::Rejected => self.fall_back(shared).await,
             End::Failed(failure) if failure.is_refused_as(ErrorCode::Unauthenticated) => {
                 shared.network.log_in(&address, &connection);
                 self.tried.pop();
                 // Only a shared connection can log in.
-                let was_shared = !std::mem::take(&mut self.needs_own_connection);
-                if was_shared && !shared.can_log_in_after(&failure, &mut self.logged_in) {
+                self.needs_own_connection = false;
+                if !shared.logs_in_after(&failure) {
                     self.fall_back(shared).await;
                 }
             }
@@ -216,8 +224,8 @@ struct ControlStream {
     leaderless_at: Option<Instant>,
     /// When the member last responded while it knew a leader.
     last_served: Option<Instant>,
-    /// Whether timeouts are doubled until a renewal is confirmed, so that a slow cluster gets more time.
-    is_slow: bool,
+    /// Whether one of the [`PROXY_RETRIES`] is left.
+    has_retry: bool,
     /// The time of the fastest response.
     round_trip: Option<Duration>,
     /// A random factor for timeouts, so that the clients of one member do not all leave at once.
@@ -225,7 +233,7 @@ struct ControlStream {
 }
 
 impl ControlStream {
-    fn open(shared: &Arc<Shared>, address: &Address, connection: &Arc<Connection>, is_slow: bool) -> Self {
+    fn open(shared: &Arc<Shared>, address: &Address, connection: &Arc<Connection>, has_retry: bool) -> Self {
         // Room for each pending renewal in a request of its own, and for a ping.
         let (requests, mut queue) = mpsc::channel(PENDING_MAX + 1);
         let mut grpc = Grpc::new(connection.channel.clone());
@@ -247,7 +255,7 @@ impl ControlStream {
             received_bytes: connection.received_bytes(),
             leaderless_at: None,
             last_served: None,
-            is_slow,
+            has_retry,
             round_trip: None,
             jitter: 1.0 + shared.state.lock().rng.f64() / 4.0,
         }
@@ -257,7 +265,7 @@ impl ControlStream {
         let mut next_ping = self.send(Vec::new());
         loop {
             let awaited = self.pending.values().map(|pending| (pending.begun, self.timeout_of(pending)));
-            let awaited = awaited.chain(self.pinged.map(|begun| (begun, self.scaled(TIMEOUT_MAX))));
+            let awaited = awaited.chain(self.pinged.map(|begun| (begun, TIMEOUT_MAX.mul_f64(self.jitter))));
             let overdue = awaited.map(|(begun, timeout)| (begun + timeout, timeout)).min();
             let room = BATCH_MAX.min(PENDING_MAX - self.pending.len());
             tokio::select! {
@@ -281,12 +289,15 @@ impl ControlStream {
 
     /// Over a slow link, the client would otherwise leave a working member at every renewal, maybe for one that hangs.
     fn timeout_of(&self, pending: &Pending) -> Duration {
+        if self.is_on_trial() {
+            return self.connection.silence_allowed().clamp(pending.timeout / 8, pending.timeout);
+        }
         let round_trip = self.round_trip.filter(|_| !without!("renewal-timeout")).unwrap_or_default();
         (RENEWAL_ROUND_TRIPS * round_trip).clamp(pending.timeout, 2 * pending.timeout)
     }
 
-    fn scaled(&self, timeout: Duration) -> Duration {
-        timeout.mul_f64(if self.is_slow { 2.0 * self.jitter } else { self.jitter })
+    fn is_on_trial(&self) -> bool {
+        self.has_retry && self.round_trip.is_none() && !self.pending.is_empty()
     }
 
     /// Sends renewals, or a ping if there are none. Returns when the next ping is due.
@@ -302,7 +313,7 @@ impl ControlStream {
         for renewal in renewals {
             self.last_id += 1;
             request.renewals.push(renewal.hold.renewal(self.last_id, sent));
-            let timeout = self.scaled((renewal.hold.ttl() / 6).clamp(TIMEOUT_MIN, TIMEOUT_MAX));
+            let timeout = (renewal.hold.ttl() / 6).clamp(TIMEOUT_MIN, TIMEOUT_MAX).mul_f64(self.jitter);
             self.pending.insert(self.last_id, Pending { renewal, sent, begun, timeout });
         }
         // If the stream has ended, its responses say why.
@@ -335,7 +346,6 @@ impl ControlStream {
         }
         for result in results {
             if let Some(Pending { renewal, sent, .. }) = self.pending.remove(&result.id) {
-                self.is_slow = false;
                 renewal.finish(Renewed::Answered(sent, result));
             }
         }
@@ -344,7 +354,7 @@ impl ControlStream {
 
     fn announce(&mut self, members: &v1::MembersResponse) {
         if members.leader.is_none() && self.leaderless_at.is_none() {
-            self.leaderless_at = Some(Instant::now() + self.scaled(LEADERLESS_MAX));
+            self.leaderless_at = Some(Instant::now() + LEADERLESS_MAX.mul_f64(self.jitter));
         }
         let own_id = members.header.unwrap_or_default().node_id;
         let leads = members.leader.as_ref().map(|leader| leader.node_id == own_id);
@@ -378,6 +388,7 @@ impl ControlStream {
     /// Gives up a stream that has not broken, but was of no use for this long.
     fn leave(self, after: Duration) {
         tracing::debug!(address = %self.address, ?after, "leaving a node that is slow or knows no leader");
+        reached!("client/member-left");
         self.try_another_member();
         self.shared.look_for_other_members();
         self.read_late_results(after);

@@ -9,6 +9,9 @@
 //!    |  Alive  | renews       | Suspect     | Lost, for good
 //! ```
 //!
+//! Only work that must be exclusive has to end by this clock. The lease of a registration, of a waiter or of most jobs
+//! merely *lapses*: it stays `Suspect`, and is renewed until the cluster says that it is gone.
+//!
 //! Timers are used only for renewals and to wake waiting tasks. The state itself is computed on every query, from a
 //! clock that counts suspended time: a process that was stopped for too long sees `Lost` at once, before any timer
 //! runs.
@@ -20,9 +23,10 @@ use std::task::Poll;
 use std::time::Duration;
 
 use d_engine_common::clock::Moment;
+use d_engine_common::without;
 use d_engine_proto::{LeaseId, v1};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::holder_key::HolderKey;
@@ -47,6 +51,7 @@ pub(crate) struct Hold {
     begun: Moment,
     validity: Mutex<Validity>,
     states: watch::Sender<LeaseState>,
+    renewed: Notify,
     /// See [`Claims::ended`](super::Claims::ended).
     closed: CancellationToken,
 }
@@ -54,7 +59,8 @@ pub(crate) struct Hold {
 impl Hold {
     /// A lease whose last confirmed renewal was sent at `confirmed`.
     pub(crate) fn new(lease: LeaseId, ttl: Duration, confirmed: Moment, closed: CancellationToken) -> Self {
-        let validity = Mutex::new(Validity { ttl, confirmed, state: HoldState::Held });
+        let validity =
+            Mutex::new(Validity { ttl, confirmed, exclusive_from: Moment::default(), state: HoldState::Held });
         let hold = Self {
             lease,
             key: OnceLock::new(),
@@ -62,6 +68,7 @@ impl Hold {
             begun: Moment::now(),
             validity,
             states: watch::Sender::new(LeaseState::Alive),
+            renewed: Notify::new(),
             closed,
         };
         hold.read(|_, _| ());
@@ -97,12 +104,60 @@ impl Hold {
         self.validity.lock().ttl
     }
 
-    /// For how long it stays held without a further renewal.
+    /// For how long the lease is certain to live without a further renewal; zero unless it is held.
     pub(crate) fn remaining(&self) -> Duration {
         self.read(|validity, now| match validity.state {
             HoldState::Held => validity.ttl.saturating_sub(now.since(validity.confirmed)),
             HoldState::Released | HoldState::Lost(_) => Duration::ZERO,
         })
+    }
+
+    /// For how long it stays held without a further renewal.
+    pub(crate) fn until_expiry(&self) -> Duration {
+        self.read(
+            |validity, now| {
+                if validity.state == HoldState::Held { validity.expiry().since(now) } else { Duration::ZERO }
+            },
+        )
+    }
+
+    /// Keeps the clock from ending the hold for this long.
+    pub(crate) fn defer_expiry(&self, duration: Duration) {
+        if !without!("lapsed-lease") {
+            self.read(|validity, now| validity.exclusive_from = now + duration);
+        }
+    }
+
+    /// Lets the clock end the hold from now on. Returns false, and changes nothing, if it has lapsed or ended.
+    pub(crate) fn make_exclusive(&self) -> bool {
+        self.read(|validity, now| {
+            let is_certain = validity.state == HoldState::Held && now.since(validity.confirmed) < validity.ttl;
+            if is_certain {
+                validity.exclusive_from = now;
+            }
+            is_certain
+        })
+    }
+
+    /// Resolves when the lease is no longer certain to live, or the hold has ended.
+    pub(crate) async fn lapsed(&self) {
+        while !self.remaining().is_zero() {
+            let _ = tokio::time::timeout(self.remaining().min(CHECK_INTERVAL), self.ended()).await;
+        }
+    }
+
+    /// Waits until the lease is certain to live. Returns false if the hold ends instead.
+    pub(crate) async fn confirmed(&self) -> bool {
+        loop {
+            let renewed = self.renewed.notified();
+            if !self.remaining().is_zero() {
+                return true;
+            }
+            tokio::select! {
+                () = renewed => {}
+                () = self.ended() => return false,
+            }
+        }
     }
 
     /// The time until the next renewal is due. Renewals are brought forward to a multiple of a twelfth of the TTL after
@@ -131,6 +186,7 @@ impl Hold {
     /// Records that a renewal sent at `sent` was confirmed.
     pub(crate) fn confirm(&self, sent: Moment, ttl: Duration) {
         self.read(|validity, now| validity.confirm(sent, ttl, now));
+        self.renewed.notify_waiters();
     }
 
     /// Ends the hold. Returns false, and changes nothing, if it had ended before.
@@ -174,15 +230,21 @@ struct Validity {
     ttl: Duration,
     /// When the last confirmed renewal was sent. Invariant: never goes back.
     confirmed: Moment,
+    /// The clock does not end the hold before this moment.
+    exclusive_from: Moment,
     /// Invariant: never returns to `Held`, and never leaves `Lost`.
     state: HoldState,
 }
 
 impl Validity {
+    fn expiry(&self) -> Moment {
+        (self.confirmed + self.ttl).max(self.exclusive_from)
+    }
+
     /// The state at `now`.
     fn at(&mut self, now: Moment) -> LeaseState {
         let age = now.since(self.confirmed);
-        if age >= self.ttl {
+        if now >= self.expiry() {
             self.end(HoldState::Lost(LossReason::Expired));
         }
         match () {
@@ -213,11 +275,13 @@ impl Validity {
     /// Time from `now` until the state changes without a renewal; `None` if it is final.
     fn until_change(&mut self, now: Moment) -> Option<Duration> {
         let end = match self.at(now) {
-            LeaseState::Alive => self.ttl * 2 / 3,
-            LeaseState::Suspect => self.ttl,
+            LeaseState::Alive => self.confirmed + self.ttl * 2 / 3,
+            // It may be made exclusive until then.
+            LeaseState::Suspect if now < self.confirmed + self.ttl => self.confirmed + self.ttl,
+            LeaseState::Suspect => self.expiry(),
             LeaseState::Lost => return None,
         };
-        Some(end.saturating_sub(now.since(self.confirmed)))
+        Some(end.since(now))
     }
 }
 
@@ -231,7 +295,7 @@ mod tests {
     const TTL: Duration = Duration::from_millis(900);
 
     fn validity() -> Validity {
-        Validity { ttl: TTL, confirmed: at(0), state: HoldState::Held }
+        Validity { ttl: TTL, confirmed: at(0), exclusive_from: Moment::default(), state: HoldState::Held }
     }
 
     fn at(ms: u64) -> Moment {
@@ -265,6 +329,15 @@ mod tests {
         let mut validity = validity();
         validity.confirm(at(899), TTL, at(900));
         assert_eq!(validity.at(at(900)), LeaseState::Lost);
+    }
+
+    #[test]
+    fn a_lapsed_lease_is_lost_only_once_its_work_must_be_exclusive() {
+        let mut validity = Validity { exclusive_from: at(5000), ..validity() };
+        assert_eq!(validity.at(at(3000)), LeaseState::Suspect);
+        validity.confirm(at(3000), TTL, at(3001));
+        let states = [3001, 4999, 5000].map(|ms| validity.at(at(ms)));
+        assert_eq!(states, [LeaseState::Alive, LeaseState::Suspect, LeaseState::Lost]);
     }
 
     #[test]

@@ -36,12 +36,10 @@ mod session;
 mod settings;
 mod shared;
 mod spare_leases;
-#[cfg(test)]
-mod tests;
 
 pub(crate) use call::CallPolicy;
 pub(crate) use choose::NoRoute;
-pub(crate) use claims::{ClaimId, Claims};
+pub(crate) use claims::{CLEANUP_TIMEOUT, ClaimId, Claims};
 pub(crate) use deadline::{Deadline, WaitError};
 pub(crate) use held_work::{cooperative, while_held};
 pub(crate) use hold::{CHECK_INTERVAL, Hold};

@@ -239,8 +239,9 @@ async fn refresh(shared: &Shared, queries: &mut MemberQueries<'_>) {
                     Failure::NotSent(cause) if cause.is_wrong_port && !shared.state.lock().topology.has_members() => {
                         ErrorKind::WrongCluster
                     }
+                    Failure::LoginFailed(kind, _) => *kind,
+                    failure if shared.logs_in_after(failure) => continue,
                     failure if failure.is_refused_as(ErrorCode::Unauthenticated) => ErrorKind::Unauthenticated,
-                    failure if failure.is_throttled_login() => ErrorKind::ResourceExhausted,
                     Failure::ServerError(status) if status.is_permission_denied() => failure.kind(),
                     _ => continue,
                 };

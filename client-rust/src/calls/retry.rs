@@ -34,6 +34,7 @@ pub(crate) fn decide(failure: &Failure, idempotency: Idempotency) -> Decision {
         Failure::Lost(_) | Failure::TimedOut { .. } if repeatable => ELSEWHERE,
         Failure::Lost(_)
         | Failure::TimedOut { .. }
+        | Failure::LoginFailed(..)
         | Failure::WrongCluster(_)
         | Failure::Closed { .. }
         | Failure::Cancelled { .. } => Decision::GiveUp,

@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use d_engine_proto::defaults;
 
+/// Registrations and caches retry an error that needs an operator after this time, plus a random delay.
+pub(crate) const FAILED_PERIOD: Duration = Duration::from_secs(2);
+
 /// A delay with full jitter: uniform between nothing and a bound that doubles with each retry.
 pub(crate) fn backoff(retries: u32, rng: &mut fastrand::Rng) -> Duration {
     let factor = 1u64.checked_shl(retries.min(32)).unwrap_or(u64::MAX);

@@ -100,7 +100,7 @@ impl Connection {
     /// A connection to nowhere.
     #[cfg(test)]
     pub(crate) fn dangling() -> Arc<Self> {
-        let channel = UserChannel::new(Endpoint::from_static("http://nowhere:1").connect_lazy(), None);
+        let channel = UserChannel::new(Endpoint::from_static("http://nowhere:1").connect_lazy());
         Self::new((channel, ReceiveCounter::default(), Duration::ZERO), 0)
     }
 
@@ -247,6 +247,11 @@ impl Connections {
         }
     }
 
+    /// Whether a handshake with `address` is still under way, or has succeeded.
+    pub(crate) fn may_connect(&self, address: &Address) -> bool {
+        self.slots.lock().by_address.contains_key(address)
+    }
+
     /// A new connection that no other caller gets. It ends when it is dropped.
     pub(crate) async fn unshared(&self, address: &Address) -> Result<Arc<Connection>, Failure> {
         let connected = self.connect(address, Arc::default()).await?;
@@ -280,11 +285,11 @@ impl Connections {
             });
 
             let ((channel, receive_counter), handshake) = opened.await.map_err(Failure::NotSent)?;
-            let token = match login {
-                Some(login) => login.token().await?,
-                None => None,
-            };
-            Ok((UserChannel::new(channel, token), receive_counter, handshake))
+            let mut channel = UserChannel::new(channel);
+            if let Some(login) = login {
+                channel = login.attach(channel).await?;
+            }
+            Ok((channel, receive_counter, handshake))
         })
     }
 
@@ -301,34 +306,23 @@ impl Connections {
     }
 
     /// Logs in by way of a connection on which the node refuses the client, as it has no login there or one that has
-    /// ended. Requests wait for that, on every connection with the same login. Operations in flight are answered as before.
+    /// ended. Requests to that node wait for it, and get a new pipeline. Operations in flight are answered as before.
     pub(crate) fn log_in(&self, address: &Address, connection: &Connection) {
         let Some(login) = self.login.clone() else { return };
-        let mut replaced = Vec::new();
         {
             let Slots { by_address, next_generation } = &mut *self.slots.lock();
-            if by_address.get(address).is_some_and(|slot| slot.generation() == connection.generation) {
-                let refused = connection.channel.clone();
-                let token = async move { login.renew(refused).await }.boxed().shared();
-                for slot in by_address.values_mut() {
-                    let Slot::Ready(ready) = slot else { continue };
-                    if !ready.channel.has_login_of(&connection.channel) {
-                        continue;
-                    }
-                    let ready = Arc::clone(ready);
-                    let (channel, receive_counter) = (ready.channel.clone(), ready.receive_counter.clone());
-                    let (token, handshake) = (token.clone(), *ready.round_trip.lock());
-                    let logging_in =
-                        self.spawn(async move { Ok((channel.with(token.await?), receive_counter, handshake)) });
-                    *next_generation += 1;
-                    *slot = Slot::Connecting(*next_generation, logging_in, Arc::default());
-                    replaced.push(ready);
-                }
+            if let Some(slot) = by_address.get_mut(address).filter(|slot| slot.generation() == connection.generation) {
+                let (channel, receive_counter) = (connection.channel.clone(), connection.receive_counter.clone());
+                let handshake = *connection.round_trip.lock();
+                let logging_in =
+                    self.spawn(async move { Ok((login.renew(channel).await?, receive_counter, handshake)) });
+                *next_generation += 1;
+                *slot = Slot::Connecting(*next_generation, logging_in, Arc::default());
             }
         }
         // Also if another call has begun the login: it may not have come here yet.
         (self.on_discard)();
-        replaced.iter().for_each(|connection| connection.pipeline.drain());
+        connection.pipeline.drain();
     }
 
     /// Drops a broken connection; the next request makes a new one. The old one ends once its operations in flight have

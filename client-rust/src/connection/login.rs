@@ -1,8 +1,9 @@
-//! The login of a client: its user and password, and the token that stands for them on its connections.
+//! The login of a client: its user and password, and the token that stands for them.
 //!
 //! A client logs in only once a node asks for it, by refusing a request. So it need not know whether the cluster has
 //! users: the first login, users that are switched on and a password that is changed are the same to it. It logs in by way
-//! of the node that refused it, [all connections](super::Connections::log_in) get the new token, and the call is repeated.
+//! of the node that refused it, and the call is repeated. A token may be refused any number of times: only a login that
+//! fails ends a call.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -25,6 +26,7 @@ use tonic_prost::ProstCodec;
 
 use super::in_process::{InProcessNode, NodeChannel};
 use crate::protocol::{Cause, Failure, Unary as _, stream_failure};
+use crate::types::ErrorKind;
 
 /// How long a node may take for a login. It hashes the password, which is slow on purpose, and holds up refusals.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -76,7 +78,8 @@ impl Credentials {
             (Some(user), Some(password)) => (user.clone(), password.clone()),
         };
         password.read()?;
-        Ok(Some(Login { user, password, state: Mutex::default() }))
+        let token = parking_lot::Mutex::new(HeaderValue::from_static(WILL_LOG_IN));
+        Ok(Some(Login { user, password, token, state: Mutex::default() }))
     }
 }
 
@@ -130,44 +133,51 @@ impl fmt::Debug for Password {
 pub(crate) struct Login {
     user: String,
     password: Password,
-    /// Locked during a login: connections that are made meanwhile wait for its token.
+    /// [`WILL_LOG_IN`] before the first login, and while authentication is disabled.
+    token: parking_lot::Mutex<HeaderValue>,
+    /// Locked during a login: connections that are made meanwhile wait for it.
     state: Mutex<State>,
 }
 
+#[derive(Default)]
 struct State {
-    /// [`WILL_LOG_IN`] before the first login, and while users are switched off.
-    token: HeaderValue,
-    /// The last password that was refused, with the refusal.
+    /// How many logins have succeeded.
+    logins: u64,
+    /// The last password that was refused, with the refusal. It is empty if it could not be read.
     refused: Option<(String, Instant, Failure)>,
 }
 
 impl Login {
-    /// The token for a new connection. Fails while it is known that the password is refused.
-    pub(super) async fn token(&self) -> Result<Option<HeaderValue>, Failure> {
+    /// Makes the requests of a new channel carry the token. Fails while it is known that the password is refused.
+    pub(super) async fn attach(self: Arc<Self>, channel: UserChannel) -> Result<UserChannel, Failure> {
         let state = self.state.lock().await;
         if state.refused.is_some() {
             state.check(&self.read_password().await?)?;
         }
-        Ok(Some(state.token.clone()))
+        Ok(UserChannel { login: Some(Arc::clone(&self)), logins: state.logins, ..channel })
     }
 
-    /// The token for the connections on which nodes refuse `refused`: that of the last login, if there was one since, or
-    /// of a new one by way of `channel`.
-    pub(super) async fn renew(&self, refused: UserChannel) -> Result<Option<HeaderValue>, Failure> {
+    /// Logs in by way of a channel on which a token was refused, unless that may have been an earlier token.
+    pub(super) async fn renew(&self, refused: UserChannel) -> Result<UserChannel, Failure> {
         let mut state = self.state.lock().await;
-        if refused.token.as_ref() != Some(&state.token) {
-            return Ok(Some(state.token.clone()));
+        if refused.logins == state.logins {
+            *self.token.lock() = self.new_token(refused.channel.clone(), &mut state).await?;
+            *state = State { logins: state.logins + 1, refused: None };
         }
-        let password = self.read_password().await?;
+        Ok(UserChannel { logins: state.logins, ..refused })
+    }
+
+    async fn new_token(&self, channel: NodeChannel, state: &mut State) -> Result<HeaderValue, Failure> {
+        let password = self.read_password().await.map_err(|unreadable| state.refuse(String::new(), unreadable))?;
         state.check(&password)?;
-        let asked = tokio::time::timeout(LOGIN_TIMEOUT, ask(refused.channel, self.user.clone(), password.clone()));
+        let asked = tokio::time::timeout(LOGIN_TIMEOUT, ask(channel, self.user.clone(), password.clone()));
         let Ok(answer) = asked.await else {
             return Err(Failure::NotSent(Cause::text(format!("authentication timed out after {LOGIN_TIMEOUT:?}"))));
         };
-        let token = match answer.map_err(|status| (code_of(&status), status)) {
-            Ok(token) => token,
+        match answer.map_err(|status| (code_of(&status), status)) {
+            Ok(token) => Ok(token),
             // Users were switched off in the meantime.
-            Err((Some(ErrorCode::FailedPrecondition), _)) => HeaderValue::from_static(WILL_LOG_IN),
+            Err((Some(ErrorCode::FailedPrecondition), _)) => Ok(HeaderValue::from_static(WILL_LOG_IN)),
             Err((Some(ErrorCode::Unauthenticated), _)) => {
                 let origin = match &self.password {
                     Password::Text(_) => "its password".to_owned(),
@@ -176,23 +186,18 @@ impl Login {
                 let user = secret::user_name(&self.user);
                 let hint = if self.user.contains(':') { COLON_HINT } else { "" };
                 let refusal = unauthenticated(format!("user {user:?} is unknown, or {origin} is wrong{hint}"));
-                state.refused = Some((password, Instant::now(), refusal.clone()));
-                return Err(refusal);
+                Err(state.refuse(password, refusal))
             }
-            Err((_, status)) => {
-                let problem = stream_failure(status);
-                if problem.is_throttled_login() {
-                    // Retrying at once would only keep the address throttled.
-                    let rejection = rejection(ErrorCode::ResourceExhausted, problem.message().to_owned());
-                    state.refused = Some((password, Instant::now(), rejection.clone()));
-                    return Err(rejection);
+            Err((code, status)) => {
+                let problem = stream_failure(status).message().to_owned();
+                // Retrying at once would only keep the address throttled. A node that is merely busy sends the same code.
+                if code == Some(ErrorCode::ResourceExhausted) && problem.starts_with("too many failed") {
+                    return Err(state.refuse(password, Failure::LoginFailed(ErrorKind::ResourceExhausted, problem)));
                 }
                 // Whatever became of the login, the call that needs it was not sent.
-                return Err(Failure::NotSent(Cause::text(format!("could not authenticate: {}", problem.message()))));
+                Err(Failure::NotSent(Cause::text(format!("could not authenticate: {problem}"))))
             }
-        };
-        *state = State { token: token.clone(), refused: None };
-        Ok(Some(token))
+        }
     }
 
     async fn read_password(&self) -> Result<String, Failure> {
@@ -202,13 +207,18 @@ impl Login {
     }
 }
 
-impl Default for State {
-    fn default() -> Self {
-        Self { token: HeaderValue::from_static(WILL_LOG_IN), refused: None }
+impl fmt::Debug for Login {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Login").finish_non_exhaustive()
     }
 }
 
 impl State {
+    fn refuse(&mut self, password: String, refusal: Failure) -> Failure {
+        self.refused = Some((password, Instant::now(), refusal.clone()));
+        refusal
+    }
+
     /// Fails if this password was refused a moment ago.
     fn check(&self, password: &str) -> Result<(), Failure> {
         match &self.refused {
@@ -235,52 +245,30 @@ async fn ask(channel: NodeChannel, user: String, password: String) -> Result<Hea
     Ok(token)
 }
 
-impl Failure {
-    /// Whether a node has rejected a login because too many have failed from this address. A node that is merely busy
-    /// sends the same code, so only the message tells them apart.
-    pub(crate) fn is_throttled_login(&self) -> bool {
-        self.is_refused_as(ErrorCode::ResourceExhausted) && self.message().starts_with("too many failed")
-    }
-}
-
 fn unauthenticated(message: String) -> Failure {
-    rejection(ErrorCode::Unauthenticated, message)
+    Failure::LoginFailed(ErrorKind::Unauthenticated, message)
 }
 
-fn rejection(code: ErrorCode, message: String) -> Failure {
-    let (code, outcome) = (code.number(), v1::Outcome::NotApplied as i32);
-    let detail = v1::ErrorDetail { code, outcome, ..v1::ErrorDetail::default() };
-    Failure::ServerError(Box::new(DetailedStatus { message, detail }))
-}
-
-/// A channel whose requests carry a token, if there is one. Every request of the client goes through one.
+/// A channel whose requests carry the client's current token, if it has a user. Every request goes through one.
 #[derive(Clone, Debug)]
 pub(crate) struct UserChannel {
     channel: NodeChannel,
-    token: Option<HeaderValue>,
+    login: Option<Arc<Login>>,
+    /// How many logins had succeeded before the first request. A stream keeps the token with which it was opened.
+    logins: u64,
 }
 
 impl UserChannel {
-    pub(super) fn new(channel: Channel, token: Option<HeaderValue>) -> Self {
-        Self { channel: NodeChannel::Network(channel), token }
+    pub(super) fn new(channel: Channel) -> Self {
+        Self { channel: NodeChannel::Network(channel), login: None, logins: 0 }
     }
 
     pub(super) fn in_process(node: Arc<InProcessNode>) -> Self {
-        Self { channel: NodeChannel::InProcess(node), token: None }
+        Self { channel: NodeChannel::InProcess(node), login: None, logins: 0 }
     }
 
     pub(super) fn is_in_process(&self) -> bool {
         matches!(self.channel, NodeChannel::InProcess(_))
-    }
-
-    /// The same channel with another token.
-    pub(super) fn with(self, token: Option<HeaderValue>) -> Self {
-        Self { token, ..self }
-    }
-
-    /// Whether nodes see the same login on both.
-    pub(super) fn has_login_of(&self, other: &Self) -> bool {
-        self.token == other.token
     }
 }
 
@@ -294,8 +282,8 @@ impl Service<http::Request<tonic::body::Body>> for UserChannel {
     }
 
     fn call(&mut self, mut request: http::Request<tonic::body::Body>) -> Self::Future {
-        if let Some(token) = &self.token {
-            request.headers_mut().insert(AUTHORIZATION, token.clone());
+        if let Some(login) = &self.login {
+            request.headers_mut().insert(AUTHORIZATION, login.token.lock().clone());
         }
         Service::call(&mut self.channel, request)
     }

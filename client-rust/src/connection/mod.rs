@@ -30,7 +30,7 @@ use d_engine_proto::limits;
 use tokio::sync::Notify;
 
 pub(crate) use address::Address;
-pub(crate) use backoff::{backoff, longest_backoff};
+pub(crate) use backoff::{FAILED_PERIOD, backoff, longest_backoff};
 pub(crate) use channels::{Connection, Connections, ReceivedBytes};
 pub(crate) use gate::{Gate, GatedChannel};
 pub(crate) use handshake::{ConnectTimeouts, next_result};

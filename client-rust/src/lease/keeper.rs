@@ -57,7 +57,7 @@ impl LeaseKeeper {
     }
 
     /// Keeps a lease whose last confirmed renewal was sent at `confirmed`.
-    fn start(client: Client, lease: LeaseId, ttl: Duration, confirmed: Moment) -> Self {
+    pub(crate) fn start(client: Client, lease: LeaseId, ttl: Duration, confirmed: Moment) -> Self {
         let hold = Arc::new(Hold::new(lease, ttl, confirmed, client.shared().claims.ended().clone()));
         // The lease gets a root span: a span ends only after its children, and the caller's must not last as long as
         // the lease.
@@ -353,7 +353,7 @@ async fn renew_by_call(shared: &Arc<Shared>, hold: &Hold) -> Option<LossReason> 
             }
             confirm(shared, hold, sent, result).await
         }
-        Err(error) => failed(shared, &error).await,
+        Err(error) => failed(shared, hold, &error).await,
     }
 }
 
@@ -370,7 +370,7 @@ async fn confirm(shared: &Arc<Shared>, hold: &Hold, sent: Moment, result: v1::Re
             match Box::pin(key.verify(shared, &shared.deadline(Instant::now() + ttl))).await {
                 Ok(KeyState::Present(_)) => {}
                 Ok(KeyState::Lost(reason)) => return Some(reason),
-                Err(error) => return failed(shared, &error).await,
+                Err(error) => return failed(shared, hold, &error).await,
             }
         }
     }
@@ -379,11 +379,12 @@ async fn confirm(shared: &Arc<Shared>, hold: &Hold, sent: Moment, result: v1::Re
 }
 
 /// Returns the loss that the error of a renewal shows, or pauses before the next attempt.
-async fn failed(shared: &Shared, error: &Error) -> Option<LossReason> {
+async fn failed(shared: &Shared, hold: &Hold, error: &Error) -> Option<LossReason> {
     let loss = LossReason::of(error);
     if loss.is_none() {
         tracing::debug!(%error, "a renewal failed");
-        tokio::time::sleep(shared.backoff(0)).await;
+        // Once the lease has lapsed, this may go on for hours.
+        tokio::time::sleep(shared.backoff(if hold.remaining().is_zero() { u32::MAX } else { 0 })).await;
     }
     loss
 }

@@ -26,6 +26,8 @@ pub(crate) enum Failure {
     },
     /// A d-engine server answered with an error.
     ServerError(Box<DetailedStatus>),
+    /// The request was not sent, because the client's password was rejected or cannot be read.
+    LoginFailed(ErrorKind, String),
     /// A node of another cluster or restore epoch answered, so its answer must be ignored.
     WrongCluster(String),
     /// The client was closed during the attempt.
@@ -101,6 +103,7 @@ impl Failure {
         match self {
             _ if idempotency == Idempotency::NoSideEffects => Outcome::NotApplied,
             Self::NotSent(_)
+            | Self::LoginFailed(..)
             | Self::TimedOut { sent: false, .. }
             | Self::Closed { sent: false }
             | Self::Cancelled { sent: false } => Outcome::NotApplied,
@@ -120,6 +123,7 @@ impl Failure {
             Self::NotSent(_) | Self::Lost(_) => ErrorKind::Unavailable,
             Self::TimedOut { .. } => ErrorKind::DeadlineExceeded,
             Self::ServerError(status) => status.code().into(),
+            Self::LoginFailed(kind, _) => *kind,
             Self::WrongCluster(_) => ErrorKind::WrongCluster,
             Self::Closed { .. } => ErrorKind::Closed,
             Self::Cancelled { .. } => ErrorKind::Cancelled,
@@ -141,7 +145,7 @@ impl Failure {
             Self::TimedOut { sent: true, .. } => "timed out waiting for a response",
             Self::TimedOut { sent: false, .. } => "the request could not be sent in time",
             Self::ServerError(status) => &status.message,
-            Self::WrongCluster(message) => message,
+            Self::LoginFailed(_, message) | Self::WrongCluster(message) => message,
             Self::Closed { .. } => "the client was closed",
             Self::Cancelled { .. } => "the request was cancelled",
         }
@@ -157,6 +161,7 @@ impl Failure {
                 let error = error.with_leader(status.detail.leader.map(Leader::from));
                 error.with_revision(status.detail.revision).with_retry(safe, after)
             }
+            Self::LoginFailed(..) => error.with_retry(false, Duration::ZERO),
             _ => error,
         }
     }

@@ -27,7 +27,6 @@ pub struct Election {
     queue: Queue,
     ttl: Duration,
     timeout: Option<Duration>,
-    through_outages: bool,
 }
 
 /// The leader of an election.
@@ -61,11 +60,9 @@ impl Election {
         self
     }
 
-    /// Makes [`campaign`](Self::campaign) keep waiting through outages, as
-    /// [`Lock::through_outages`](crate::Lock::through_outages) does for a lock.
+    /// Has no effect: [`campaign`](Self::campaign) always waits through outages.
     #[must_use]
-    pub fn through_outages(mut self) -> Self {
-        self.through_outages = true;
+    pub fn through_outages(self) -> Self {
         self
     }
 
@@ -79,7 +76,7 @@ impl Election {
         let (operation, queue) = ("campaign", self.queue.clone());
         let value = value_of(operation, 1, value.into_bytes())?;
         let wish = Wish { operation, noun: "leadership of", queue, permits: 1, value, ttl: self.ttl };
-        let (claim, token) = Claim::win(&self.client, &wish, self.timeout, self.through_outages).await?;
+        let (claim, token) = Claim::win(&self.client, &wish, self.timeout).await?;
         Ok(Leadership { claim, token })
     }
 
@@ -251,14 +248,13 @@ impl Leadership {
     /// still await [`lost`](Self::lost), which resolves immediately. This method is idempotent.
     ///
     /// # Errors
-    /// The same as for [`resign`](Self::resign), but a failed attempt is retried only by calling this method again, or
-    /// when the leadership is dropped.
+    /// The same as for [`resign`](Self::resign).
     pub async fn resign_within(&self, budget: Duration) -> Result<(), Error> {
         self.claim.release("leadership", Some(budget)).await
     }
 }
 
-/// The changes of an election's leader, as a stream. It ends after the error that ends its [`Cache`].
+/// The changes of an election's leader, as a stream. It ends after an error of its [`Cache`].
 #[must_use = "an observer does nothing unless it is read"]
 pub struct ElectionObserver(BoxStream<'static, Result<Option<ElectionLeader>, Error>>);
 
@@ -344,6 +340,6 @@ impl Client {
     #[must_use]
     pub fn election(&self, name: impl IntoBytes) -> Election {
         let queue = Queue::of(&name.into_bytes());
-        Election { client: self.clone(), queue, ttl: CLAIM_TTL, timeout: None, through_outages: false }
+        Election { client: self.clone(), queue, ttl: CLAIM_TTL, timeout: None }
     }
 }

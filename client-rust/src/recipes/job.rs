@@ -20,7 +20,7 @@ use super::fencing::FencingToken;
 use super::job_history::{History, MissReason};
 use super::queue::Queue;
 use crate::client::Client;
-use crate::requests::Range;
+use crate::requests::{Op, Range};
 use crate::types::{Error, KeyRange, KeyValue};
 
 const PREFIX: &str = "once/";
@@ -168,6 +168,15 @@ impl JobKeys {
         let KeyRange { start, end } = self.holders.range();
         let below = kvs[kvs.partition_point(|kv| kv.key < start)..].iter().take_while(|kv| kv.key < end);
         below.filter(|kv| self.holders.is_place(kv)).collect()
+    }
+}
+
+/// Writes the record or the history of a job. An empty history needs no key.
+pub(super) fn store(key: &Bytes, value: String, retention: Option<Duration>) -> Op {
+    match retention {
+        _ if value.is_empty() => Op::delete(key),
+        Some(retention) => Op::put(key, value).ttl(retention),
+        None => Op::put(key, value),
     }
 }
 

@@ -31,7 +31,6 @@ pub struct Lock {
     permits: u32,
     label: String,
     value: Option<Bytes>,
-    through_outages: bool,
 }
 
 impl Lock {
@@ -78,26 +77,25 @@ impl Lock {
         self
     }
 
-    /// Makes [`acquire`](Self::acquire) keep waiting through outages, however long they last. If the waiter's lease
-    /// expires meanwhile, it rejoins the end of the queue. Without a timeout this may wait forever, but it still
-    /// fails like any other request if no node has ever responded to this client.
-    pub fn through_outages(mut self) -> Self {
-        self.through_outages = true;
+    /// Has no effect: [`acquire`](Self::acquire) always waits through outages.
+    pub fn through_outages(self) -> Self {
         self
     }
 
     /// Acquires the lock or one permit of the semaphore. Waiters are served in the order of their requests.
     ///
+    /// A waiter keeps its place through outages, however long they last. If the cluster ends its lease, it rejoins the end
+    /// of the queue. Without a timeout, it fails like any other request if no node has ever responded to this client.
+    ///
     /// Dropping the future gives up the place in the queue.
     ///
     /// # Errors
-    /// `LeaseNotFound` if the waiter's lease expired while it waited, because no node could be reached;
     /// `DeadlineExceeded` if the timeout passed; `FailedPrecondition` if the holders use another number of
     /// [permits](Self::permits); `InvalidArgument` if an option is out of range; otherwise as [`Client::put`]. After an
     /// error, the lock is not held and the place in the queue is given up.
     pub async fn acquire(self) -> Result<LockGuard, Error> {
         let wish = self.wish()?;
-        let (claim, token) = Claim::win(&self.client, &wish, self.timeout, self.through_outages).await?;
+        let (claim, token) = Claim::win(&self.client, &wish, self.timeout).await?;
         Ok(LockGuard { claim, token })
     }
 
@@ -195,8 +193,8 @@ pub(super) fn check_label(operation: &'static str, label: &str) -> Result<(), Er
 /// the [`token`](Self::token) to the resource that the lock protects: only the token helps if this process is paused
 /// right after the check.
 ///
-/// Dropping the guard releases the lock in the background. If that fails, because the runtime ends first or no node can
-/// be reached, the lock is free once its TTL has passed. The guard keeps its client alive.
+/// Dropping the guard releases the lock in the background. In an outage, that is retried for up to an hour while the
+/// client is open. Otherwise the lock is free once its TTL has passed. The guard keeps its client alive.
 #[derive(Debug)]
 #[must_use = "dropping it releases the lock"]
 pub struct LockGuard {
@@ -300,8 +298,7 @@ impl LockGuard {
     /// may still await [`lost`](Self::lost), which resolves immediately. This method is idempotent.
     ///
     /// # Errors
-    /// The same as for [`release`](Self::release), but a failed release is retried only by calling this method again,
-    /// or when the guard is dropped.
+    /// The same as for [`release`](Self::release).
     pub async fn release_within(&self, budget: Duration) -> Result<(), Error> {
         self.claim.release("lock", Some(budget)).await
     }
@@ -334,7 +331,6 @@ impl Client {
             permits: 1,
             label: String::new(),
             value: None,
-            through_outages: false,
         }
     }
 

@@ -7,7 +7,6 @@
 //! The scheduled time in the record never decreases. A time that is far ahead would therefore block the job, and is
 //! rejected. Clocks decide nothing else: a wrong one can prevent a run, but never cause a second one.
 
-use std::ops::Deref;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -19,13 +18,15 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::claimant::{shown, this_process};
 use super::cluster_clock::ClusterClock;
 use super::fencing::FencingToken;
-use super::job::{JobKeys, RunRecord, RunStatus, UNIX_MS_MAX, from_unix_ms, read_all, unix_ms};
+use super::job::{JobKeys, RunRecord, RunStatus, UNIX_MS_MAX, from_unix_ms, read_all, store, unix_ms};
 use super::job_history::{History, MissReason};
+use super::job_run::JobRun;
 use super::lock::{CLAIM_TTL, LockGuard, check_label};
 use super::queue::{Claim, Wish, deletion, is_recoverable, is_zero, pause, with_outage, within};
+use crate::calls::CLEANUP_TIMEOUT;
 use crate::client::Client;
-use crate::requests::{Compare, GetResponse, Op, Relation, Txn, TxnResult};
-use crate::types::{Consistency, Error, ErrorKind, HoldState, KeyValue, LossReason, Outcome};
+use crate::requests::{Compare, Op, Relation, Txn};
+use crate::types::{Consistency, Error, ErrorKind, KeyValue, Outcome};
 
 const OPERATION: &str = "once";
 /// How often a claim may outlast its own lease before the caller gets an error.
@@ -48,6 +49,7 @@ pub struct Once {
     takeover: bool,
     manual: bool,
     next_time: Option<SystemTime>,
+    period: Option<Duration>,
     retention: Option<Duration>,
     retry_for: Option<Duration>,
 }
@@ -162,16 +164,23 @@ impl Once {
 
     /// Sets for how long the claim is retried during an outage. Default: without limit if the claim has a
     /// [timeout](Self::timeout), is a [takeover](Self::takeover) or is [manual](Self::manual), and otherwise not at all.
-    /// It does not end a request, or a wait for another run.
+    /// It does not end a request, or a wait for another run. [`JobRun::finish`] waits for as long.
     pub fn retry_for(mut self, duration: Duration) -> Self {
         self.retry_for = Some(duration);
         self
     }
 
     /// Announces the job's next scheduled time. If no caller claims that time, the following winner records it as
-    /// [missed](RunRecord::missed).
+    /// [missed](RunRecord::missed). Unless runs may [overlap](Self::overlap), the run can [expire](JobRun) from then on.
     pub fn next_time(mut self, time: SystemTime) -> Self {
         self.next_time = Some(from_unix_ms(unix_ms(time)));
+        self
+    }
+
+    /// Sets the shortest gap between scheduled times. Unlike [`next_time`](Self::next_time), it promises no run.
+    #[doc(hidden)]
+    pub fn period(mut self, period: Duration) -> Self {
+        self.period = Some(period);
         self
     }
 
@@ -409,7 +418,18 @@ impl Once {
         claim.hold().state().check(OPERATION, "run")?;
         let (claim, token) = claim.won(&wish, record.token);
         let (keys, retention) = (self.keys.clone(), self.retention);
-        Ok(Some(JobRun { guard: LockGuard { claim, token }, keys, retention, record, clock, warning }))
+        claim.hold().defer_expiry(self.until_rival(clock.now()));
+        let retry_for = self.retry_for.unwrap_or(if self.takeover { CLEANUP_TIMEOUT } else { Duration::ZERO });
+        Ok(Some(JobRun { guard: LockGuard { claim, token }, keys, retention, retry_for, record, clock, warning }))
+    }
+
+    /// The time until another replica could start a run that this one must not overlap, if the lease had expired.
+    fn until_rival(&self, now: SystemTime) -> Duration {
+        match self.next_time.or_else(|| self.scheduled.checked_add(self.period?)) {
+            _ if self.takeover => Duration::ZERO,
+            Some(next) if !self.overlap => next.duration_since(now).unwrap_or_default(),
+            _ => Duration::MAX,
+        }
     }
 
     async fn skip(&self, reason: SkipReason, record: RunRecord) -> Result<OnceResult, Error> {
@@ -433,94 +453,6 @@ impl Once {
 
     fn bad_record(&self, problem: &str) -> Error {
         rejected(format!("the key \"{}\" {problem}: delete it to reset the job", shown(&self.keys.record)))
-    }
-}
-
-/// A run that the caller has won. It dereferences to the [`LockGuard`] of its lease, which has the fencing token and
-/// reports a loss.
-///
-/// Dropping it without [`finish`](Self::finish) abandons the run.
-#[derive(Debug)]
-#[must_use = "dropping it abandons the run"]
-pub struct JobRun {
-    guard: LockGuard,
-    keys: JobKeys,
-    retention: Option<Duration>,
-    warning: Option<String>,
-    record: RunRecord,
-    clock: ClusterClock,
-}
-
-impl Deref for JobRun {
-    type Target = LockGuard;
-
-    fn deref(&self) -> &LockGuard {
-        &self.guard
-    }
-}
-
-impl JobRun {
-    /// The record of this run as it started.
-    #[must_use]
-    pub fn record(&self) -> &RunRecord {
-        &self.record
-    }
-
-    /// Records the result, and releases the run's lease. Only the first call records anything. It succeeds once the
-    /// result is recorded: a release that fails is retried when the run is dropped.
-    ///
-    /// After an error, or if the future is dropped, the run is no longer held, and may count as abandoned.
-    ///
-    /// # Errors
-    /// `LeaseNotFound` if the run was lost; otherwise as [`Client::put`].
-    pub async fn finish(&self, result: Result<(), String>) -> Result<(), Error> {
-        self.finish_within(result, self.guard.claim.client().call_timeout()).await
-    }
-
-    /// Like [`finish`](Self::finish), with a timeout of its own.
-    ///
-    /// # Errors
-    /// The same as for [`finish`](Self::finish).
-    pub async fn finish_within(&self, result: Result<(), String>, budget: Duration) -> Result<(), Error> {
-        let (claim, begun) = (&self.guard.claim, Moment::now());
-        let was_held = claim.hold().end(HoldState::Released);
-        let recorded = if was_held { Some(self.write_result(result, budget).await) } else { None };
-        let released = claim.release("run", Some(budget.saturating_sub(Moment::now().since(begun)))).await;
-        match recorded {
-            // The release knows the reason of a loss.
-            Some(Err(_)) if self.hold_state().loss().is_some() => released,
-            Some(recorded) => recorded,
-            None => released,
-        }
-    }
-
-    async fn write_result(&self, result: Result<(), String>, timeout: Duration) -> Result<(), Error> {
-        let (status, error) = match result {
-            Ok(()) => (RunStatus::Succeeded, String::new()),
-            Err(error) => (RunStatus::Failed, shown(error.as_bytes())),
-        };
-        let record = RunRecord { ended: Some(self.clock.now()), status, error, ..self.record.clone() };
-        let (keys, begun) = (&self.keys, Moment::now());
-        let (mut key, mut replaces, mut value) = (&keys.record, self.token().revision, record.encode());
-        // If an overlapping run has replaced the record, the result goes into the history. The timeout ends the loop.
-        loop {
-            let write = Txn::new()
-                .when(Compare::mod_revision(key, Relation::Equal, replaces))
-                .then(store(key, value, self.retention))
-                .otherwise(Op::get(&keys.history));
-            let txn = Txn::new().when(self.still_held()).then(Op::txn(write));
-            let left = timeout.saturating_sub(Moment::now().since(begun));
-            let response = self.guard.claim.client().txn(txn).timeout(left).await?;
-            let Some(TxnResult::Txn(write)) = response.results.first() else {
-                return Err(LossReason::KeyDeleted.error("finish", "run"));
-            };
-            let Some(TxnResult::Get(GetResponse { kv: Some(stored), .. })) = write.results.first() else {
-                return Ok(());
-            };
-            let mut history = History::decode(&stored.value);
-            history.finish(&record);
-            (key, replaces, value) = (&keys.history, stored.mod_revision, history.encode());
-        }
     }
 }
 
@@ -558,18 +490,10 @@ impl Client {
             takeover: false,
             manual: false,
             next_time: None,
+            period: None,
             retention: None,
             retry_for: None,
         }
-    }
-}
-
-/// Writes the record or the history of a job. An empty history needs no key.
-fn store(key: &Bytes, value: String, retention: Option<Duration>) -> Op {
-    match retention {
-        _ if value.is_empty() => Op::delete(key),
-        Some(retention) => Op::put(key, value).ttl(retention),
-        None => Op::put(key, value),
     }
 }
 

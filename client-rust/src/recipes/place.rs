@@ -53,7 +53,7 @@ pub(super) struct Place {
     /// Whether the queue was seen to be empty when the claimant joined.
     is_alone: bool,
     /// The latest revision at which the queue was read.
-    seen: Revision,
+    pub(super) seen: Revision,
     /// Held until the queue was first read; see [`Claims::entrance`](crate::calls::Claims::entrance).
     entry: Option<OwnedSemaphorePermit>,
 }

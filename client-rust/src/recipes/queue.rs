@@ -103,7 +103,7 @@ pub(crate) struct Claim {
     keeper: LeaseKeeper,
     /// Cancels the waiting. A claim that was won is not cancelled any more, so `client` is one without cancellation.
     cancel: Option<CancellationToken>,
-    id: ClaimId,
+    pub(super) id: ClaimId,
 }
 
 /// The claim that has won the name, or what stood in its way.
@@ -155,14 +155,12 @@ impl Claim {
 
     /// Joins a queue, and waits for this claimant's turn. Dropping the future leaves the queue.
     ///
-    /// With a `timeout`, it tries to join until that has passed. `through_outages`: it also tries without one, and a
-    /// claimant that lost its place joins again. But a client that has never reached its cluster then gets the error of its
-    /// first request, as there may be no node at the addresses.
+    /// It waits through outages, and joins again if it has lost its place. But without a `timeout`, a client that has never
+    /// reached its cluster gets the error of its first request, as there may be no node at the addresses.
     pub(super) async fn win(
         client: &Client,
         wish: &Wish,
         timeout: Option<Duration>,
-        through_outages: bool,
     ) -> Result<(Self, FencingToken), Error> {
         // Why the claimant has no place.
         let mut outage = None;
@@ -176,13 +174,17 @@ impl Claim {
                 let generation = client.shared().generation();
                 let joined = Self::join_again(client, wish, &mut lease).await;
                 outage = None;
-                let (error, may_retry) = match joined {
-                    Ok((claim, mut place)) => match claim.while_alive(claim.turn(&mut place)).await {
+                let error = match joined {
+                    Ok((claim, mut place)) => match claim.while_alive(claim.turn(wish, &mut place)).await {
                         Ok(()) => return Ok(claim.won(wish, place.token)),
-                        Err(error) => (error, through_outages),
+                        Err(error) => {
+                            lease.take_if(|_| claim.hold().state().loss().is_some_and(LossReason::is_lease_gone));
+                            error
+                        }
                     },
-                    Err(error) => (error, timeout.is_some() || (through_outages && has_reached_cluster())),
+                    Err(error) => error,
                 };
+                let may_retry = timeout.is_some() || has_reached_cluster();
                 if !may_retry || !(is_recoverable(&error) || client.shared().is_followed_restore(&error, generation)) {
                     return Err(error);
                 }
@@ -244,22 +246,53 @@ impl Claim {
         }
     }
 
-    /// Waits for this claimant's turn.
-    async fn turn(&self, place: &mut Place) -> Result<(), Error> {
-        let mut retries = 0;
+    /// Waits for this claimant's turn. It keeps its place for as long as the cluster keeps its lease.
+    async fn turn(&self, wish: &Wish, place: &mut Place) -> Result<(), Error> {
+        let (hold, tasks) = (self.hold(), &self.client.shared().network.tasks);
+        hold.defer_expiry(Duration::MAX);
+        let (mut retries, mut has_lapsed) = (0, false);
         loop {
-            let waited = match place.blockers().await {
-                Ok(None) => return Ok(()),
-                Ok(Some(blockers)) => place.outwait(blockers).await,
-                Err(error) => Err(error),
+            let round = async {
+                if has_lapsed {
+                    self.verify(wish, place).await?;
+                    has_lapsed = false;
+                }
+                let Some(blockers) = place.blockers().await? else { return Ok(true) };
+                place.outwait(blockers).await.map(|()| false)
             };
-            match waited {
-                Ok(()) => retries = 0,
-                // The lease limits how long this is retried.
-                Err(error) if error.kind().is_transient() => pause(&self.client, &mut retries).await,
-                Err(error) => return Err(error),
+            let is_turn = tokio::select! {
+                biased;
+                () = tasks.with_runtime(Box::pin(hold.lapsed())) => None,
+                is_turn = round => Some(is_turn),
+            };
+            match is_turn {
+                Some(Ok(true)) if hold.make_exclusive() => return Ok(()),
+                Some(Ok(_)) => retries = 0,
+                Some(Err(error)) if error.kind().is_transient() => pause(&self.client, &mut retries).await,
+                Some(Err(error)) => return Err(error),
+                None if tasks.with_runtime(Box::pin(hold.confirmed())).await => has_lapsed = true,
+                None => return Err(self.place_lost()),
             }
         }
+    }
+
+    /// Checks that the key is still this claimant's. The cluster may have been rolled back during an outage.
+    async fn verify(&self, wish: &Wish, place: &mut Place) -> Result<(), Error> {
+        let (key, shared) = (self.holder_key(wish, place.token), self.client.shared());
+        let deadline = self.client.deadline(self.client.call_timeout());
+        match shared.network.tasks.with_runtime(Box::pin(key.verify(shared, &deadline))).await? {
+            KeyState::Present(revision) => place.seen = revision,
+            KeyState::Lost(reason) => {
+                self.hold().lose(reason);
+                return Err(self.place_lost());
+            }
+        }
+        Ok(())
+    }
+
+    fn holder_key(&self, wish: &Wish, token: FencingToken) -> HolderKey {
+        let key = self.client.scope().namespace.join(&self.key());
+        HolderKey { key, value: wish.value.clone(), created: token.revision, lease: self.lease() }
     }
 
     /// Runs `work`, and fails if the lease ends. The lease's time counts from the sending of its last renewal, so if
@@ -280,7 +313,7 @@ impl Claim {
             Ok(_) if !self.keeper.is_alive() => Err(self.place_lost()),
             Err(error) if error.kind() == ErrorKind::FailedPrecondition => {
                 // Otherwise the caller's next attempt, with the right number of permits, could find this one in its
-                // way. If leaving fails, dropping the claim tries again.
+                // way.
                 let _ = self.leave(None).await;
                 Err(error)
             }
@@ -300,12 +333,7 @@ impl Claim {
     /// Makes the claimant a holder: from now on, its hold depends on its key as well as on its lease.
     pub(super) fn won(self, wish: &Wish, token: FencingToken) -> (Self, FencingToken) {
         let (client, hold, key) = (self.client.clone(), Arc::clone(self.hold()), self.key());
-        hold.key.get_or_init(|| HolderKey {
-            key: client.scope().namespace.join(&key),
-            value: wish.value.clone(),
-            created: token.revision,
-            lease: hold.lease,
-        });
+        hold.key.get_or_init(|| self.holder_key(wish, token));
         self.client.shared().network.tasks.spawn(async move {
             let Some(holder) = hold.key.get() else { return };
             tokio::select! {
@@ -335,14 +363,17 @@ impl Claim {
         while_held(self.hold(), self.lost(), work).await
     }
 
-    /// Leaves the queue, within `budget` if there is one. May be called again.
+    /// Leaves the queue, within `budget` if there is one, or else later in the background. May be called again.
     async fn leave(&self, budget: Option<Duration>) -> Result<(), Error> {
         self.hold().end(HoldState::Released);
         self.claims().record_release(self.id, self.queue.name());
         let shared = self.client.shared();
         let _reservation = shared.in_flight.reserve();
         let revocation = shared.revoke_claim(self.id, budget.unwrap_or_else(|| self.client.call_timeout()));
-        shared.network.tasks.with_runtime(Box::pin(revocation)).await.map_err(|error| shared.explain(error))
+        shared.network.tasks.with_runtime(Box::pin(revocation)).await.map_err(|error| {
+            shared.abandon_claim(self.id, self.client.clone());
+            shared.explain(error)
+        })
     }
 
     /// The same for a holder, to which a loss matters more than whether its lease could be revoked.
@@ -380,16 +411,9 @@ impl Claim {
 impl Drop for Claim {
     fn drop(&mut self) {
         self.hold().end(HoldState::Released);
-        if !self.claims().record_release(self.id, self.queue.name()) {
-            return;
+        if self.claims().record_release(self.id, self.queue.name()) {
+            self.client.shared().abandon_claim(self.id, self.client.clone());
         }
-        // The client may be about to be closed or dropped: the reservation delays the one, the clone the other.
-        let (client, id) = (self.client.clone(), self.id);
-        let reservation = client.shared().in_flight.reserve();
-        self.client.shared().network.tasks.spawn(async move {
-            let _reservation = reservation;
-            client.shared().abandon_claim(id).await;
-        });
     }
 }
 
@@ -410,7 +434,7 @@ async fn watch_key(client: &Client, key: &Bytes, holder: &HolderKey) -> LossReas
         match holder.verify(client.shared(), &client.deadline(client.call_timeout())).await {
             Ok(KeyState::Present(revision)) => seen = revision,
             Ok(KeyState::Lost(reason)) => return reason,
-            // The TTL limits how long this is retried: no renewal counts while the key cannot be read.
+            // No renewal counts while the key cannot be read.
             Err(_) => {}
         }
         pause(client, &mut retries).await;

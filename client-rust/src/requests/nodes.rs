@@ -192,18 +192,19 @@ impl Client {
     ) -> Result<T, Error> {
         let (shared, deadline, begun) = (self.shared(), self.deadline(timeout), Instant::now());
         let asked = async {
-            let (mut logged_in, mut retries) = (false, 0);
+            let mut retries = 0;
             loop {
-                let connection = shared.network.connections.get(address).await?;
+                let connection = shared.sole_connection(address, &deadline).await?;
                 let mut grpc = Grpc::new(connection.channel.clone()).max_decoding_message_size(PIECE_BYTES_MAX);
                 grpc.ready().await.map_err(|error| Failure::NotSent(Cause::of(&error)))?;
                 match ask(grpc).await.map_err(stream_failure) {
-                    Err(refusal) if shared.can_log_in_after(&refusal, &mut logged_in) => {
-                        shared.network.log_in(address, &connection);
-                    }
                     Err(refusal)
-                        if refusal.is_refused_as(ErrorCode::Unavailable) && shared.network.connections.can_log_in() =>
+                        if matches!(refusal.code(), Some(ErrorCode::Unauthenticated | ErrorCode::Unavailable))
+                            && shared.network.connections.can_log_in() =>
                     {
+                        if shared.logs_in_after(&refusal) {
+                            shared.network.log_in(address, &connection);
+                        }
                         let pause = shared.backoff(retries);
                         if begun.elapsed() + pause >= self.call_timeout() {
                             return Err(refusal);

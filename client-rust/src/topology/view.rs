@@ -266,13 +266,14 @@ impl Topology {
         }
     }
 
-    /// The same node as before, unless it has failed or was tried. Otherwise a random one of the nearest members.
+    /// The same node as before, unless it was tried. Otherwise a random one of the nearest members. Earlier failures do
+    /// not count: an idle client never learns that a member is back, so a rolling restart would herd all onto one.
     fn pick_home(&mut self, tried: &[Address], now: Instant, rng: &mut fastrand::Rng) -> Pick {
         let proven = || self.nodes.iter().filter(|(address, node)| self.is_proven(address, node));
         let best = proven().filter(|(_, node)| node.available(now)).min_by_key(|(address, node)| {
             let is_member = node.id.is_some_and(|id| self.members.contains_key(&id));
             let distance = node.stats.load().1 + rng.u64(..EQUALLY_NEAR_NS);
-            (tried.contains(address), node.has_failed(), !is_member, self.home.as_ref() != Some(*address), distance)
+            (tried.contains(address), !is_member, self.home.as_ref() != Some(*address), distance)
         });
         match best.map(|(address, _)| address.clone()) {
             Some(address) => Pick::Node(self.home.insert(address).clone()),

@@ -467,3 +467,18 @@ fn streams_stay_on_one_node_and_move_only_to_an_address_that_has_answered() {
     assert_eq!(fixture.pick(ServedBy::Home, &seed), Pick::Node(other.clone()));
     assert!((0..20).all(|_| fixture.pick(ServedBy::Home, &[]) == Pick::Node(other.clone())));
 }
+
+#[test]
+fn streams_return_to_a_member_that_has_restarted() {
+    let nodes = [1, 2, 3].map(|id| address(&format!("n{id}:9081")));
+    let returned = (0..60).filter(|seed| {
+        let mut fixture = Fixture { rng: fastrand::Rng::with_seed(*seed), ..Fixture::three_members() };
+        for (id, node) in (1..).zip(&nodes) {
+            fixture.topology.answered(node, &header(7, 1, id), Duration::ZERO).unwrap();
+        }
+        fixture.topology.failed(&nodes[0], "restarting", fixture.now, &mut fixture.rng);
+        fixture.now += Duration::from_secs(10);
+        fixture.pick(ServedBy::Home, &nodes[1..2]) == Pick::Node(nodes[0].clone())
+    });
+    assert!((15..=45).contains(&returned.count()));
+}

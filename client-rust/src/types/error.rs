@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use d_engine_common::without;
 use d_engine_proto::{ErrorCode, RetryWhere, Revision, v1};
 
 use super::cluster::Leader;
@@ -136,6 +137,12 @@ struct Inner {
 }
 
 impl Error {
+    /// Whether work in the background should be retried. A password file may get the right password.
+    pub(crate) fn may_pass(&self) -> bool {
+        let is_recoverable = matches!(self.kind(), ErrorKind::SessionExpired | ErrorKind::Unauthenticated);
+        (is_recoverable || self.kind().is_transient()) && !without!("late-cleanup")
+    }
+
     pub(crate) fn new(operation: &'static str, kind: ErrorKind, outcome: Outcome, message: impl Into<String>) -> Self {
         Self(Box::new(Inner {
             kind,

@@ -29,6 +29,7 @@ use super::snapshot::{SnapshotWatch, SnapshotWatchCall};
 use super::stream::WatchStream;
 use crate::calls::{Generation, cooperative};
 use crate::client::Client;
+use crate::connection::FAILED_PERIOD;
 use crate::types::{Consistency, Error, ErrorKind, IntoBytes, KeyRange, KeyValue, Outcome, WatchEvent, WatchUpdate};
 
 /// How many updates a reader of changes may lag behind.
@@ -142,7 +143,8 @@ pub enum CacheState {
     Fresh,
     /// No node is delivering changes. The cache shows the state at its revision, which may be stale.
     Stale,
-    /// The cache has stopped updating. [`Cache::error`] returns the cause.
+    /// The cache has stopped updating. [`Cache::error`] returns the cause. Unless its client was closed, the cache becomes
+    /// `Fresh` again once the cause is gone.
     Ended,
 }
 
@@ -178,7 +180,7 @@ impl IntoFuture for CacheCall {
             let Self { client, list } = self;
             let SnapshotWatch { revision, kvs, watch } = list.clone().await?;
             let content = Content { view: CacheView::of(revision, kvs), changes: Some(OnceLock::new()) };
-            let status = Status { revision, live: true, error: None };
+            let status = Status { revision, live: true, error: None, last_error: None };
             let local = Arc::new(Local { content: RwLock::new(content), status: watch::Sender::new(status) });
             let (client, list) = (client.uncancelled(), list.uncancelled());
             let tasks = client.shared().network.tasks.clone();
@@ -196,9 +198,9 @@ impl IntoFuture for CacheCall {
 /// [`WatchStream`], and reloads the range if the history was compacted, or if the client
 /// [follows a restore](crate::ClientBuilder::follow_restore).
 ///
-/// An error that the watch cannot recover from, such as a revoked permission, ends the cache permanently. The client
-/// then logs an error, and [`try_get`](Self::try_get), [`try_view`](Self::try_view) and `wait_for` fail. The other
-/// methods keep returning the last contents.
+/// After an error that needs an operator, such as a revoked permission, the client logs it, the streams of changes end,
+/// and [`try_get`](Self::try_get), [`try_view`](Self::try_view) and `wait_for` fail. The other methods keep returning the
+/// last contents. The cache retries every few seconds, and serves again once the cause is gone.
 ///
 /// Clones are cheap, and the cache stops when the last clone is dropped. It keeps its client alive.
 #[derive(Clone)]
@@ -228,7 +230,7 @@ struct Local {
 
 struct Content {
     view: CacheView,
-    /// `None` once the cache has ended. Created for the first reader, as it takes 32 KiB.
+    /// `None` while the cache has an error. Created for the first reader, as it takes 32 KiB.
     changes: Option<OnceLock<broadcast::Sender<Arc<Batch>>>>,
 }
 
@@ -236,6 +238,8 @@ struct Status {
     revision: Revision,
     live: bool,
     error: Option<Error>,
+    /// Unlike `error`, it stays when the cache recovers.
+    last_error: Option<Error>,
 }
 
 /// The changes of one update, and the view after them.
@@ -313,10 +317,16 @@ impl Cache {
         }
     }
 
-    /// Why the cache ended, or `None` if it has not.
+    /// The cause, while the state is `Ended`.
     #[must_use]
     pub fn error(&self) -> Option<Error> {
         self.owner.local.status.borrow().error.clone()
+    }
+
+    /// The latest error, even if the cache has recovered. It tells why a stream of [changes](Self::changes) has ended.
+    #[must_use]
+    pub fn last_error(&self) -> Option<Error> {
+        self.owner.local.status.borrow().last_error.clone()
     }
 
     /// Waits until the cache includes every change up to `revision`. There is no timeout: this waits forever if there
@@ -381,7 +391,7 @@ impl CacheStatus {
     }
 }
 
-/// The changes of a cache, one by one. The stream ends with the cache.
+/// The changes of a cache, one by one. The stream ends when the cache has an [error](Cache::last_error) or is dropped.
 ///
 /// A reader that falls far behind does not get every intermediate change, but the differences between the last change
 /// that it read and the current state, marked as [`merged`](CacheChange::merged). Applied in order, the changes always
@@ -495,8 +505,9 @@ impl Local {
             let changes = content.view.changes_to(&view);
             content.view = view;
             content.publish(changes);
+            content.changes.get_or_insert_default();
         }
-        self.status.send_modify(|status| status.revision = revision);
+        self.status.send_modify(|status| (status.revision, status.error, status.live) = (revision, None, true));
     }
 
     fn set_live(&self, live: bool) {
@@ -506,6 +517,7 @@ impl Local {
     fn end(&self, error: Error) {
         self.status.send_modify(|status| {
             status.live = false;
+            status.last_error = Some(error.clone());
             status.error = Some(error);
         });
         // Afterwards, so that a reader whose changes have ended finds the error.
@@ -538,27 +550,14 @@ impl Drop for EndOnDrop {
 /// The task of a cache.
 async fn keep_fresh(guard: EndOnDrop, client: Client, list: SnapshotWatchCall, mut watch: WatchStream) {
     let local = &guard.0;
-    let error = loop {
+    loop {
         let generation = client.shared().generation();
         let error = follow(local, watch).await;
         local.set_live(false);
-        if error.kind() != ErrorKind::Compacted && !awaits_restore(&client, &error) {
-            break error;
-        }
-        tracing::debug!(%error, "a cache reloads its keys");
-        let revision = local.status.borrow().revision;
-        match list_again(&client, &list, revision, generation).await {
-            Ok(snapshot) => {
-                local.replace(CacheView::of(snapshot.revision, snapshot.kvs));
-                watch = snapshot.watch;
-            }
-            Err(error) => break error,
-        }
-    };
-    if error.kind() != ErrorKind::Closed {
-        tracing::error!(%error, "a cache is no longer updated and must be opened again; its contents are stale");
+        let Some(snapshot) = list_again(local, &client, &list, error, generation).await else { return };
+        local.replace(CacheView::of(snapshot.revision, snapshot.kvs));
+        watch = snapshot.watch;
     }
-    local.end(error);
 }
 
 /// Applies updates until the watch ends.
@@ -582,26 +581,37 @@ async fn follow(local: &Local, mut watch: WatchStream) -> Error {
     }
 }
 
-/// Lists again, for as long as it takes. Within one `generation`, the list is never older than `seen`.
+/// Lists again after `error`, until that succeeds or the client is closed. Within one `generation`, the cache never goes
+/// back in time.
 async fn list_again(
+    local: &Local,
     client: &Client,
     list: &SnapshotWatchCall,
-    seen: Revision,
+    mut error: Error,
     generation: Generation,
-) -> Result<SnapshotWatch, Error> {
-    let mut retries = 0;
+) -> Option<SnapshotWatch> {
+    let (shared, mut retries) = (client.shared(), 0_u32);
     loop {
-        let seen = if client.shared().generation() == generation { seen } else { Revision(0) };
-        let error = match list.clone().min_revision(seen).await {
-            Ok(snapshot) => return Ok(snapshot),
-            Err(error) => error,
-        };
-        if !error.kind().is_transient() && !awaits_restore(client, &error) {
-            return Err(error);
+        let mut pause = shared.backoff(retries);
+        retries = retries.saturating_add(1);
+        if error.kind() == ErrorKind::Closed {
+            local.end(error);
+            return None;
+        } else if error.kind().is_transient() || awaits_restore(client, &error) {
+            tracing::debug!(%error, "a cache reloads its keys");
+        } else {
+            if local.status.borrow().error.is_none() {
+                tracing::error!(%error, "a cache is no longer updated, and keeps retrying; its contents are stale");
+            }
+            local.end(error);
+            pause += FAILED_PERIOD;
         }
-        let pause = client.shared().backoff(retries);
-        retries += 1;
-        tokio::time::sleep(pause).await;
+        shared.closed().run_until_cancelled(tokio::time::sleep(pause)).await;
+        let seen = if shared.generation() == generation { local.status.borrow().revision } else { Revision(0) };
+        match list.clone().min_revision(seen).await {
+            Ok(snapshot) => return Some(snapshot),
+            Err(next) => error = next,
+        }
     }
 }
 
@@ -716,7 +726,7 @@ mod tests {
     /// A cache that holds `k` at revision 1.
     fn cache(changes: OnceLock<broadcast::Sender<Arc<Batch>>>) -> Cache {
         let content = Content { view: view(1, &[("k", 1)]), changes: Some(changes) };
-        let status = Status { revision: Revision(1), live: true, error: None };
+        let status = Status { revision: Revision(1), live: true, error: None, last_error: None };
         let local = Arc::new(Local { content: RwLock::new(content), status: watch::Sender::new(status) });
         Cache { owner: Arc::new(Owner { local, task: tokio::spawn(async {}).abort_handle() }) }
     }

@@ -279,8 +279,6 @@ struct Resumable {
     tried: Vec<Address>,
     /// Failures since the watch last worked.
     failures: u32,
-    /// Whether the client has logged in anew since then.
-    logged_in: bool,
     resume_at: Instant,
     last_failure: Option<(Address, Failure)>,
     live: watch::Sender<bool>,
@@ -305,7 +303,6 @@ impl Resumable {
             creation_timeout: CREATION_TIMEOUT,
             tried: Vec::new(),
             failures: 0,
-            logged_in: false,
             resume_at: Instant::now(),
             last_failure: None,
             live: watch::Sender::new(false),
@@ -415,7 +412,6 @@ impl Resumable {
         }
         let cursor = Revision(created.from_revision - 1);
         self.cursor = Some(cursor);
-        self.logged_in = false;
         self.live.send_replace(true);
         if std::mem::replace(&mut self.opened, true) {
             let shared = self.client.shared();
@@ -430,7 +426,7 @@ impl Resumable {
         let Some(active) = self.detach() else { return Ok(()) };
         let shared = self.client.shared();
         shared.note_stream_failure(&active.address, &failure);
-        let logs_in = shared.can_log_in_after(&failure, &mut self.logged_in);
+        let logs_in = shared.logs_in_after(&failure);
         let Some(at_least) = resume_after(&failure).or(logs_in.then_some(Duration::ZERO)) else {
             return Err(failure.into_error(OPERATION, Idempotency::NoSideEffects, active.address.as_str()));
         };
@@ -445,7 +441,9 @@ impl Resumable {
         tracing::debug!(address = %active.address, cause = failure.message(), ?pause, "a watch will resume");
         self.resume_at = Instant::now() + pause;
         self.failures = self.failures.saturating_add(1);
-        self.tried.push(active.address.clone());
+        if !logs_in {
+            self.tried.push(active.address.clone());
+        }
         self.last_failure = Some((active.address, failure));
         Ok(())
     }
@@ -473,7 +471,11 @@ impl Resumable {
 fn resume_after(failure: &Failure) -> Option<Duration> {
     match failure {
         Failure::NotSent(_) | Failure::Lost(_) | Failure::TimedOut { .. } => Some(Duration::ZERO),
-        Failure::WrongCluster(_) | Failure::Closed { .. } | Failure::Cancelled { .. } => None,
+        // Logins from this address are throttled for a while.
+        Failure::LoginFailed(ErrorKind::ResourceExhausted, _) => Some(Duration::ZERO),
+        Failure::LoginFailed(..) | Failure::WrongCluster(_) | Failure::Closed { .. } | Failure::Cancelled { .. } => {
+            None
+        }
         Failure::ServerError(status) => match status.code()? {
             ErrorCode::NotLeader
             | ErrorCode::Unavailable

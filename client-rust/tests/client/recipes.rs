@@ -198,31 +198,13 @@ async fn keys_below_the_name_that_are_no_claims_are_in_nobodys_way() {
 }
 
 #[tokio::test]
-async fn a_claim_whose_lease_ends_while_it_waits_fails() {
+async fn a_waiter_whose_lease_has_ended_joins_again() {
     let store = FakeStore::new();
     let nodes = nodes(1, &store);
     let held = acquire(&nodes).await;
     let waiting = tokio::spawn({
         let client = client(&nodes);
         async move { client.lock("l").ttl(Duration::from_secs(5)).acquire().await }
-    });
-    eventually("it is in the queue", || places(&store).len() == 2).await;
-    let lease = places(&store)[1].lease;
-    store.end_lease(lease);
-    let error = soon("the claim", waiting).await.unwrap().unwrap_err();
-    assert_eq!(error.kind(), ErrorKind::LeaseNotFound, "{error}");
-    assert!(held.is_held());
-}
-
-/// As after an outage, the claimant considers its lease lost, while the servers give it its full time again.
-#[tokio::test]
-async fn a_claimant_that_waits_through_outages_replaces_its_lost_place_and_never_has_two() {
-    let store = FakeStore::new();
-    let nodes = nodes(1, &store);
-    let held = acquire(&nodes).await;
-    let waiting = tokio::spawn({
-        let client = client(&nodes);
-        async move { client.lock("l").ttl(Duration::from_secs(5)).through_outages().acquire().await }
     });
     let place = || {
         let places = places(&store);
@@ -231,9 +213,8 @@ async fn a_claimant_that_waits_through_outages_replaces_its_lost_place_and_never
     };
     eventually("it is in the queue", || place().is_some()).await;
     let lost = place();
-    nodes[0].set(|script| script.deaf = true);
+    store.end_lease(lost.unwrap());
     eventually("it has another place", || place().is_some_and(|lease| Some(lease) != lost)).await;
-    nodes[0].set(|script| script.deaf = false);
     held.release().await.unwrap();
     assert!(soon("its turn", waiting).await.unwrap().unwrap().is_held());
 }
@@ -242,7 +223,7 @@ async fn a_claimant_that_waits_through_outages_replaces_its_lost_place_and_never
 async fn a_campaign_fails_if_no_node_answers_at_the_beginning() {
     let address = nodes(1, &FakeStore::new())[0].address.clone();
     let client = Client::builder().endpoints([&address]).call_timeout(Duration::from_millis(300)).build().unwrap();
-    let error = soon("the campaign", client.election("e").through_outages().campaign("me")).await.unwrap_err();
+    let error = soon("the campaign", client.election("e").campaign("me")).await.unwrap_err();
     assert!(matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::DeadlineExceeded), "{error}");
 }
 

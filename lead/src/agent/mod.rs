@@ -103,7 +103,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), Failure> {
     let health = health::follow(BINARY, arguments.check, arguments.pace);
     tokio::spawn(http::serve(listener, AppState { replica_state: replica_state_rx, health: health.clone() }.router()));
     let mut agent = Agent {
-        election: client.election(arguments.election.as_bytes().to_vec()).ttl(arguments.ttl).through_outages(),
+        election: client.election(arguments.election.as_bytes().to_vec()).ttl(arguments.ttl),
         publication: Publication {
             client: client.clone(),
             election: arguments.election.clone(),

@@ -23,9 +23,8 @@ class Cache(Mapping[bytes, bytes]):
     it with `dict(cache.items())`: `dict(cache)` looks up the keys one by one, and raises a `KeyError` if one is deleted
     meanwhile.
 
-    During an outage the cache keeps returning the last known values. An error that its watch cannot recover from, such
-    as a revoked permission, ends the cache permanently: from then on every read raises that error. To recover, open a
-    new cache.
+    During an outage the cache keeps returning the last known values. An error such as a revoked permission stops the
+    updates until its cause is gone. Meanwhile, every read raises that error.
     """
 
     def __init__(self, calls: AsyncCalls, opened: Opened) -> None:

@@ -37,8 +37,8 @@ class JobRun(LockGuard):
     async def finish(self, error: BaseException | str | None = None, *, timeout: Duration | None = None) -> None:
         """Records that the run has succeeded, or failed with `error`, and releases it. Only the first call records.
 
-        It raises `LeaseNotFound` if the run was lost. After any error, the run is no longer held, and may count as
-        abandoned.
+        It raises `LeaseNotFound` if the run was lost. After any error, the run is no longer held. After a timeout, the
+        client keeps trying to record the result.
         """
         text = f"{type(error).__name__}: {error}" if isinstance(error, BaseException) else error
         failure = None if text is None else text.encode(errors="backslashreplace")

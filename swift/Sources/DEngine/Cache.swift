@@ -16,7 +16,7 @@ extension Client {
 /// arrive. Use ``wait(for:timeout:)`` where a read has to include a certain revision, such as that of your own write.
 /// The cache ends when the last reference to it is released.
 ///
-/// An error that its watch cannot recover from, such as a revoked permission, ends the cache permanently. ``error``
+/// An error such as a revoked permission stops the updates until its cause is gone. ``error``
 /// then has that error. ``tryGet(_:)`` and ``tryRange(_:)`` throw it. The other reads keep returning the last contents,
 /// and the first such read prints the error to standard error.
 public final class Cache: Sendable {
@@ -75,7 +75,7 @@ public final class Cache: Sendable {
         copy.state
     }
 
-    /// The error that has ended the cache permanently. To recover, open a new cache. It is `nil` during an outage, and
+    /// The error that has stopped the updates, until the cache has recovered. It is `nil` during an outage, and
     /// if the client was closed.
     public var error: DEngineError? {
         copy.failure

@@ -86,7 +86,8 @@ public struct JobRun: Sendable {
     }
 
     /// Records that the run has succeeded, or failed with `error`, and releases it, even if the task is cancelled. Only
-    /// the first call records. After any error, the run is no longer held, and may count as abandoned.
+    /// the first call records. After any error, the run is no longer held.
+    /// With takeover, the default timeout is an hour. After a timeout, the client keeps trying to record the result.
     ///
     /// - Throws: ``DEngineError/Kind/leaseNotFound`` if the run was lost.
     public func finish(error: String? = nil, timeout: Duration? = nil) async throws {

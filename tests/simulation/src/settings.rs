@@ -42,6 +42,8 @@ pub(crate) struct Settings {
     pub(crate) grows: bool,
     /// Authentication is enabled for the last round.
     pub(crate) has_authentication: bool,
+    /// `access.token_ttl_ms`
+    pub(crate) token_ttl: Duration,
     /// Actions do not try to stay within the fault model.
     pub(crate) is_reckless: bool,
     /// The feature level of the nodes that are not upgraded yet, if the run has any.
@@ -71,6 +73,7 @@ impl Settings {
         has_disasters: false,
         grows: false,
         has_authentication: false,
+        token_ttl: Duration::ZERO,
         is_reckless: false,
         old_level: None,
         step: Duration::from_millis(5),
@@ -100,6 +103,7 @@ impl Settings {
             grows: upgrades.is_none() && Variant::Growth.is_drawn(6),
             // The recordings of releases have users of their own.
             has_authentication: upgrades.is_none() && Variant::Authentication.is_drawn(4),
+            token_ttl: Duration::ZERO,
             is_reckless: Variant::Reckless.is_drawn(8),
             old_level: (upgrades.is_none() && Variant::OldLevel.is_drawn(8)).then(|| fastrand::u32(3..=4)),
             step: Duration::from_millis(if load == Load::Quiet { fastrand::u64(5..=10) } else { fastrand::u64(3..=6) }),
@@ -136,6 +140,7 @@ impl Settings {
     pub(crate) fn config(self, id: u32, directory: PathBuf, placement: &Placement) -> RaftNodeConfig {
         let mut config = RaftNodeConfig::dev(directory);
         config.cluster.node_id = id;
+        config.etcd.token_ttl = self.token_ttl;
         config.cluster.listen_address = Some(format!("0.0.0.0:{PORT}"));
         config.cluster.advertise_address = Some(placement.client_address.clone());
         let is_joining = |member| match placement.joining {

@@ -83,7 +83,8 @@ async fn replica(client: Client, name: String, takeover: bool, start: Instant, e
             _ => YEAR_2020,
         };
         let scheduled = UNIX_EPOCH + Duration::from_millis(clock_at_start + elapsed_ms() / PERIOD_MS * PERIOD_MS);
-        match client.once(&name, scheduled).ttl(TTL).takeover(takeover).timeout(TIMEOUT).claim().await {
+        let once = client.once(&name, scheduled).next_time(scheduled + Duration::from_millis(PERIOD_MS));
+        match once.ttl(TTL).takeover(takeover).timeout(TIMEOUT).claim().await {
             Ok(OnceResult::Won(run)) => {
                 let (token, acquired) = (run.token(), start.elapsed());
                 wait::pass(Duration::from_millis(rng.u64(..PERIOD_MS * 3 / 2))).await;

@@ -140,7 +140,7 @@ async fn a_wait_with_a_timeout_outlasts_an_outage_that_began_first() {
     cluster.kill_all();
     let (client, long) = (cluster.client(CALL_TIMEOUT), 2 * wait::PATIENCE);
     let lock = tokio::spawn(client.lock("lock").timeout(long).acquire());
-    let permit = tokio::spawn(client.semaphore("semaphore", 2).through_outages().timeout(long).acquire());
+    let permit = tokio::spawn(client.semaphore("semaphore", 2).timeout(long).acquire());
     let election = client.election("election").timeout(long);
     let leadership = tokio::spawn(async move { election.campaign("me").await });
     let run = tokio::spawn(client.once("job", UNIX_EPOCH + long).timeout(long).claim());

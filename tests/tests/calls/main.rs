@@ -10,6 +10,7 @@ mod exactly_once;
 mod leases;
 mod locks;
 mod once;
+mod outages;
 mod registrations;
 mod retry_matrix;
 mod semaphores;

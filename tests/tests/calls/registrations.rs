@@ -101,7 +101,7 @@ async fn what_was_asked_for_during_an_outage_happens_afterwards() {
     cluster.kill_all();
     updated.update("2").unwrap();
     let started = tokio::spawn(client.register("started", "1").into_future());
-    let lock = tokio::spawn(client.lock("lock").through_outages().acquire());
+    let lock = tokio::spawn(client.lock("lock").acquire());
     let (late, closing) = tokio::join!(client.register("late", "1").timeout(Duration::from_secs(3)), closed.close());
     assert_eq!([late.unwrap_err().kind(), closing.unwrap_err().kind()], [ErrorKind::DeadlineExceeded; 2]);
 

@@ -143,7 +143,7 @@ async fn a_client_that_disagrees_about_the_permits_gets_an_error_and_leaves() {
     let client = cluster.client(PATIENCE);
     for (theirs, ours) in [(3, 5), (3, 2), (3, 1), (1, 3)] {
         let held = pool(&client, theirs).value("first").acquire().await.unwrap();
-        let lock = pool(&client, ours).through_outages().timeout(PATIENCE);
+        let lock = pool(&client, ours).timeout(PATIENCE);
         let errors = [
             lock.clone().acquire().await.unwrap_err(),
             lock.clone().acquire_now().await.unwrap_err(),

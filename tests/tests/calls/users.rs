@@ -203,3 +203,26 @@ async fn denial_is_recognised_through_every_member_and_ends_a_cache() {
     assert!(cache.try_get("a/key").unwrap_err().is_permission_denied());
     assert!(cache.try_view().unwrap_err().is_permission_denied());
 }
+
+#[tokio::test]
+async fn a_cache_recovers_when_its_password_file_arrives() {
+    let cluster = Cluster::start(1).await;
+    let root = add_users(&cluster).await;
+    switch(&root, AccessMode::On).await;
+    let password = cluster.directory().join("password");
+    save(&password, "first");
+    let cache =
+        builder(&cluster).user("app").password_file(&password).build().unwrap().cache_prefix("a/").await.unwrap();
+    let mut changes = cache.changes();
+    change(&root, Change::SetPassword(user("app", "second"))).await;
+    root.put("a/key", "missed").await.unwrap();
+    assert_eq!(changes.next().await, None);
+    assert_eq!(cache.try_get("a/key").unwrap_err().kind(), ErrorKind::Unauthenticated);
+
+    save(&password, "second");
+    wait::until("the recovery", wait::PATIENCE, || async { cache.try_get("a/key").ok()? }).await;
+    assert_eq!(cache.last_error().unwrap().kind(), ErrorKind::Unauthenticated);
+    let mut changes = cache.changes();
+    root.put("a/later", "").await.unwrap();
+    assert_eq!(changes.next().await.unwrap().key, "a/later");
+}

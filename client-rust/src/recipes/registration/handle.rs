@@ -217,7 +217,7 @@ impl Registration {
                 }
                 tokio::select! {
                     Ok(()) = changes.changed() => {}
-                    () = status.lease_ended(), if state == RegistrationState::Registered => {}
+                    () = status.lease_lapsed(), if state == RegistrationState::Registered => {}
                     () = self.closed.cancelled() => {}
                 }
             }

@@ -12,14 +12,15 @@ use bytes::Bytes;
 use d_engine_proto::v1::txn_operation::Operation;
 use d_engine_proto::{LeaseId, Revision, v1};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::OPERATION;
 use super::shared_lease::{SharedLease, background_call, jitter};
 use super::status::{RegistrationState, Status};
-use crate::calls::{Generation, Hold};
+use crate::calls::{CLEANUP_TIMEOUT, Generation, Hold};
 use crate::client::Client;
+use crate::connection::FAILED_PERIOD;
 use crate::observe::Notice;
 use crate::protocol::Idempotency;
 use crate::recipes::queue::{is_recoverable, pause};
@@ -27,8 +28,6 @@ use crate::types::{Error, ErrorKind, HoldState, LossReason, Outcome};
 
 /// The key is read again after one to two of these periods without a change. No watch reports that a server was rolled back.
 const RESYNC_PERIOD: Duration = Duration::from_secs(60);
-/// An error that needs an operator is retried after one to two of these periods.
-const FAILED_PERIOD: Duration = Duration::from_secs(2);
 /// A key that was left alone for this long counts as settled: earlier rounds no longer lengthen the backoff.
 const SETTLED_AFTER: Duration = Duration::from_secs(1);
 /// How many different writes with an unknown outcome are remembered. A read precedes each, and shows whether the earlier
@@ -46,6 +45,8 @@ pub(super) struct Registrar {
     lease: Arc<SharedLease>,
     /// The lease of the last write that was sent.
     hold: Option<Arc<Hold>>,
+    /// Whether that lease has lapsed since the key was last read.
+    has_lapsed: bool,
     /// The revision of the last write that is known to be applied; 0 before the first.
     written: Revision,
     /// The lease and the value of later writes that may have been applied.
@@ -81,7 +82,7 @@ impl Registrar {
     ) -> Self {
         let (full_key, lease) = (client.scope().namespace.join(&key), SharedLease::of(&client, ttl));
         let (hold, written, unconfirmed) = (None, Revision(0), VecDeque::new());
-        Self { client, key, full_key, value, status, lease, hold, written, unconfirmed }
+        Self { client, key, full_key, value, status, lease, hold, has_lapsed: false, written, unconfirmed }
     }
 
     /// Keeps the key present until `closed` is cancelled, and then deletes it. A client that is being closed ends this
@@ -129,11 +130,25 @@ impl Registrar {
 
     /// Writes the key unless it is current or another owner's. Returns the revision as of which the status is true.
     async fn reconcile(&mut self, is_recovering: bool) -> Result<Revision, Error> {
+        if let Some(hold) = self.hold.as_ref().filter(|hold| hold.remaining().is_zero() && !self.has_lapsed) {
+            self.has_lapsed = true;
+            if matches!(*self.status.borrow(), Status::Registered { .. }) {
+                self.report(Status::Pending(None));
+            }
+            // The renewal goes first. The reads of a whole fleet would delay it.
+            let _ = timeout(self.client.call_timeout(), hold.confirmed()).await;
+        }
         self.value.mark_unchanged();
         // A stale read does no harm: the condition of the write or the watch shows what came after it.
         let request = v1::GetRequest { key: self.full_key.clone(), read: None };
         let read = background_call(&self.client, request, Idempotency::NoSideEffects).await?;
         let mut found = Found { kv: read.kv, revision: Revision(read.header.unwrap_or_default().revision) };
+        if std::mem::take(&mut self.has_lapsed)
+            && let Some(hold) = self.hold.as_ref().filter(|_| found.mod_revision() < self.written)
+        {
+            // Either the lease has expired, or the cluster was rolled back and may give its ID to another client.
+            hold.lose(LossReason::Expired);
+        }
         loop {
             self.recognize(&found);
             // An older version is no rival's: a restore has brought it back.
@@ -234,18 +249,18 @@ impl Registrar {
         let status = self.status.borrow().clone();
         tokio::select! {
             () = changed => {}
-            () = status.lease_ended() => {}
+            () = status.lease_lapsed() => {}
             () = sleep(RESYNC_PERIOD + jitter(&self.client, RESYNC_PERIOD)) => {}
         }
     }
 
-    /// Deletes the key if it is this registration's. Retries until the lease has ended, and takes the key with it.
+    /// Deletes the key if it is this registration's. Retries through an outage, unless the lease ends and takes the key.
     async fn withdraw(&mut self) -> Result<(), Error> {
         let owns_nothing = self.written == Revision(0) || matches!(*self.status.borrow(), Status::Superseded(_));
         let Some(hold) = self.hold.clone().filter(|_| !owns_nothing || !self.unconfirmed.is_empty()) else {
             return Ok(());
         };
-        let (mut expected, mut retries) = (self.written, 0);
+        let (mut expected, mut retries, end) = (self.written, 0, Instant::now() + CLEANUP_TIMEOUT);
         let result = loop {
             let delete = Operation::Delete(v1::DeleteRequest { key: self.full_key.clone(), ..Default::default() });
             match self.swap(expected, delete).await {
@@ -261,7 +276,7 @@ impl Registrar {
                         break Ok(());
                     }
                 }
-                Err(error) if is_recoverable(&error) && hold.state() == HoldState::Held => {
+                Err(error) if is_recoverable(&error) && hold.state() == HoldState::Held && Instant::now() < end => {
                     pause(&self.client, &mut retries).await;
                 }
                 Err(error) => {

@@ -1,4 +1,4 @@
-//! The lease that a client's registrations with the same TTL share, and its replacement after a loss.
+//! The lease that a client's registrations with the same TTL share. It is replaced only when the cluster has ended it.
 
 use std::any::Any;
 use std::sync::{Arc, Weak};
@@ -15,8 +15,7 @@ use crate::requests::ttl_ms;
 use crate::topology::ServedBy;
 use crate::types::{Error, HoldState, LossReason};
 
-/// A fleet spreads its return over a quarter of the TTL, but over no more than this. After an outage of the whole
-/// cluster the old leases still exist, and the keys must move to the new leases before the old ones expire.
+/// A fleet that has lost its leases spreads the grants over a quarter of the TTL, but over no more than this.
 const JITTER_MAX: Duration = Duration::from_secs(3);
 
 /// See the module's description. The lease is revoked when the last registration drops this.
@@ -60,6 +59,7 @@ impl SharedLease {
         let (lease, ttl) = (LeaseId(granted.lease), Duration::from_millis(granted.ttl_ms));
         let keeper = LeaseKeeper::adopt(client.clone(), lease, ttl, sent, client.call_timeout()).await;
         let hold = Arc::clone(keeper.hold());
+        hold.defer_expiry(Duration::MAX);
         // Closing the client revokes the leases of its claims. The lost lease is left to expire: keys are still on it.
         if let Some((_, lost)) = current.replace((keeper, shared.claims.add(Arc::clone(&hold)))) {
             shared.claims.remove(lost);
@@ -72,9 +72,9 @@ impl Drop for SharedLease {
     fn drop(&mut self) {
         let Some((keeper, claim)) = self.current.get_mut().take() else { return };
         keeper.hold().end(HoldState::Released);
-        let (client, shared) = (self.client.clone(), self.client.shared());
+        let shared = self.client.shared();
         match keeper.hold_state().loss() {
-            None => drop(shared.network.tasks.spawn(async move { client.shared().abandon_claim(claim).await })),
+            None => shared.abandon_claim(claim, self.client.clone()),
             // The client revokes it.
             Some(LossReason::ClientClosed) => {}
             // A server that was rolled back may have given its ID to another client.

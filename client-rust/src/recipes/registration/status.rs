@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::calls::Hold;
-use crate::types::{Error, HoldState};
+use crate::types::Error;
 
 /// Whether the key of a [`Registration`](crate::Registration) is present. Only `Closed` is final.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -14,7 +14,7 @@ use crate::types::{Error, HoldState};
 pub enum RegistrationState {
     /// The key exists and belongs to this registration, as far as the client can know.
     Registered = 1,
-    /// The key was deleted, or its lease may have ended. It is written again as soon as the cluster responds.
+    /// The key was deleted, or its lease may have ended. If need be, it is written again as soon as the cluster responds.
     Pending = 2,
     /// Another registration or client has written the key. This registration writes it again only once it is deleted.
     Superseded = 3,
@@ -65,10 +65,10 @@ pub(super) enum Status {
 }
 
 impl Status {
-    /// Resolves when the lease of a registered key has ended, and never for another status.
-    pub(super) async fn lease_ended(&self) {
+    /// Resolves when the lease of a registered key has lapsed or ended, and never for another status.
+    pub(super) async fn lease_lapsed(&self) {
         match self {
-            Self::Registered { hold, .. } => hold.ended().await,
+            Self::Registered { hold, .. } => hold.lapsed().await,
             _ => std::future::pending().await,
         }
     }
@@ -76,7 +76,7 @@ impl Status {
     /// Reads the lease's clock, so that a process that was paused sees `Pending` before the task runs again.
     pub(super) fn state(&self) -> RegistrationState {
         match self {
-            Self::Registered { hold, .. } if hold.state() == HoldState::Held => RegistrationState::Registered,
+            Self::Registered { hold, .. } if !hold.remaining().is_zero() => RegistrationState::Registered,
             Self::Registered { .. } | Self::Pending(_) => RegistrationState::Pending,
             Self::Superseded(_) => RegistrationState::Superseded,
             Self::Failed(_) => RegistrationState::Failed,

@@ -189,7 +189,7 @@ async fn stopping_the_engine_closes_its_clients_and_frees_the_directory() {
     client.put("key", "value").await.unwrap();
     let mut watch = client.watch("other").await.unwrap();
     let guard = client.lock("lock").ttl(2 * PATIENCE).acquire().await.unwrap();
-    let waiter = tokio::spawn(client.lock("lock").through_outages().acquire());
+    let waiter = tokio::spawn(client.lock("lock").acquire());
 
     engine.stop().await.unwrap();
     for error in [

@@ -57,7 +57,7 @@ async fn round(client: &Client, observed: &Observed) {
 
 /// An increment by one of at most [`PERMITS`] workers.
 async fn count_with_permit(client: &Client, observed: &Observed) {
-    let permit = client.semaphore("semaphore", PERMITS).ttl(2 * PATIENCE).through_outages().acquire().await.unwrap();
+    let permit = client.semaphore("semaphore", PERMITS).ttl(2 * PATIENCE).acquire().await.unwrap();
     assert!(observed.permit_holders.fetch_add(1, SeqCst) < PERMITS, "other workers hold all permits");
     client.increment("counter", 1).await.unwrap();
     observed.permit_holders.fetch_sub(1, SeqCst);
@@ -66,7 +66,7 @@ async fn count_with_permit(client: &Client, observed: &Observed) {
 
 /// A read and a write that lose an update unless the lock excludes other workers.
 async fn add_under_lock(client: &Client, observed: &Observed) {
-    let guard = client.lock("lock").ttl(2 * PATIENCE).through_outages().acquire().await.unwrap();
+    let guard = client.lock("lock").ttl(2 * PATIENCE).acquire().await.unwrap();
     assert_eq!(observed.lock_holders.fetch_add(1, SeqCst), 0, "another worker holds the lock");
     let (number, _) = number_and_version(client, "locked").await;
     client.put("locked", (number + 1).to_string()).await.unwrap();

@@ -132,7 +132,8 @@ async fn run_job(cluster: &Cluster, scheduled: SystemTime, allows_takeover: bool
     };
     let client = cluster.client();
     let claim = client.once(&name, scheduled).ttl(ttl()).takeover(allows_takeover).timeout(CLAIM_TIMEOUT);
-    let run = match claim.claim().await? {
+    // A later time is due at any moment, so each run must expire by its own clock.
+    let run = match claim.next_time(scheduled + Duration::from_secs(1)).claim().await? {
         OnceResult::Won(run) => Rc::new(*run),
         OnceResult::Skipped { reason, record: last } => {
             trace::count("job skipped");

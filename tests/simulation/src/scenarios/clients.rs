@@ -1,6 +1,8 @@
 //! Clients of a slow cluster.
 
-use super::steps::SECOND;
+use d_engine_tests::wait;
+
+use super::steps::{SECOND, times_reached};
 use crate::actions::lasting::slow_down;
 use crate::clock;
 use crate::cluster::Cluster;
@@ -20,10 +22,31 @@ pub(super) async fn session_is_registered_behind_a_backlog(cluster: &'static Clu
 
 /// A renewal through a follower takes two round trips, which is more than a sixth of the TTL.
 pub(super) async fn leases_are_kept_over_slow_links(cluster: &'static Cluster) -> Result<(), String> {
-    let mut progress = Progress::start(cluster, 12).await;
+    let mut progress = Progress::start(cluster, 4).await;
     let mut core = cluster.machines();
     slow_down(&core, |delays| Delays { sync: SECOND / 3, round_trip: SECOND, ..delays });
     core.sort_by_key(|machine| !machine.leads());
     core.drain(3..).for_each(|machine| machine.host.hung_disk.extend(clock::NEVER));
-    progress.demand(&core).await
+    progress.demand(&core).await?;
+    wait::pass(20 * SECOND).await;
+    let departures = times_reached("client/member-left");
+    wait::pass(20 * SECOND).await;
+    assert_eq!(times_reached("client/member-left"), departures, "clients keep leaving members that work");
+    Ok(())
+}
+
+pub(super) async fn status_waits_for_a_slow_handshake(cluster: &'static Cluster) -> Result<(), String> {
+    slow_down(&cluster.machines(), |delays| Delays { connect: 2 * SECOND, ..delays });
+    let client = cluster.client_with_timeout(5 * SECOND);
+    client.status(&cluster.machine(1).own_address()).await.map(drop).map_err(|error| error.to_string())
+}
+
+/// A put takes two round trips, which is more than half of its timeout.
+pub(super) async fn short_timeout_is_enough_for_one_response(cluster: &'static Cluster) -> Result<(), String> {
+    slow_down(&cluster.machines(), |delays| Delays { round_trip: SECOND * 7 / 100, ..delays });
+    let client = cluster.client();
+    for timeout in [5 * SECOND; 3].into_iter().chain([SECOND / 4; 20]) {
+        client.put("key", "").timeout(timeout).await.map_err(|error| error.to_string())?;
+    }
+    Ok(())
 }

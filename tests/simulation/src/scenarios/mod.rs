@@ -5,6 +5,8 @@ mod catching_up;
 mod clients;
 mod leadership;
 mod links;
+mod logins;
+mod outages;
 mod steps;
 
 use futures_util::future::LocalBoxFuture;
@@ -36,6 +38,7 @@ macro_rules! scenarios {
 const DEFAULT: Settings = Settings::DEFAULT;
 const FIVE_NODES: Settings = Settings { nodes: 5, ..DEFAULT };
 const PRIORITIES: Settings = Settings { priorities: [3, 2, 1, 0, 0], ..DEFAULT };
+const TOKEN_TTL: Settings = Settings { token_ttl: steps::SECOND.saturating_mul(5), ..DEFAULT };
 const SNAPSHOTS: Settings = Settings { has_snapshots: true, ..DEFAULT };
 
 pub(crate) const SCENARIOS: &[Scenario] = scenarios! {
@@ -47,15 +50,27 @@ pub(crate) const SCENARIOS: &[Scenario] = scenarios! {
     leadership::leader_that_applies_slowly_is_replaced,  DEFAULT,    ["slow-leader"];
     leadership::priority_does_not_restore_a_slow_leader, PRIORITIES, ["slow-leader"];
     leadership::equally_slow_members_keep_their_leader,  DEFAULT,    [];
-    leadership::priorities_do_not_rotate_slow_leaders,   PRIORITIES, [];
+    leadership::priorities_do_not_rotate_slow_leaders,   PRIORITIES, ["slow-successor", "transfer-drain"];
+    leadership::slow_links_do_not_hide_a_slow_leader,    DEFAULT,    ["report-delay"];
+    leadership::slow_links_do_not_rotate_slow_leaders,   DEFAULT,    [];
     links::slow_links_elect_a_leader,                    DEFAULT,    ["lease-extension"];
     links::slow_connections_are_opened,                  DEFAULT,    ["link-timeout", "slow-handshake"];
     links::extended_lease_outlasts_restarts,             DEFAULT,    ["extended-promise"];
+    links::unreachable_leader_is_replaced,               DEFAULT,    ["unreachable-leader"];
+    links::hellos_continue_while_a_save_hangs,           DEFAULT,    ["background-save"];
+    logins::constant_logins_do_not_starve_tokens,        DEFAULT,    ["slow-login"];
     catching_up::slow_install_needs_one_snapshot,        SNAPSHOTS,  ["catch-up-log"];
     catching_up::watches_leave_a_lagging_follower,       DEFAULT,    ["watch-freshness"];
     catching_up::first_increment_needs_only_a_quorum,    DEFAULT,    ["saved-levels"];
     clients::session_is_registered_behind_a_backlog,     DEFAULT,    ["session-backlog"];
     clients::leases_are_kept_over_slow_links,            FIVE_NODES, ["renewal-timeout"];
+    clients::status_waits_for_a_slow_handshake,          DEFAULT,    ["slow-handshake"];
+    clients::short_timeout_is_enough_for_one_response,   DEFAULT,    [];
+    outages::only_the_cluster_ends_a_lease,              DEFAULT,    ["lapsed-lease"];
+    outages::runs_expire_only_where_a_rival_may_start,   DEFAULT,    ["lapsed-lease"];
+    outages::results_and_releases_outlast_an_outage,     DEFAULT,    ["late-cleanup"];
+    outages::expiring_tokens_end_nothing,                TOKEN_TTL,  [];
+    outages::proxy_and_hung_follower_cost_no_lease,      DEFAULT,    ["proxy-retries"];
 };
 
 pub(crate) fn named(name: &str) -> Result<&'static Scenario, String> {

@@ -13,8 +13,8 @@ import kotlin.time.Duration
  * The cache shows a committed state of these keys, which lags behind the cluster only by the time that changes take to arrive.
  * Use [waitFor] where a read has to include a certain revision, such as that of your own write.
  *
- * An error that its watch cannot recover from, such as a revoked permission, ends the cache permanently. From then on [get] and
- * [range] throw that [error] instead of returning stale values: open a new cache.
+ * An error such as a revoked permission stops the updates until its cause is gone. Meanwhile [get] and
+ * [range] throw that [error] instead of returning stale values.
  */
 public class Cache internal constructor(private val resource: Resource) : AutoCloseable {
     private val copy = resource.client.queue.library.copy(resource)

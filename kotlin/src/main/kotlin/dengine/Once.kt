@@ -52,7 +52,8 @@ public class JobRun internal constructor(resource: Resource, opened: Opened, ove
     /**
      * Records that the run has succeeded, or failed with [error], and releases it. Only the first call records. [timeout] is the
      * client's call timeout unless set. It fails with [ErrorKind.LEASE_NOT_FOUND] if the run was lost. After any error, the run
-     * is no longer held, and may count as abandoned.
+     * is no longer held.
+     * With takeover, the default timeout is an hour. After a timeout, the client keeps trying to record the result.
      */
     public suspend fun finish(error: String? = null, timeout: Duration? = null) {
         endWith { resource.ask(FINISH, timeout, {}) { finishRun(it, error != null, error.orEmpty().encodeToByteArray()) } }

@@ -52,7 +52,8 @@ public class HeldRun internal constructor(private val run: JobRun) : Hold(run) {
     /**
      * Records that the run has succeeded, or failed with [error], and releases it. Only the first call records. The [timeout] is
      * the client's call timeout by default. It fails with `LEASE_NOT_FOUND` if the run was lost. After any error, the run is no
-     * longer held, and may count as abandoned.
+     * longer held.
+     * With takeover, the default timeout is an hour. After a timeout, the client keeps trying to record the result.
      */
     @JvmOverloads
     public fun finish(error: String? = null, timeout: Duration? = null): Unit =

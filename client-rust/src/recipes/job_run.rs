@@ -1,0 +1,180 @@
+//! A run that a caller has won, and the recording of its result.
+
+use std::ops::Deref;
+use std::time::Duration;
+
+use d_engine_common::clock::Moment;
+
+use super::claimant::shown;
+use super::cluster_clock::ClusterClock;
+use super::job::{JobKeys, RunRecord, RunStatus, store};
+use super::job_history::History;
+use super::lock::LockGuard;
+use super::queue::pause;
+use crate::calls::{CLEANUP_TIMEOUT, bounded};
+use crate::client::Client;
+use crate::lease::LeaseKeeper;
+use crate::requests::{Compare, GetResponse, Op, Relation, Txn, TxnResult};
+use crate::types::{Error, ErrorKind, HoldState, LossReason, Outcome};
+
+const OPERATION: &str = "finish";
+
+/// A run that the caller has won. It dereferences to the [`LockGuard`] of its lease, which has the fencing token and
+/// reports a loss.
+///
+/// A run lasts through outages, until the cluster says that its lease is gone. It expires by its own clock, like a lock,
+/// only with [`takeover`](crate::Once::takeover), or from its [`next_time`](crate::Once::next_time) on unless runs may
+/// [overlap](crate::Once::overlap).
+///
+/// Dropping it without [`finish`](Self::finish) abandons the run.
+#[derive(Debug)]
+#[must_use = "dropping it abandons the run"]
+pub struct JobRun {
+    pub(super) guard: LockGuard,
+    pub(super) keys: JobKeys,
+    pub(super) retention: Option<Duration>,
+    pub(super) retry_for: Duration,
+    pub(super) warning: Option<String>,
+    pub(super) record: RunRecord,
+    pub(super) clock: ClusterClock,
+}
+
+impl Deref for JobRun {
+    type Target = LockGuard;
+
+    fn deref(&self) -> &LockGuard {
+        &self.guard
+    }
+}
+
+impl JobRun {
+    /// The record of this run as it started.
+    #[must_use]
+    pub fn record(&self) -> &RunRecord {
+        &self.record
+    }
+
+    /// For how long the run stays held without a further renewal. Used by `d-engine once`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn until_expiry(&self) -> Duration {
+        self.guard.claim.hold().until_expiry()
+    }
+
+    /// Records the result, and releases the run's lease. Only the first call records anything. It succeeds once the
+    /// result is recorded: a release that fails is retried in the background.
+    ///
+    /// It waits for the call timeout, or for longer with [`retry_for`](crate::Once::retry_for), or else for an hour with
+    /// [`takeover`](crate::Once::takeover). After that, or if the future is dropped, the run is no longer held, and the
+    /// client keeps trying to record the result for up to an hour, until it is closed.
+    ///
+    /// # Errors
+    /// `LeaseNotFound` if the run was lost; `DeadlineExceeded` if the result is not recorded yet; otherwise as
+    /// [`Client::put`].
+    pub async fn finish(&self, result: Result<(), String>) -> Result<(), Error> {
+        self.finish_within(result, self.guard.claim.client().call_timeout().max(self.retry_for)).await
+    }
+
+    /// Like [`finish`](Self::finish), with a timeout of its own.
+    ///
+    /// # Errors
+    /// The same as for [`finish`](Self::finish).
+    pub async fn finish_within(&self, result: Result<(), String>, budget: Duration) -> Result<(), Error> {
+        let (claim, begun) = (&self.guard.claim, Moment::now());
+        let (client, shared) = (claim.client(), claim.client().shared());
+        let (delayed_release, mut recorded) = (shared.claims.delay_release(claim.id), None);
+        if claim.hold().end(HoldState::Released) {
+            let recording = self.recording(result);
+            let renewals = LeaseKeeper::start(client.clone(), self.lease(), claim.hold().ttl(), begun);
+            renewals.hold().defer_expiry(Duration::MAX);
+            let task = shared.network.tasks.spawn(async move {
+                let _keeps_lease = (delayed_release, renewals);
+                recording.retry_until(begun + budget.max(CLEANUP_TIMEOUT)).await
+            });
+            let waiting = Box::pin(async { tokio::time::timeout(bounded(budget), task).await });
+            recorded = Some(match shared.network.tasks.with_runtime(waiting).await {
+                Ok(ended) => ended.unwrap_or_else(|_| Err(shared.explain(Error::closed(OPERATION).in_doubt()))),
+                Err(_) => Err(not_recorded(budget)),
+            });
+        } else {
+            drop(delayed_release);
+        }
+        let left = budget.saturating_sub(Moment::now().since(begun)).min(client.call_timeout());
+        let released = claim.release("run", Some(left)).await;
+        match recorded {
+            // The release knows the reason of a loss.
+            Some(Err(_)) if self.hold_state().loss().is_some() => released,
+            Some(recorded) => recorded,
+            None => released,
+        }
+    }
+
+    fn recording(&self, result: Result<(), String>) -> Recording {
+        let (status, error) = match result {
+            Ok(()) => (RunStatus::Succeeded, String::new()),
+            Err(error) => (RunStatus::Failed, shown(error.as_bytes())),
+        };
+        Recording {
+            client: self.guard.claim.client().clone(),
+            keys: self.keys.clone(),
+            retention: self.retention,
+            still_held: self.still_held(),
+            record: RunRecord { ended: Some(self.clock.now()), status, error, ..self.record.clone() },
+        }
+    }
+}
+
+fn not_recorded(budget: Duration) -> Error {
+    let message =
+        format!("the cluster did not record the result within {budget:?}: it is retried until the client is closed");
+    Error::new(OPERATION, ErrorKind::DeadlineExceeded, Outcome::Unknown, message)
+}
+
+/// A result on its way to the store. Writing it twice changes nothing.
+struct Recording {
+    client: Client,
+    keys: JobKeys,
+    retention: Option<Duration>,
+    still_held: Compare,
+    record: RunRecord,
+}
+
+impl Recording {
+    async fn retry_until(&self, end: Moment) -> Result<(), Error> {
+        let (generation, mut retries) = (self.client.shared().generation(), 0);
+        loop {
+            self.client.shared().check_generation(OPERATION, generation)?;
+            match self.write().await {
+                // No retry gets past the quota, and the run would block the job meanwhile.
+                Err(error) if error.kind() == ErrorKind::ResourceExhausted && error.retry_after().is_none() => {
+                    return Err(error);
+                }
+                Err(error) if error.may_pass() && Moment::now() < end => pause(&self.client, &mut retries).await,
+                written => return written,
+            }
+        }
+    }
+
+    async fn write(&self) -> Result<(), Error> {
+        let Self { client, keys, retention, still_held, record } = self;
+        let client = client.within(client.call_timeout());
+        let (mut key, mut replaces, mut value) = (&keys.record, record.token.revision, record.encode());
+        // If an overlapping run has replaced the record, the result goes into the history. The timeout ends the loop.
+        loop {
+            let write = Txn::new()
+                .when(Compare::mod_revision(key, Relation::Equal, replaces))
+                .then(store(key, value, *retention))
+                .otherwise(Op::get(&keys.history));
+            let response = client.txn(Txn::new().when(still_held.clone()).then(Op::txn(write))).await?;
+            let Some(TxnResult::Txn(write)) = response.results.first() else {
+                return Err(LossReason::KeyDeleted.error(OPERATION, "run"));
+            };
+            let Some(TxnResult::Get(GetResponse { kv: Some(stored), .. })) = write.results.first() else {
+                return Ok(());
+            };
+            let mut history = History::decode(&stored.value);
+            history.finish(record);
+            (key, replaces, value) = (&keys.history, stored.mod_revision, history.encode());
+        }
+    }
+}
