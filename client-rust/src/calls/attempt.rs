@@ -24,6 +24,8 @@ use crate::topology::Route;
 
 /// How long a cancelled call waits for its node to report the outcome.
 const CANCEL_PATIENCE: Duration = Duration::from_millis(100);
+/// A node that rejects so many new tokens in a row accepts none, as behind a proxy that removes them.
+const TOKENS_MAX: u32 = 4;
 
 impl Shared {
     /// Sends a request to one node, once, over the connection's pipeline if both sides support it. `now` is the start
@@ -151,9 +153,7 @@ impl Shared {
         loop {
             let target = Target::begin(self, self.route(address));
             let answer = self.attempt_unary(target, request.clone(), deadline, trace.clone(), &mut None).await;
-            if !answer.as_ref().is_err_and(|failure| self.logs_in_after(failure))
-                || (retries > 0 && deadline.wait(tokio::time::sleep(self.backoff(retries))).await.is_err())
-            {
+            if retries == TOKENS_MAX || !answer.as_ref().is_err_and(|failure| self.logs_in_after(failure)) {
                 return answer;
             }
             retries += 1;

@@ -25,7 +25,7 @@ use super::scope::Scope;
 use super::session::{SequenceNumber, TrySequenceNumber};
 use super::settings::bounded;
 use super::shared::Shared;
-use crate::connection::{Address, backoff, longest_backoff, next_result};
+use crate::connection::{Address, SUSPECT_AFTER, backoff, longest_backoff, next_result};
 use crate::protocol::{Failure, Idempotency, StripPrefix as _, Unary};
 use crate::topology::{Route, ServedBy, Topology};
 use crate::types::{Error, ErrorKind, Outcome};
@@ -515,7 +515,10 @@ impl<'a> Attempts<'a> {
         // An attempt that times out while it connects says less than why the previous connection to that node failed.
         let is_cut_short = matches!(failure, Failure::TimedOut { sent: false, .. })
             && matches!(&self.last, Some((previous, Failure::NotSent(_))) if previous == address);
-        if !is_second_hand && !is_cut_short {
+        // Nor does the deadline say more than that one token after another was rejected.
+        let follows_logins = matches!(failure, Failure::TimedOut { after, .. } if after < SUSPECT_AFTER && self.retries > 2)
+            && self.last.as_ref().is_some_and(|(_, last)| shared.logs_in_after(last));
+        if !is_second_hand && !is_cut_short && !follows_logins {
             self.last = Some((address.clone(), failure));
         }
         Ok(pause)

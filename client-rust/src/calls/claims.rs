@@ -194,7 +194,9 @@ impl Shared {
         };
         let is_brief = is_first && Moment::now().since(entry.began) < BRIEF;
         // The watch may not have reported a deletion yet, and the lease ID may have passed to another client.
-        if let Some(key) = hold.key.get().filter(|_| !is_gone && !is_brief) {
+        let key = hold.key.get().or(hold.waiter_key.get().filter(|_| !is_first || hold.has_lapsed()));
+        is_gone |= key.is_none() && hold.has_lapsed();
+        if let Some(key) = key.filter(|_| !is_gone && !is_brief) {
             match key.verify(self, &deadline).await {
                 Ok(KeyState::Present(_)) => {}
                 Ok(KeyState::Lost(reason)) => {

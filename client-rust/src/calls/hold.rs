@@ -46,6 +46,8 @@ pub(crate) struct Hold {
     pub(crate) lease: LeaseId,
     /// Set when a claimant's turn has come. A plain lease has none.
     pub(crate) key: OnceLock<HolderKey>,
+    /// Set when a claimant begins to wait.
+    pub(crate) waiter_key: OnceLock<HolderKey>,
     /// With `begun`, tells this holder from one to which a rolled-back server has given the same lease and key.
     nonce: u64,
     begun: Moment,
@@ -59,11 +61,17 @@ pub(crate) struct Hold {
 impl Hold {
     /// A lease whose last confirmed renewal was sent at `confirmed`.
     pub(crate) fn new(lease: LeaseId, ttl: Duration, confirmed: Moment, closed: CancellationToken) -> Self {
-        let validity =
-            Mutex::new(Validity { ttl, confirmed, exclusive_from: Moment::default(), state: HoldState::Held });
+        let validity = Mutex::new(Validity {
+            ttl,
+            confirmed,
+            exclusive_from: Moment::default(),
+            has_lapsed: false,
+            state: HoldState::Held,
+        });
         let hold = Self {
             lease,
             key: OnceLock::new(),
+            waiter_key: OnceLock::new(),
             nonce: fastrand::u64(..),
             begun: Moment::now(),
             validity,
@@ -131,12 +139,23 @@ impl Hold {
     /// Lets the clock end the hold from now on. Returns false, and changes nothing, if it has lapsed or ended.
     pub(crate) fn make_exclusive(&self) -> bool {
         self.read(|validity, now| {
-            let is_certain = validity.state == HoldState::Held && now.since(validity.confirmed) < validity.ttl;
+            let is_certain = validity.state == HoldState::Held && !validity.has_lapsed;
             if is_certain {
                 validity.exclusive_from = now;
             }
             is_certain
         })
+    }
+
+    /// Whether the lease has lapsed since it was last known to be this client's. The cluster may have been rolled back
+    /// meanwhile, and have given its ID to another client. So a renewal proves nothing, and only a key can.
+    pub(crate) fn has_lapsed(&self) -> bool {
+        self.read(|validity, _| validity.has_lapsed)
+    }
+
+    /// Records that a key has shown the lease to be this client's. That counts only while its renewals are confirmed.
+    pub(crate) fn verified(&self) {
+        self.read(|validity, _| validity.has_lapsed = false);
     }
 
     /// Resolves when the lease is no longer certain to live, or the hold has ended.
@@ -232,6 +251,7 @@ struct Validity {
     confirmed: Moment,
     /// The clock does not end the hold before this moment.
     exclusive_from: Moment,
+    has_lapsed: bool,
     /// Invariant: never returns to `Held`, and never leaves `Lost`.
     state: HoldState,
 }
@@ -244,6 +264,7 @@ impl Validity {
     /// The state at `now`.
     fn at(&mut self, now: Moment) -> LeaseState {
         let age = now.since(self.confirmed);
+        self.has_lapsed |= age >= self.ttl;
         if now >= self.expiry() {
             self.end(HoldState::Lost(LossReason::Expired));
         }
@@ -295,7 +316,13 @@ mod tests {
     const TTL: Duration = Duration::from_millis(900);
 
     fn validity() -> Validity {
-        Validity { ttl: TTL, confirmed: at(0), exclusive_from: Moment::default(), state: HoldState::Held }
+        Validity {
+            ttl: TTL,
+            confirmed: at(0),
+            exclusive_from: Moment::default(),
+            has_lapsed: false,
+            state: HoldState::Held,
+        }
     }
 
     fn at(ms: u64) -> Moment {

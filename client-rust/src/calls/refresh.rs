@@ -240,7 +240,6 @@ async fn refresh(shared: &Shared, queries: &mut MemberQueries<'_>) {
                         ErrorKind::WrongCluster
                     }
                     Failure::LoginFailed(kind, _) => *kind,
-                    failure if shared.logs_in_after(failure) => continue,
                     failure if failure.is_refused_as(ErrorCode::Unauthenticated) => ErrorKind::Unauthenticated,
                     Failure::ServerError(status) if status.is_permission_denied() => failure.kind(),
                     _ => continue,

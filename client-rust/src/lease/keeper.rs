@@ -311,11 +311,22 @@ async fn keep(shared: Arc<Shared>, guard: LoseOnDrop) {
         () = hold.ended() => {}
         // A restored cluster may give this lease's locks to other clients at once, long before a renewal is due.
         () = shared.cluster_replaced.notified() => hold.lose(LossReason::ClusterRestored),
+        () = warn_of_lapses(hold) => {}
         reason = renew(&shared, hold) => hold.lose(reason),
     }
     // Losing the lease by closing the client is intended, and not reported.
     if hold.state().loss().is_some_and(|reason| reason != LossReason::ClientClosed) {
         shared.notice(&Notice::LeaseLost(hold.lease));
+    }
+}
+
+/// Returns when the hold has ended.
+async fn warn_of_lapses(hold: &Hold) {
+    while hold.confirmed().await {
+        hold.lapsed().await;
+        if hold.state() == HoldState::Held {
+            tracing::warn!(lease = %hold.lease, "no renewal was confirmed for a whole TTL, so the lease may have expired; still trying");
+        }
     }
 }
 

@@ -1,8 +1,10 @@
 //! A run that a caller has won, and the recording of its result.
 
 use std::ops::Deref;
+use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use d_engine_common::clock::Moment;
 
 use super::claimant::shown;
@@ -11,7 +13,7 @@ use super::job::{JobKeys, RunRecord, RunStatus, store};
 use super::job_history::History;
 use super::lock::LockGuard;
 use super::queue::pause;
-use crate::calls::{CLEANUP_TIMEOUT, bounded};
+use crate::calls::{CLEANUP_TIMEOUT, Hold, KeyState, bounded};
 use crate::client::Client;
 use crate::lease::LeaseKeeper;
 use crate::requests::{Compare, GetResponse, Op, Relation, Txn, TxnResult};
@@ -118,7 +120,8 @@ impl JobRun {
             client: self.guard.claim.client().clone(),
             keys: self.keys.clone(),
             retention: self.retention,
-            still_held: self.still_held(),
+            hold: Arc::clone(self.guard.claim.hold()),
+            holder: self.key(),
             record: RunRecord { ended: Some(self.clock.now()), status, error, ..self.record.clone() },
         }
     }
@@ -135,7 +138,9 @@ struct Recording {
     client: Client,
     keys: JobKeys,
     retention: Option<Duration>,
-    still_held: Compare,
+    hold: Arc<Hold>,
+    /// The key of the run, in the namespace of the client.
+    holder: Bytes,
     record: RunRecord,
 }
 
@@ -156,7 +161,16 @@ impl Recording {
     }
 
     async fn write(&self) -> Result<(), Error> {
-        let Self { client, keys, retention, still_held, record } = self;
+        let Self { client, keys, retention, hold, holder, record } = self;
+        if let Some(key) = hold.key.get().filter(|_| hold.has_lapsed())
+            && let KeyState::Lost(reason) = key.verify(client.shared(), &client.deadline(client.call_timeout())).await?
+        {
+            return Err(reason.error(OPERATION, "run"));
+        }
+        // A cluster that was rolled back can give another run the same key and revision.
+        let still_held = Txn::new()
+            .when(Compare::create_revision(holder, Relation::Equal, record.token.revision))
+            .when(Compare::value(holder, Relation::Equal, &record.holder));
         let client = client.within(client.call_timeout());
         let (mut key, mut replaces, mut value) = (&keys.record, record.token.revision, record.encode());
         // If an overlapping run has replaced the record, the result goes into the history. The timeout ends the loop.
@@ -165,7 +179,7 @@ impl Recording {
                 .when(Compare::mod_revision(key, Relation::Equal, replaces))
                 .then(store(key, value, *retention))
                 .otherwise(Op::get(&keys.history));
-            let response = client.txn(Txn::new().when(still_held.clone()).then(Op::txn(write))).await?;
+            let response = client.txn(still_held.clone().then(Op::txn(write))).await?;
             let Some(TxnResult::Txn(write)) = response.results.first() else {
                 return Err(LossReason::KeyDeleted.error(OPERATION, "run"));
             };

@@ -248,44 +248,44 @@ impl Claim {
 
     /// Waits for this claimant's turn. It keeps its place for as long as the cluster keeps its lease.
     async fn turn(&self, wish: &Wish, place: &mut Place) -> Result<(), Error> {
-        let (hold, tasks) = (self.hold(), &self.client.shared().network.tasks);
+        let (hold, mut retries) = (self.hold(), 0);
+        let key = hold.waiter_key.get_or_init(|| self.holder_key(wish, place.token));
         hold.defer_expiry(Duration::MAX);
-        let (mut retries, mut has_lapsed) = (0, false);
         loop {
             let round = async {
-                if has_lapsed {
-                    self.verify(wish, place).await?;
-                    has_lapsed = false;
+                if hold.has_lapsed() {
+                    return self.verify(key, place).await.map(|()| false);
                 }
-                let Some(blockers) = place.blockers().await? else { return Ok(true) };
-                place.outwait(blockers).await.map(|()| false)
+                let waiting = async {
+                    let Some(blockers) = place.blockers().await? else { return Ok(hold.make_exclusive()) };
+                    place.outwait(blockers).await.map(|()| false)
+                };
+                tokio::select! {
+                    biased;
+                    is_turn = waiting => is_turn,
+                    () = hold.lapsed() => Ok(false),
+                }
             };
-            let is_turn = tokio::select! {
-                biased;
-                () = tasks.with_runtime(Box::pin(hold.lapsed())) => None,
-                is_turn = round => Some(is_turn),
-            };
-            match is_turn {
-                Some(Ok(true)) if hold.make_exclusive() => return Ok(()),
-                Some(Ok(_)) => retries = 0,
-                Some(Err(error)) if error.kind().is_transient() => pause(&self.client, &mut retries).await,
-                Some(Err(error)) => return Err(error),
-                None if tasks.with_runtime(Box::pin(hold.confirmed())).await => has_lapsed = true,
-                None => return Err(self.place_lost()),
+            match self.client.shared().network.tasks.with_runtime(Box::pin(round)).await {
+                Ok(true) => return Ok(()),
+                Ok(false) if !self.keeper.is_alive() => return Err(self.place_lost()),
+                Ok(false) => retries = 0,
+                Err(error) if error.kind().is_transient() => pause(&self.client, &mut retries).await,
+                Err(error) => return Err(error),
             }
         }
     }
 
-    /// Checks that the key is still this claimant's. The cluster may have been rolled back during an outage.
-    async fn verify(&self, wish: &Wish, place: &mut Place) -> Result<(), Error> {
-        let (key, shared) = (self.holder_key(wish, place.token), self.client.shared());
-        let deadline = self.client.deadline(self.client.call_timeout());
-        match shared.network.tasks.with_runtime(Box::pin(key.verify(shared, &deadline))).await? {
-            KeyState::Present(revision) => place.seen = revision,
-            KeyState::Lost(reason) => {
-                self.hold().lose(reason);
-                return Err(self.place_lost());
+    /// Checks after a lapse that the key is still this claimant's. The read also shows why no renewal is confirmed.
+    async fn verify(&self, key: &HolderKey, place: &mut Place) -> Result<(), Error> {
+        let (hold, timeout) = (self.hold(), self.client.call_timeout());
+        let _ = tokio::time::timeout(timeout, hold.confirmed()).await;
+        match key.verify(self.client.shared(), &self.client.deadline(timeout)).await? {
+            KeyState::Present(revision) => {
+                place.seen = revision;
+                hold.verified();
             }
+            KeyState::Lost(reason) => hold.lose(reason),
         }
         Ok(())
     }

@@ -1,12 +1,13 @@
-//! Commands that run under `d-engine once` and `d-engine lock` while the cluster is down.
+//! Jobs, locks and registrations while the cluster is down. The simulation has more such scenarios.
 
 use std::process::{Child, Command};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
-use d_engine_client::RunStatus;
+use d_engine_client::{OnceResult, RegistrationState, RunStatus};
 use d_engine_tests::cluster::Cluster;
 use d_engine_tests::cluster::process::d_engine;
 use d_engine_tests::wait::{self, PATIENCE};
+use tokio::runtime;
 
 /// Starts a command that runs until the file `NAME.end` exists, and writes `NAME.killed` on SIGTERM.
 async fn start(cluster: &Cluster, subcommand: &str, name: &str, options: &[&str]) -> Child {
@@ -45,4 +46,60 @@ async fn jobs_outlast_an_outage_and_a_lost_lock_is_released_after_it() {
     let statuses = ["long", "short", "frequent"].map(|name| jobs[name].status);
     assert_eq!(statuses, [RunStatus::Succeeded, RunStatus::Succeeded, RunStatus::Abandoned]);
     assert_eq!(client.lock("lock").status().await.unwrap().holders, []);
+}
+
+/// The old client has a runtime of its own, which stands still while a new client gets the same lease IDs.
+#[test]
+fn retries_leave_the_leases_of_a_rolled_back_cluster_alone() {
+    const TTL: Duration = Duration::from_secs(4);
+    let (main, old) =
+        (runtime::Runtime::new().unwrap(), runtime::Builder::new_current_thread().enable_all().build().unwrap());
+    let mut cluster = main.block_on(Cluster::start(1));
+    let (data, copy) = (cluster.node(1).data(), cluster.directory().join("copy"));
+    cluster.kill_all();
+    assert!(Command::new("cp").arg("-a").args([&data, &copy]).status().unwrap().success());
+    main.block_on(cluster.start_all());
+    let hour = |number: u64| UNIX_EPOCH + Duration::from_secs(3600 * number);
+
+    let (client, registration) = old.block_on(async {
+        let client = d_engine_client::Client::builder().endpoints(cluster.addresses()).sessions(false).build().unwrap();
+        let claim = client.once("job", hour(1)).label("old").ttl(TTL).timeout(PATIENCE).claim();
+        let OnceResult::Won(run) = claim.await.unwrap() else { panic!("skipped") };
+        let registration = client.register("service", "old").ttl(TTL).await.unwrap();
+        let _holder = client.lock("old").ttl(PATIENCE).acquire().await.unwrap();
+        let waiter = tokio::spawn(client.lock("old").ttl(TTL).acquire());
+        wait::until("the waiter", PATIENCE, || async { client.lock("old").status().await.ok()?.waiters.pop() }).await;
+        cluster.kill_all();
+        waiter.abort();
+        run.finish_within(Ok(()), 3 * TTL).await.unwrap_err();
+        (client, registration)
+    });
+
+    std::fs::remove_dir_all(&data).unwrap();
+    std::fs::rename(copy, data).unwrap();
+    let (run, leases) = main.block_on(async {
+        cluster.start_all().await;
+        let client = cluster.client(PATIENCE);
+        let run = client.once("job", hour(2)).ttl(PATIENCE).claim().await.unwrap();
+        let mut leases = Vec::new();
+        for _ in 0..3 {
+            leases.push(client.grant_lease(10 * PATIENCE).await.unwrap().lease);
+            client.put("service", "new").await.unwrap();
+        }
+        (run, leases)
+    });
+
+    old.block_on(async {
+        let is_superseded = || async { (registration.state() == RegistrationState::Superseded).then_some(()) };
+        wait::until("the registration's next read", PATIENCE, is_superseded).await;
+        wait::pass(TTL).await;
+        client.close_within(PATIENCE).await;
+    });
+    main.block_on(async {
+        let (client, OnceResult::Won(run)) = (cluster.client(PATIENCE), run) else { panic!("skipped") };
+        assert_eq!(&client.jobs("job").await.unwrap()["job"], run.record());
+        for lease in leases {
+            client.renew_lease(lease).await.unwrap();
+        }
+    });
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use d_engine_proto::v1::txn_operation::Operation;
 use d_engine_proto::{LeaseId, Revision, v1};
+use futures_util::future::OptionFuture;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -45,8 +46,6 @@ pub(super) struct Registrar {
     lease: Arc<SharedLease>,
     /// The lease of the last write that was sent.
     hold: Option<Arc<Hold>>,
-    /// Whether that lease has lapsed since the key was last read.
-    has_lapsed: bool,
     /// The revision of the last write that is known to be applied; 0 before the first.
     written: Revision,
     /// The lease and the value of later writes that may have been applied.
@@ -82,7 +81,7 @@ impl Registrar {
     ) -> Self {
         let (full_key, lease) = (client.scope().namespace.join(&key), SharedLease::of(&client, ttl));
         let (hold, written, unconfirmed) = (None, Revision(0), VecDeque::new());
-        Self { client, key, full_key, value, status, lease, hold, has_lapsed: false, written, unconfirmed }
+        Self { client, key, full_key, value, status, lease, hold, written, unconfirmed }
     }
 
     /// Keeps the key present until `closed` is cancelled, and then deletes it. A client that is being closed ends this
@@ -130,8 +129,7 @@ impl Registrar {
 
     /// Writes the key unless it is current or another owner's. Returns the revision as of which the status is true.
     async fn reconcile(&mut self, is_recovering: bool) -> Result<Revision, Error> {
-        if let Some(hold) = self.hold.as_ref().filter(|hold| hold.remaining().is_zero() && !self.has_lapsed) {
-            self.has_lapsed = true;
+        if let Some(hold) = self.hold.as_ref().filter(|hold| hold.has_lapsed()) {
             if matches!(*self.status.borrow(), Status::Registered { .. }) {
                 self.report(Status::Pending(None));
             }
@@ -143,14 +141,9 @@ impl Registrar {
         let request = v1::GetRequest { key: self.full_key.clone(), read: None };
         let read = background_call(&self.client, request, Idempotency::NoSideEffects).await?;
         let mut found = Found { kv: read.kv, revision: Revision(read.header.unwrap_or_default().revision) };
-        if std::mem::take(&mut self.has_lapsed)
-            && let Some(hold) = self.hold.as_ref().filter(|_| found.mod_revision() < self.written)
-        {
-            // Either the lease has expired, or the cluster was rolled back and may give its ID to another client.
-            hold.lose(LossReason::Expired);
-        }
         loop {
             self.recognize(&found);
+            self.verify_lease(&found);
             // An older version is no rival's: a restore has brought it back.
             if self.written != Revision(0) && found.mod_revision() > self.written {
                 self.report(Status::Superseded(self.superseded()));
@@ -180,6 +173,16 @@ impl Registrar {
             }
             self.report(Status::Registered { value, hold });
             return Ok(found.revision);
+        }
+    }
+
+    /// Keeps a lease that has lapsed only if the key shows that it is still this client's.
+    fn verify_lease(&self, found: &Found) {
+        let Some(hold) = self.hold.as_ref().filter(|hold| hold.has_lapsed()) else { return };
+        if found.mod_revision() == self.written && found.kv.as_ref().is_some_and(|kv| kv.lease == hold.lease.get()) {
+            hold.verified();
+        } else {
+            hold.lose(LossReason::Expired);
         }
     }
 
@@ -246,10 +249,15 @@ impl Registrar {
                 watch.next().await;
             }
         };
-        let status = self.status.borrow().clone();
+        // A superseded registration does not replace a lease that has ended.
+        let is_registered = matches!(*self.status.borrow(), Status::Registered { .. });
+        let hold = self.hold.as_ref().filter(|hold| is_registered || hold.state() == HoldState::Held);
+        if hold.is_some_and(|hold| hold.has_lapsed()) {
+            return;
+        }
         tokio::select! {
             () = changed => {}
-            () = status.lease_lapsed() => {}
+            Some(()) = OptionFuture::from(hold.map(|hold| hold.lapsed())) => {}
             () = sleep(RESYNC_PERIOD + jitter(&self.client, RESYNC_PERIOD)) => {}
         }
     }

@@ -17,8 +17,8 @@ import java.util.concurrent.CompletableFuture
 /**
  * A local copy of a range of keys, kept up to date. Reading it sends no request and never waits, even during an outage.
  *
- * An error that the cache cannot recover from, such as a revoked permission, ends it permanently. From then on, [get] and
- * [range] throw that [error] instead of returning stale values: open a new cache.
+ * An error such as a revoked permission stops the updates until its cause is gone. Meanwhile, [get] and
+ * [range] throw that [error] instead of returning stale values.
  */
 public class LocalCache internal constructor(private val cache: Cache) : AutoCloseable {
     /** The key with its value, if it exists. */
