@@ -107,7 +107,7 @@ impl RocksDBStorageEngine {
         if !is_new {
             rocksdb_records::check_types(directory.path())?;
             rocksdb_records::check_tails(directory.path())?;
-            rocksdb_records::check_gaps(directory.path())?;
+            rocksdb_records::check_gaps(directory.path(), &database_options(is_new, sizes))?;
         }
         let mut state_options = family_options(STATE_MEMTABLE_BYTES);
         rocksdb_options::fail_when_disk_is_full(&mut state_options, path).map_err(|error| open_error(path, &error))?;

@@ -72,11 +72,12 @@ pub(super) fn check_tails(directory: &Path) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Checks that each write-ahead log in `directory` ends where the next one begins.
+/// Checks that each write-ahead log in `directory` ends where the next one begins. The `options` must be those of the
+/// database: RocksDB crashes if it opens one read-only without the tracking of write-ahead logs that its manifest has.
 ///
 /// # Errors
 /// [`StorageError::Corrupt`] naming the file, or [`StorageError::Io`].
-pub(super) fn check_gaps(directory: &Path) -> Result<(), StorageError> {
+pub(super) fn check_gaps(directory: &Path, options: &Options) -> Result<(), StorageError> {
     let number = |path: &Path| path.file_name()?.to_str()?.strip_suffix(".log")?.parse::<u64>().ok();
     let mut logs: Vec<_> =
         record_files(directory)?.into_iter().filter_map(|path| Some((number(&path)?, path))).collect();
@@ -84,7 +85,7 @@ pub(super) fn check_gaps(directory: &Path) -> Result<(), StorageError> {
     let mut next_start = 0;
     for (number, path) in logs.into_iter().rev() {
         let written = sequence_numbers(&path).map_err(|error| io_error("read", &path, &error))?;
-        if written.end < next_start && !is_obsolete(directory, number) {
+        if written.end < next_start && !is_obsolete(directory, options, number) {
             return Err(corrupt(path, "its last writes are missing, and later ones follow in the next file".into()));
         }
         next_start = written.start;
@@ -93,8 +94,8 @@ pub(super) fn check_gaps(directory: &Path) -> Result<(), StorageError> {
 }
 
 /// Whether tables have all that a write-ahead log has. A crash can leave any of such files behind.
-fn is_obsolete(directory: &Path, number: u64) -> bool {
-    let oldest = DB::open_for_read_only(&Options::default(), directory, false)
+fn is_obsolete(directory: &Path, options: &Options, number: u64) -> bool {
+    let oldest = DB::open_for_read_only(options, directory, false)
         .and_then(|db| db.property_int_value(properties::MIN_LOG_NUMBER_TO_KEEP));
     matches!(oldest, Ok(Some(oldest)) if number < oldest)
 }
