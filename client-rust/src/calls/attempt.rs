@@ -133,7 +133,7 @@ impl Shared {
             let may_connect = || Instant::now() < deadline.at && self.network.connections.may_connect(address);
             match self.connection(address, deadline, started).await {
                 Err(failure @ Failure::NotSent(_)) if may_connect() && !self.closed().is_cancelled() => {
-                    overdue = Some(failure)
+                    overdue = Some(failure);
                 }
                 Err(failure @ Failure::TimedOut { .. }) => return Err(overdue.unwrap_or(failure)),
                 connected => return connected,
