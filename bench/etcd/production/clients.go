@@ -23,7 +23,7 @@ var clientsPart = part{
 	measure: func(t *trial) {
 		t.start(conditions{acrossZones: true})
 		for _, clients := range t.clients {
-			measureClients(t, clients)
+			measureClients(t, clients, "")
 		}
 		t.stop()
 		if slices.Contains(t.clients, usualClients) {
@@ -37,17 +37,21 @@ var tlsPart = part{
 	title: "TLS and authentication",
 	describe: func(s *settings) string {
 		return s.describeZones() + describeClients +
-			"\nAll connections use TLS. Clients authenticate with a password, as a user with permission for one prefix."
+			"\nWith TLS, clients also authenticate with a password, as a user with permission for one prefix."
 	},
 	measure: func(t *trial) {
+		// The clients part runs minutes earlier, and the machine's speed can drift by more than TLS costs.
+		t.start(conditions{acrossZones: true})
+		measureClients(t, usualClients, ", plain text")
+		t.stop()
 		t.start(conditions{acrossZones: true, tls: true})
 		defer t.stop()
 		enableAuthentication(t)
-		measureClients(t, usualClients)
+		measureClients(t, usualClients, ", TLS")
 	},
 }
 
-func measureClients(t *trial, clients int) {
+func measureClients(t *trial, clients int, suffix string) {
 	generator := t.generator(t.system.api, clients)
 	defer generator.Stop()
 	for _, operation := range putAndGet {
@@ -55,6 +59,7 @@ func measureClients(t *trial, clients int) {
 		if clients == 1 {
 			label = fmt.Sprintf("%s, 1 client", operation)
 		}
+		label += suffix
 		result := t.runAndRecordCPU(label, generator, t.closedLoop(operation, clients))
 		if clients == 1 {
 			t.record(row{label + ", median", milliseconds, compared}, inMilliseconds(result.Median), result.Failed)

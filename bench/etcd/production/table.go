@@ -2,10 +2,11 @@ package main
 
 import (
 	"fmt"
-	"math"
 	"slices"
 	"strconv"
 	"strings"
+
+	"d-engine/bench/etcd/internal/summary"
 )
 
 // The suffix of a value.
@@ -22,15 +23,10 @@ const (
 
 // Formats a count exactly, and any other value with three significant digits.
 func (u unit) format(value float64) string {
-	if value == 0 || u == count {
+	if u == count {
 		return strconv.FormatFloat(value, 'f', -1, 64) + string(u)
 	}
-	rounded, _ := strconv.ParseFloat(strconv.FormatFloat(value, 'e', 2, 64), 64)
-	text := strconv.FormatFloat(rounded, 'f', max(0, 2-int(math.Floor(math.Log10(rounded)))), 64)
-	if rounded >= 10_000 {
-		text = text[:len(text)-3] + " " + text[len(text)-3:]
-	}
-	return text + string(u)
+	return summary.Number(value) + string(u)
 }
 
 type role int
@@ -121,7 +117,7 @@ func (t *table) format(c cell) string {
 		}
 	}
 	if ratios != nil {
-		text += " (" + formatRatio(median(ratios)) + ")"
+		text += " (" + summary.Ratio(summary.Median(ratios)) + ")"
 	}
 	failed := 0
 	for _, sample := range samples {
@@ -133,26 +129,11 @@ func (t *table) format(c cell) string {
 	return text
 }
 
-func formatRatio(ratio float64) string {
-	switch {
-	case ratio >= 10:
-		return fmt.Sprintf("%.0f×", ratio)
-	case ratio >= 0.1:
-		return fmt.Sprintf("%.2f×", ratio)
-	}
-	return fmt.Sprintf("%.2g×", ratio)
-}
-
 // Returns the median over the rounds, of a cell that has samples.
 func (t *table) median(c cell) float64 {
 	var values []float64
 	for _, sample := range t.samples[c] {
 		values = append(values, sample.value)
 	}
-	return median(values)
-}
-
-func median(values []float64) float64 {
-	slices.Sort(values)
-	return (values[(len(values)-1)/2] + values[len(values)/2]) / 2
+	return summary.Median(values)
 }

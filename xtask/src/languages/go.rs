@@ -125,7 +125,7 @@ pub fn lint(x: &Checkout) -> Result<()> {
 
 /// The stage `go_benchmarks`, which links the library of `go_client`. It compiles etcd's and Kubernetes' clients.
 pub fn test_benchmarks(x: &Checkout) -> Result<()> {
-    let (x, packages) = (super::for_tests(x).at("bench/etcd"), ["./api", "./internal/...", "./production"]);
+    let (x, packages) = (super::for_tests(x).at("bench/etcd"), ["./api", "./internal/...", "./peers", "./production"]);
     lint_module(&x, &packages)?;
     Ok(cmd!(x, "go test -vet=off {packages...}").run()?)
 }

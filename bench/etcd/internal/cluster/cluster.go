@@ -3,6 +3,7 @@ package cluster
 
 import (
 	"fmt"
+	"io/fs"
 	"math/rand/v2"
 	"net"
 	"os"
@@ -22,12 +23,14 @@ const (
 	clientPort = 2379
 	peerPort   = 2380
 	relayPort  = 2381
+	// Only ZooKeeper elects its leader on a separate port.
+	electionPort = 2382
 )
 
 // Options describes a cluster.
 type Options struct {
 	System System
-	// Binary is the server: a path, or a name on the PATH.
+	// Binary is the server: a path, or a name on the PATH. For ZooKeeper, it is the directory with the jars.
 	Binary string
 	// Directory is created for the members' data and logs.
 	Directory string
@@ -35,6 +38,8 @@ type Options struct {
 	TLS bool
 	// Relayed makes members connect to each other at [Member.Peer], where the caller must run a relay.
 	Relayed bool
+	// Retention makes d-engine and etcd compact history of that age. If it is 0, their defaults apply.
+	Retention time.Duration
 	// Single makes it a cluster of one member.
 	Single bool
 	// MayExit lets a member exit by itself without failing the benchmark.
@@ -53,7 +58,7 @@ type Member struct {
 	// Process is nil until the member has started.
 	Process *process.Process
 
-	data string
+	data, election string
 }
 
 // Log returns the path of the member's output.
@@ -89,6 +94,9 @@ func New(options Options) *Cluster {
 		m.PeerListener = m.Client
 		if !c.System.sharesPort {
 			m.PeerListener = c.FreeAddress(i, peerPort)
+		}
+		if c.System.hasElectionPort {
+			m.election = c.FreeAddress(i, electionPort)
 		}
 		m.Peer = m.PeerListener
 		if c.Relayed {
@@ -156,4 +164,19 @@ func (c *Cluster) CPUTime() (used time.Duration) {
 		used += member.Process.CPUTime()
 	}
 	return used
+}
+
+// DiskBytes returns the disk space that all members take. It counts hard links once.
+func (c *Cluster) DiskBytes() (total int64) {
+	seen := map[uint64]bool{}
+	// A member may delete files meanwhile.
+	_ = filepath.WalkDir(c.Directory, func(path string, _ fs.DirEntry, _ error) error {
+		var stat syscall.Stat_t
+		if syscall.Stat(path, &stat) == nil && !seen[stat.Ino] {
+			seen[stat.Ino] = true
+			total += stat.Blocks * 512
+		}
+		return nil
+	})
+	return total
 }

@@ -20,6 +20,8 @@ type Request func(ctx context.Context, number int) error
 
 // Result summarises one run of a loop.
 type Result struct {
+	// Succeeded is the number of successful requests.
+	Succeeded int
 	// PerSecond is the number of successful requests divided by the time until the last response.
 	PerSecond float64
 	// Median and P99 count a failed request as at least [Timeout], so that failing fast does not look like low latency.
@@ -115,6 +117,7 @@ func (r *recorder) send(request Request, number int, due time.Time) error {
 func (r *recorder) result() Result {
 	elapsed := time.Since(r.began)
 	return Result{
+		Succeeded:  len(r.latencies) - r.failed,
 		PerSecond:  float64(len(r.latencies)-r.failed) / elapsed.Seconds(),
 		Median:     Percentile(r.latencies, 50),
 		P99:        Percentile(r.latencies, 99),

@@ -54,3 +54,10 @@ func (p *Process) numbers(file string) map[string]int64 {
 	}
 	return found
 }
+
+// OwnCPUTime returns the user and system time that the benchmark itself has used so far.
+func OwnCPUTime() time.Duration {
+	var used syscall.Rusage
+	Check(syscall.Getrusage(syscall.RUSAGE_SELF, &used))
+	return time.Duration(used.Utime.Nano() + used.Stime.Nano())
+}
