@@ -8,7 +8,7 @@ ESCAPED_PREFIX = $(subst $() ,\ ,$(PREFIX))
 
 .DEFAULT_GOAL := help
 .PHONY: help setup demo check test test-all build install example soak simulate guard-update figures bench bench-quick bench-languages
-.PHONY: bench-engine
+.PHONY: bench-engine bench-peers
 .PHONY: bench-dns bench-etcd-api bench-growth bench-production bench-programs etcd kubernetes upgrade generate fmt lint install-c install-lead go packages conformance arm64 docs
 
 # The list has the lines that begin with `##`, and each target with its text after `##`.
@@ -138,22 +138,25 @@ kubernetes: setup-test setup-faults ## Runs Kubernetes' storage tests and a kube
 bench-programs:
 	@$(XTASK) bench build
 
-# Takes about half an hour. WHAT is a subcommand of `d-engine-bench`, with its options.
-bench-engine: setup-install ## Measures the embedded engine, failovers, restarts and snapshots; WHAT=embedded: only that
+# WHAT is a subcommand of `d-engine-bench`, with its options.
+bench-engine: setup-install ## Measures the Rust client, failovers and the embedded engine; WHAT=embedded: only that
 	@$(XTASK) bench figures $(WHAT)
 
 # The released name of `bench-engine`.
 figures: bench-engine
 
 # With ARGS, such as "--churn-seconds 3600", these two run only the comparison on loopback.
-bench: setup-bench ## Benchmarks against etcd, on loopback and under production conditions; writes bench/report.json and two charts
+bench: setup-bench ## Runs bench-peers and bench-production; writes bench/report.json and a chart
 	@$(XTASK) bench compare $(ARGS)
 
-bench-quick: setup-bench ## Runs a shorter `make bench` in about four minutes, with fewer workloads and no charts
+bench-quick: setup-bench ## Runs a shorter `make bench` in about four minutes, only against etcd
 	@$(XTASK) bench quick $(ARGS)
 
 # SERVER is a d-engine binary to measure instead of a new release build. The Go client then uses the library of the last
 # `make go`.
+bench-peers: setup-bench ## Benchmarks against etcd, ZooKeeper and NATS, or against the d-engine binary BEFORE=...; ARGS="-only put", SERVER=...
+	@$(XTASK) bench peers $(ARGS)
+
 bench-production: setup-bench ## Benchmarks only under production conditions; ARGS="-rounds 1 latency", SERVER=...
 	@$(XTASK) bench production $(ARGS)
 

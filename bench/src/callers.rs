@@ -97,8 +97,7 @@ impl Spent {
 }
 
 /// CPU time that these processes have used so far.
-#[must_use]
-pub fn cpu_time(servers: &[u32]) -> Duration {
+fn cpu_time(servers: &[u32]) -> Duration {
     servers.iter().map(|id| processes::cpu_time(*id)).sum()
 }
 

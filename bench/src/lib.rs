@@ -1,13 +1,11 @@
-//! What the benchmark programs share: callers that load a cluster, tables, and the comparison with etcd.
+//! What the benchmark programs share: callers that load a cluster, and tables.
 //!
 //! It measures and reports, without judging the results; no product crate may depend on it.
 
 #![expect(
     clippy::expect_used,
-    clippy::panic,
     reason = "a measurement that cannot go on is worth nothing: a panic is its error message"
 )]
 
 pub mod callers;
-pub mod compare;
 pub mod tables;

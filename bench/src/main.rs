@@ -1,8 +1,8 @@
 //! Measures what users notice: throughput and latency of puts and of each kind of get, their cost in CPU and memory,
-//! the cost of watches, and the duration of a fail-over and a start.
+//! and the duration of a failover and a start.
 //!
 //! Three real server processes on loopback, which share the machine with the load. Every put is on the disks of a
-//! majority before its answer. `make figures` runs it.
+//! majority before its answer. `make bench-engine` runs it.
 
 #![expect(
     clippy::expect_used,
@@ -11,16 +11,7 @@
 
 mod embedded;
 mod failover;
-mod fill;
-mod floor;
-mod idle;
 mod load;
-mod restart;
-mod rolling;
-mod snapshot;
-mod stages;
-mod steady;
-mod watches;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -28,7 +19,6 @@ use std::time::Duration;
 use clap::{Parser, Subcommand};
 use comfy_table::Table;
 use d_engine_bench::tables;
-use d_engine_client::Client;
 use d_engine_tests::cluster::transports::Transport;
 use d_engine_tests::cluster::{Cluster, Shape};
 
@@ -61,9 +51,6 @@ struct Arguments {
     /// Only puts, over the pipeline.
     #[arg(long)]
     puts_only: bool,
-    /// Clients that do nothing, to see what they keep in memory; 0: none.
-    #[arg(long, default_value_t = 1000)]
-    idle_clients: usize,
     /// How often the leader is killed; 0: never.
     #[arg(long, default_value_t = 20)]
     failovers: u32,
@@ -73,24 +60,19 @@ struct Arguments {
     /// How often one node and three nodes are started; 0: never.
     #[arg(long, default_value_t = 10)]
     starts: u32,
-    /// Watches of one prefix, a row for each number; 0: no rows, nor one for the delay.
-    #[arg(long, value_delimiter = ',', default_values_t = [1, 100, 10_000])]
+    /// Ignored, like the next: released scripts pass 0 to skip these measurements.
+    #[arg(long, hide = true, default_value_t = 0)]
+    idle_clients: usize,
+    #[arg(long, hide = true, value_delimiter = ',', default_values_t = [0])]
     watches: Vec<usize>,
 }
 
 /// Measurements that run by themselves: each takes minutes.
 #[derive(Subcommand)]
 enum Command {
-    Snapshot(snapshot::Arguments),
-    Restart(restart::Arguments),
-    Rolling(rolling::Arguments),
     Embedded(embedded::Arguments),
-    Stages(stages::Arguments),
-    Floor(floor::Arguments),
     #[command(hide = true)]
     EmbeddedPeer(embedded::Peer),
-    #[command(hide = true)]
-    FloorNode(floor::Node),
 }
 
 #[tokio::main]
@@ -98,14 +80,8 @@ async fn main() {
     let mut arguments = Arguments::parse();
     match arguments.command.take() {
         None => measure_usual(&arguments).await,
-        Some(Command::Snapshot(asked)) => snapshot::measure(&asked).await,
-        Some(Command::Restart(asked)) => restart::measure(&asked).await,
-        Some(Command::Rolling(asked)) => rolling::measure(&asked).await,
         Some(Command::Embedded(asked)) => embedded::measure(&asked).await,
-        Some(Command::Stages(asked)) => stages::measure(&asked).await,
         Some(Command::EmbeddedPeer(peer)) => embedded::run_peer(&peer).await,
-        Some(Command::Floor(asked)) => floor::measure(&asked).await,
-        Some(Command::FloorNode(node)) => floor::run(&node).await,
     }
 }
 
@@ -114,11 +90,10 @@ async fn measure_usual(arguments: &Arguments) {
         measure_load(arguments).await;
     }
     if !arguments.watches.contains(&0) {
-        measure_watches(arguments).await;
+        eprintln!("--watches is ignored: `make bench-growth ARGS=watches` measures watches");
     }
     if arguments.idle_clients > 0 {
-        eprintln!("{} idle clients ...", arguments.idle_clients);
-        println!("{}\n", idle::table(&idle::measure(arguments.idle_clients).await));
+        eprintln!("--idle-clients is ignored: `make bench-production ARGS=registry` measures idle clients");
     }
     if arguments.starts > 0 {
         let alone = failover::times_to_ready(1, arguments.starts).await;
@@ -171,21 +146,6 @@ async fn measure_load(arguments: &Arguments) {
          gets go to the leader\n",
         arguments.nodes, arguments.value_bytes
     );
-}
-
-async fn measure_watches(arguments: &Arguments) {
-    eprintln!("delay of events ...");
-    {
-        let cluster = Cluster::start_with(Shape::production()).await;
-        let client = Client::builder().endpoints(cluster.addresses()).connect().await.expect("the cluster is ready");
-        println!("{}\n", watches::delay_table(&watches::delays(&client).await));
-    }
-    let mut rows = Vec::new();
-    for number in &arguments.watches {
-        eprintln!("{number} watches ...");
-        rows.push(watches::fan_out(*number, Duration::from_secs(arguments.seconds)).await);
-    }
-    println!("{}\n", watches::fan_out_table(&rows));
 }
 
 fn load_table(rows: &[Figures]) -> Table {

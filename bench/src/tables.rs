@@ -17,7 +17,7 @@ pub fn add_row(table: &mut Table, name: &str, numbers: impl IntoIterator<Item = 
 }
 
 /// A cell with a number.
-pub fn right(number: String) -> Cell {
+fn right(number: String) -> Cell {
     Cell::new(number).set_alignment(CellAlignment::Right)
 }
 

@@ -13,8 +13,7 @@ use d_engine_client::{Bytes, Consistency};
 use d_engine_tests::wait::{self, PATIENCE};
 
 use super::group::Group;
-use super::{KEYS, VALUE_BYTES, writes};
-use crate::fill::bar;
+use super::{KEYS, VALUE_BYTES, bar, writes};
 
 const WARM_UP: Duration = Duration::from_millis(200);
 

@@ -20,9 +20,9 @@ use d_engine::prelude::EmbeddedEngine;
 use d_engine::server::config::PersistenceStrategy::{DiskFirst, MemFirst};
 use d_engine_bench::tables::{add_row, mib, table};
 use d_engine_tests::cluster::processes;
+use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::failover;
-use crate::fill::bar;
 use group::Group;
 use reads::Policy;
 
@@ -241,4 +241,10 @@ fn memory_table(memory: &[Memory]) -> Table {
         add_row(&mut table, if row.processes == 1 { "one process" } else { "the leader of three" }, numbers);
     }
     table
+}
+
+/// A progress bar that shows how much of `what` is left.
+fn bar(length: u64, what: &'static str) -> ProgressBar {
+    let template = format!("{{msg}} {{wide_bar}} {{human_pos}}/{{human_len}} {what}, {{eta}} left");
+    ProgressBar::new(length).with_style(ProgressStyle::with_template(&template).expect("a valid template"))
 }

@@ -11,7 +11,6 @@ use d_engine_client::Bytes;
 use d_engine_tests::cluster::processes;
 
 use super::KEYS;
-use crate::steady::percentile;
 
 /// One in this many reads that are answered from memory is timed.
 pub(super) const SAMPLED: usize = 64;
@@ -142,4 +141,10 @@ pub(super) fn table_of(rows: &[(u32, Figures)]) -> Table {
         add_row(&mut table, row.policy.name(), numbers);
     }
     table
+}
+
+/// The value in a sorted list that `percent` of the values do not exceed.
+fn percentile<T: Copy>(sorted: &[T], percent: usize) -> Option<T> {
+    let rank = (sorted.len() * percent).div_ceil(100).max(1);
+    sorted.get(rank - 1).copied()
 }

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use clap::Subcommand;
-use xshell::cmd;
+use xshell::{Cmd, cmd};
 
 use crate::Forwarded;
 use crate::checkout::Checkout;
@@ -16,16 +16,21 @@ use crate::compatibility::{kubernetes_binaries, newest_etcd};
 use crate::languages::{Language, go, rust};
 use crate::process::{self, CmdExt as _};
 
+/// Not in `bench/etcd/go.mod`, where it could change the dependencies that etcd is built with.
+const NATS_SERVER: &str = "github.com/nats-io/nats-server/v2@v2.15.3";
+
 #[derive(Subcommand)]
 pub enum Task {
     /// Builds the server and the benchmarks
     Build,
-    /// Measures the embedded engine, failovers, restarts and snapshots; or runs `d-engine-bench` with the arguments
+    /// Measures the Rust client, failovers and the embedded engine; or runs `d-engine-bench` with the arguments
     Figures(Forwarded),
-    /// Compares with etcd, and writes bench/report.json and two charts; with arguments, only on loopback
+    /// Runs `peers` and `production`, and writes bench/report.json and a chart; with arguments, only `peers`
     Compare(Forwarded),
-    /// The same, but shorter, with fewer rows and without charts
+    /// The same, but shorter, only with etcd and without the chart
     Quick(Forwarded),
+    /// Compares with etcd, ZooKeeper and NATS, or with the binary in BEFORE. SERVER names a binary to measure, and skips cargo
+    Peers(Forwarded),
     /// Compares with etcd under production conditions. SERVER names a binary to measure, and skips cargo
     Production(Forwarded),
     /// Compares with etcd how costs grow with the data. SERVER names a binary to measure, and skips cargo
@@ -64,19 +69,18 @@ impl Task {
             Self::Figures(Forwarded { args }) => {
                 build(x)?;
                 cmd!(x, "{release}/d-engine-bench").args(&args).run()?;
-                for what in ["embedded", "rolling", "restart", "snapshot"].iter().filter(|_| args.is_empty()) {
-                    cmd!(x, "{release}/d-engine-bench {what}").run()?;
+                if args.is_empty() {
+                    cmd!(x, "{release}/d-engine-bench embedded").run()?;
                 }
                 Ok(())
             }
-            Self::Compare(Forwarded { args }) => {
-                compare(x, "--picture docs/images/etcd.svg", "-picture docs/images/latency.svg", &args)
-            }
+            Self::Compare(Forwarded { args }) => compare(x, &rivals(x)?, "-picture=docs/images/latency.svg", &args),
             Self::Quick(Forwarded { args }) => {
-                compare(x, "--rounds 3 --seconds 0.5 --kills 1 --keys 0", "-quick", &args)
+                compare(x, &["-rounds=2", "-seconds=0.5", "-rest=1s"].map(str::to_owned), "-quick", &args)
             }
-            Self::Production(Forwarded { args }) => production(x, &args),
-            Self::Growth(Forwarded { args }) => beside_etcd(x, "growth", &args),
+            Self::Peers(Forwarded { args }) => with_go_client(x, "peers")?.args(rivals(x)?).args(args).exec(),
+            Self::Production(Forwarded { args }) => with_go_client(x, "production")?.args(args).exec(),
+            Self::Growth(Forwarded { args }) => beside_etcd(x, "growth")?.args(args).exec(),
             Self::Languages { seconds, languages } => languages::measure(x, seconds, languages),
             Self::Limiters { seconds } => limiters::measure(x, seconds),
             Self::Dns { rounds, seconds } => dns::measure(x, rounds, seconds),
@@ -107,31 +111,40 @@ fn server(x: &Checkout, variable: &str) -> Result<PathBuf> {
     x.setting(variable).map_or_else(|| build_server(x), |path| Ok(x.which(&path).unwrap_or_else(|| path.into())))
 }
 
-fn compare(x: &Checkout, on_loopback: &str, in_production: &str, args: &[String]) -> Result<()> {
-    let (etcd, release, options) = (newest_etcd(x)?, x.release(), on_loopback.split(' '));
-    build(x)?;
-    cmd!(x, "{release}/d-engine-compare --etcd etcd --etcd {etcd} --report bench/report.json {options...} {args...}")
-        .run()?;
-    if args.is_empty() {
-        production(x, &in_production.split(' ').map(str::to_owned).collect::<Vec<_>>())
-    } else {
-        Ok(())
-    }
+fn compare(x: &Checkout, on_loopback: &[String], in_production: &str, args: &[String]) -> Result<()> {
+    with_go_client(x, "peers")?.arg("-report=bench/report.json").args(on_loopback).args(args).run()?;
+    if args.is_empty() { beside_etcd(x, "production")?.arg(in_production).exec() } else { Ok(()) }
 }
 
-fn production(x: &Checkout, args: &[String]) -> Result<()> {
+/// The flags of `peers` for the binary in BEFORE, or else for the servers other than etcd, which it installs.
+fn rivals(x: &Checkout) -> Result<Vec<String>> {
+    if let Some(binary) = x.setting("BEFORE") {
+        return Ok(vec![format!("-before={binary}")]);
+    }
+    let directory = x.cache.join("bench");
+    cmd!(x, "go install {NATS_SERVER}").env("GOBIN", &directory).run()?;
+    // Jars of another version must not stay on the class path.
+    let jars = directory.join("zookeeper");
+    x.remove_path(&jars)?;
+    cmd!(x, "mvn --batch-mode --quiet --file bench/zookeeper dependency:copy-dependencies -DoutputDirectory={jars}")
+        .run()?;
+    Ok(vec![format!("-nats={}/nats-server", directory.display()), format!("-zookeeper={}", jars.display())])
+}
+
+/// Like [`beside_etcd`], for a benchmark that links the Go client.
+fn with_go_client<'a>(x: &'a Checkout, name: &str) -> Result<Cmd<'a>> {
     // With SERVER, the Go client uses the library of the last `make go`.
     if x.setting("SERVER").is_none() {
         go::build(x)?;
     }
-    beside_etcd(x, "production", args)
+    beside_etcd(x, name)
 }
 
-/// Runs a benchmark in `bench/etcd` with the binaries of both servers.
-fn beside_etcd(x: &Checkout, name: &str, args: &[String]) -> Result<()> {
+/// Builds a benchmark in `bench/etcd`, and returns its command with the binaries of both servers.
+fn beside_etcd<'a>(x: &'a Checkout, name: &str) -> Result<Cmd<'a>> {
     let (etcd, server, binary) = (newest_etcd(x)?, server(x, "SERVER")?, x.cache.join("bench").join(name));
     cmd!(x, "go build -C bench/etcd -mod=readonly -o {binary} ./{name}").run()?;
-    cmd!(x, "{binary} -d-engine {server} -etcd {etcd} {args...}").exec()
+    Ok(cmd!(x, "{binary} -d-engine {server} -etcd {etcd}"))
 }
 
 /// The end of the line below a table: the machine and the version of etcd.

@@ -47,7 +47,7 @@ pub enum Purpose {
     Postgres,
     /// The example with Patroni
     Patroni,
-    /// The comparison with etcd
+    /// The comparisons with other stores
     Bench,
     /// Building the packages of the server
     Packaging,
@@ -153,7 +153,7 @@ impl Purpose {
                 &[Postgres],
                 &[Environment { directory: "patroni", requirements: "examples/patroni/requirements.txt" }],
             ),
-            Bench => (&[Demo], &[ETCD, PYTHON, VENV, DIG, Package("dnsperf", "command -v dnsperf"), Tool::Go]),
+            Bench => (&[Demo], &[MAVEN, PYTHON, VENV, DIG, Package("dnsperf", "command -v dnsperf"), Tool::Go]),
             Packaging => (
                 &[Demo],
                 &[
