@@ -253,9 +253,9 @@ impl Shared {
     pub(super) fn prepare<R: Unary>(&self, request: &mut R) -> Result<usize, Error> {
         if self.settings.monotonic_reads
             && let Some(Some(read)) = request.read_options()
-            && (read.min_revision, read.revision) == (0, 0)
+            && read.revision == 0
         {
-            read.min_revision = self.max_revision_seen.load(Ordering::Relaxed);
+            read.min_revision = read.min_revision.max(self.max_revision_seen.load(Ordering::Relaxed));
         }
         let bytes = request.encoded_len();
         if bytes as u64 > limits::REQUEST_BYTES_MAX { Err(too_large(R::OPERATION, bytes)) } else { Ok(bytes) }

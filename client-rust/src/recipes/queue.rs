@@ -438,10 +438,6 @@ async fn watch_key(client: &Client, key: &Bytes, holder: &HolderKey) -> LossReas
             Err(_) => {}
         }
         pause(client, &mut retries).await;
-        // Once the client is closed, nothing above waits.
-        if client.shared().closed().is_cancelled() {
-            return LossReason::ClientClosed;
-        }
     }
     holder.diagnose(client.shared()).await
 }
@@ -463,8 +459,9 @@ pub(super) async fn pause(client: &Client, retries: &mut u32) {
     let deadline = client.deadline(client.shared().backoff(*retries));
     *retries = retries.saturating_add(1);
     let paused = Box::pin(deadline.wait(std::future::pending::<()>()));
-    // If the client was closed or the wait cancelled, the next call fails for that reason.
     let _ = client.shared().network.tasks.with_runtime(paused).await;
+    // Once the client is closed, neither this nor the next call waits. Whatever ends the caller's loop needs a turn.
+    tokio::task::yield_now().await;
 }
 
 /// Whether a claimant can recover by joining again: it lost its place, or no node could serve it.

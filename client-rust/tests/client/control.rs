@@ -75,6 +75,32 @@ async fn all_leases_share_one_stream_and_a_few_requests() {
     assert!(streams(&nodes) < 5 && nodes[0].renewals() < 150, "{} requests", nodes[0].renewals());
 }
 
+/// The cluster counts from the arrival of the request. A client that counted from later would outlast its lease.
+#[tokio::test]
+async fn a_renewal_counts_from_its_request_and_not_from_its_response() {
+    let nodes = cluster(1);
+    let keepers = [client(&[&nodes[0]], PATIENCE).keep_lease(TTL).await.unwrap()];
+    nodes[0].behave(Behaviour::Slow(TTL / 12));
+    let last_arrival = async {
+        eventually("a renewal has arrived", || nodes[0].renewals() > 0).await;
+        nodes[0].behave(Behaviour::Silent);
+        Instant::now()
+    };
+    let (last_arrival, ()) = tokio::join!(last_arrival, renewed(&keepers));
+    assert!(last_arrival.elapsed() + keepers[0].remaining() <= TTL);
+}
+
+#[tokio::test]
+async fn each_lease_gets_its_own_result_in_any_order() {
+    let nodes = cluster(1);
+    let client = client(&[&nodes[0]], PATIENCE);
+    let keepers = try_join_all((0..30).map(|_| client.keep_lease(TTL).into_future())).await.unwrap();
+    let (revoked, kept) = keepers.split_at(10);
+    nodes[0].store().lock().leases.retain(|lease, _| kept.iter().any(|keeper| keeper.id().get() == *lease));
+    eventually("the revoked leases are lost", || !revoked.iter().any(LeaseKeeper::is_alive)).await;
+    assert!(kept.iter().all(LeaseKeeper::is_alive));
+}
+
 #[tokio::test]
 async fn a_late_result_counts() {
     let nodes = cluster(1);

@@ -13,6 +13,7 @@ mod leases;
 mod observe;
 mod pipeline;
 mod recipes;
+mod registrations;
 mod runtimes;
 mod slow;
 mod support;

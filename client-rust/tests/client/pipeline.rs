@@ -513,6 +513,16 @@ async fn monotonic_reads_never_go_back_whichever_node_answers() {
 }
 
 #[tokio::test]
+async fn a_low_minimum_revision_does_not_weaken_monotonic_reads() {
+    let nodes = cluster(1);
+    let client = builder(&[&nodes[0]], PATIENCE).monotonic_reads(true).build().unwrap();
+    let first = client.put("k", "1").await.unwrap().header.revision;
+    let last = client.put("k", "2").await.unwrap().header.revision;
+    client.range(d_engine_client::KeyRange::all()).min_revision(first).await.unwrap();
+    assert_eq!(nodes[0].seen(|script| script.min_revisions.last().copied()), Some(last.get()));
+}
+
+#[tokio::test]
 async fn eventual_reads_avoid_a_node_that_has_not_answered_yet() {
     virtual_time::start();
     let nodes = cluster(2);

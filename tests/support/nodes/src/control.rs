@@ -64,7 +64,8 @@ impl Service {
             behaviour => behaviour,
         };
         let response = self.behave_as(behaviour, |store, header| {
-            let results = request.renewals.iter().map(|renewal| {
+            // The protocol allows any order.
+            let results = request.renewals.iter().rev().map(|renewal| {
                 let ttl_ms = store.leases.get(&renewal.lease).copied().unwrap_or_default();
                 v1::RenewalResult { id: renewal.id, ttl_ms, ..Default::default() }
             });

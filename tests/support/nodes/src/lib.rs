@@ -78,6 +78,8 @@ pub struct Script {
     /// Refuses to register sessions with this error. Otherwise it registers them whatever its behaviour, except that a
     /// node that does not lead refuses.
     pub no_sessions: Option<DetailedStatus>,
+    /// Replaces the response of the next transaction, which is applied nonetheless.
+    pub txn_error: Option<DetailedStatus>,
     pub manner: Manner,
     /// The highest revision that its reads and watches show.
     pub applied_max: u64,
@@ -573,7 +575,8 @@ impl Kv for Service {
     }
 
     async fn txn(&self, request: Request<v1::TxnRequest>) -> Result<Response<v1::TxnResponse>, Status> {
-        self.write(request, |txn| &mut txn.session, |answer| &mut answer.header, Store::txn).await
+        let response = self.write(request, |txn| &mut txn.session, |answer| &mut answer.header, Store::txn).await;
+        self.0.lock().txn_error.take().map_or(response, |error| Err(error.into()))
     }
 }
 

@@ -256,30 +256,41 @@ impl Store {
         Ok(v1::DeleteRangeResponse { header: None, deleted: previous.len() as u64, previous })
     }
 
-    /// Supports what locks and elections need: comparisons of the create revision, then puts, then whole ranges.
+    /// Supports what recipes need: equal revisions, then puts and deletions, then gets and whole ranges.
     pub fn txn(&mut self, txn: v1::TxnRequest) -> Result<v1::TxnResponse, DetailedStatus> {
+        use v1::compare::Target::{CreateRevision, ModRevision};
+        use v1::txn_operation::Operation;
+        use v1::txn_result::Result as Response;
+
         let succeeded = txn.compare.iter().all(|compare| {
-            let created = self.keys.get(&compare.key).map_or(0, |kv| kv.create_revision);
-            compare.target == Some(v1::compare::Target::CreateRevision(created))
+            let kv = self.keys.get(&compare.key).cloned().unwrap_or_default();
+            [Some(CreateRevision(kv.create_revision)), Some(ModRevision(kv.mod_revision))].contains(&compare.target)
         });
-        let (mut puts, mut ranges) = (Vec::new(), Vec::new());
-        for operation in txn.then.into_iter().filter(|_| succeeded) {
-            match operation.operation {
-                Some(v1::txn_operation::Operation::Put(put)) => {
-                    if put.lease != 0 && !self.leases.contains_key(&put.lease) {
-                        return Err(refused(ErrorCode::LeaseNotFound));
-                    }
-                    puts.push(Change::Put(put.key, put.value, put.lease));
+        let operations = if succeeded { txn.then } else { txn.otherwise }.into_iter().map(|it| it.operation.unwrap());
+        let mut changes = Vec::new();
+        for operation in operations.clone() {
+            match operation {
+                Operation::Put(put) if put.lease != 0 && !self.leases.contains_key(&put.lease) => {
+                    return Err(refused(ErrorCode::LeaseNotFound));
                 }
-                Some(v1::txn_operation::Operation::Range(list)) => ranges.push(list.range.unwrap()),
-                other => panic!("{other:?}"),
+                Operation::Put(put) => changes.push(Change::Put(put.key, put.value, put.lease)),
+                Operation::Delete(delete) => changes.push(Change::Delete(delete.key)),
+                _ => {}
             }
         }
-        let revision = self.apply(&puts);
-        let lists =
-            ranges.iter().map(|range| v1::RangeResponse { kvs: self.list(range, revision), ..Default::default() });
-        let puts = puts.iter().map(|_| v1::txn_result::Result::Put(v1::PutResponse::default()));
-        let results = puts.chain(lists.map(v1::txn_result::Result::Range));
+        let revision = self.apply(&changes);
+        let results = operations.map(|operation| match operation {
+            Operation::Put(_) => Response::Put(v1::PutResponse::default()),
+            Operation::Delete(_) => Response::Delete(v1::DeleteResponse::default()),
+            Operation::Get(get) => {
+                Response::Get(v1::GetResponse { header: None, kv: self.keys.get(&get.key).cloned() })
+            }
+            Operation::Range(list) => Response::Range(v1::RangeResponse {
+                kvs: self.list(&list.range.unwrap(), revision),
+                ..Default::default()
+            }),
+            other => panic!("{other:?}"),
+        });
         let results = results.map(|result| v1::TxnResult { result: Some(result) }).collect();
         Ok(v1::TxnResponse { header: None, succeeded, results })
     }

@@ -1,0 +1,54 @@
+//! Registrations that lack news of their key: a response is lost, or no watch reports a successor.
+
+use std::time::Duration;
+
+use d_engine_client::RegistrationState;
+use d_engine_fake_nodes::store::refused;
+use d_engine_proto::{ErrorCode, v1};
+
+use crate::fake_store::{FakeStore, client, eventually, nodes, put, soon};
+use crate::support::Behaviour;
+
+/// No renewal is due during a test.
+const TTL: Duration = Duration::from_secs(3600);
+
+#[tokio::test]
+async fn a_registration_recognizes_its_put_with_an_unknown_outcome() {
+    let nodes = nodes(1, &FakeStore::new());
+    let client = client(&nodes);
+    let registration = client.register("k", "first").ttl(TTL).await.unwrap();
+    let mut unknown = refused(ErrorCode::AlreadyAcknowledged);
+    unknown.detail.set_outcome(v1::Outcome::Unknown);
+    nodes[0].set(|script| script.txn_error = Some(unknown));
+    registration.update("second").unwrap();
+    soon("the update", registration.wait_registered()).await.unwrap();
+    let kv = client.get("k").await.unwrap().kv.unwrap();
+    assert_eq!((&kv.value[..], kv.version), (&b"second"[..], 2));
+}
+
+#[tokio::test]
+async fn closing_a_registration_leaves_the_key_of_a_successor_that_it_has_not_noticed() {
+    let store = FakeStore::new();
+    let nodes = nodes(1, &store);
+    nodes[0].set(|script| script.mute = true);
+    let client = client(&nodes);
+    let registration = client.register("k", "first").ttl(TTL).await.unwrap();
+    store.apply(&[put("k", "successor")]);
+    assert_eq!(registration.state(), RegistrationState::Registered);
+    registration.close().await.unwrap();
+    assert_eq!(client.get("k").await.unwrap().into_value(), Some("successor".into()));
+}
+
+/// With a write in flight, the client closes at once, without ending its claims first.
+#[tokio::test]
+async fn a_client_closes_while_its_registration_waits_for_a_response() {
+    let nodes = nodes(1, &FakeStore::new());
+    let client = client(&nodes);
+    let registration = client.register("k", "first").ttl(TTL).await.unwrap();
+    nodes[0].behave(Behaviour::Silent);
+    registration.update("second").unwrap();
+    let _write = tokio::spawn(client.put("other", "v").into_future());
+    eventually("both wait", || nodes[0].seen(|script| script.puts > 0 && script.gets > 1)).await;
+    assert!(!client.close_within(Duration::ZERO).await);
+    assert_eq!(registration.state(), RegistrationState::Closed);
+}
