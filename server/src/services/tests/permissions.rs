@@ -13,7 +13,7 @@ use futures_util::future::{join, join_all, maybe_done};
 use futures_util::{FutureExt, StreamExt, stream};
 
 use super::*;
-use samples::{PIPELINE, Rule, Sample, UNIQUE};
+use samples::{CONTROL, PIPELINE, Rule, Sample, UNIQUE};
 use stage::{AuditLog, Client, HIDDEN_LEASE, Member, Stage, new_address, soon};
 
 /// What a caller learns from a response, as far as that must be the same on every member.
@@ -70,7 +70,7 @@ fn error_in(path: &str, response: &[u8]) -> Option<Status> {
             v1::watch_response::Kind::Ended(ended) => status(ended.error, ended.message),
             _ => None,
         },
-        "/d_engine.v1.Control/Exchange" => {
+        CONTROL => {
             v1::ControlResponse::decode(response).unwrap().results.pop()?.denied.then(|| Status::permission_denied(""))
         }
         "/etcdserverpb.Watch/Watch" => {

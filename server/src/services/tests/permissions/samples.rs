@@ -16,6 +16,7 @@ use crate::services::methods::{ETCD, ETCD_METHODS, METHODS};
 /// Stands for a number that differs in every request that is sent.
 pub(super) const UNIQUE: &str = "########";
 
+pub(super) const CONTROL: &str = "/d_engine.v1.Control/Exchange";
 pub(super) const PIPELINE: &str = "/d_engine.v1.Pipeline/Exchange";
 
 /// By which permissions `SECURITY.md` lets a member decide.

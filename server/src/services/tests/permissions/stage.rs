@@ -16,6 +16,7 @@ use d_engine_proto::v1::access_change::Change;
 use d_engine_proto::v1::{self, AccessMode};
 use d_engine_proto::{EncodedCodec, LogIndex};
 use futures_util::{StreamExt, stream};
+use prost::Message;
 use ring::signature::{Ed25519KeyPair, KeyPair};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
@@ -23,6 +24,7 @@ use tokio::sync::{oneshot, watch};
 use tonic::service::Routes;
 use tonic::{Request, Status};
 
+use super::samples::CONTROL;
 use crate::cluster::{
     Held, Hold, PATIENCE, consensus_config, engine_config, hold_up, hold_up_from, listen, member, stable_config, until,
     until_plans_are_accepted,
@@ -152,8 +154,10 @@ impl Stage {
         leader.put("hidden/newer", HIDDEN_LEASE).await;
         let empty = Member::start("follower that is empty", 4, fourth, &members, &empty_hold).await;
         until("the replay of the first keys", || empty.applied() == before_users).await;
-        until("the member to be added", || leader.engine.consensus().membership_changes().borrow().members.len() == 4)
-            .await;
+        for member in [&leader, &follower] {
+            let members = member.engine.consensus().membership_changes();
+            until("the member to be added", || members.borrow().members.len() == 4).await;
+        }
         follower.engine.catch_up(soon()).await.unwrap();
         for member in [&follower, &behind, &empty] {
             until("the leader to be known", || member.engine.leader().is_some()).await;
@@ -290,7 +294,7 @@ impl Member {
         ]
     }
 
-    /// Sends one message, and returns the first response. A stream of requests stays open.
+    /// Sends one message, and returns its first response. A stream of requests stays open.
     pub(super) async fn send(
         &self,
         client: &Client,
@@ -298,6 +302,7 @@ impl Member {
         (path, message, is_stream): (&str, Vec<u8>, bool),
         timeout: Duration,
     ) -> Result<Bytes, Status> {
+        let is_renewal = path == CONTROL && !message.is_empty();
         let open = stream::pending().take(usize::from(is_stream));
         let mut request = Request::new(stream::iter([message]).chain(open));
         request.set_timeout(timeout);
@@ -314,7 +319,13 @@ impl Member {
         request.extensions_mut().insert(connection);
         let mut grpc = tonic::client::Grpc::new(if client.is_embedded { &self.in_process } else { &self.port }.clone());
         let mut responses = grpc.streaming(request, path.parse().unwrap(), EncodedCodec).await?.into_inner();
-        Ok(responses.message().await?.unwrap_or_default())
+        loop {
+            let response = responses.message().await?.unwrap_or_default();
+            // A member announces a change of the members or the leader at any time.
+            if !is_renewal || v1::ControlResponse::decode(response.clone()).unwrap().members.is_none() {
+                return Ok(response);
+            }
+        }
     }
 
     /// The lines of the audit log so far, without the fields that differ between members.
