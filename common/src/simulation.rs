@@ -7,7 +7,7 @@
 //! Without `--cfg simulation`, the macros leave nothing behind, and no guard can be disabled.
 
 #[cfg(simulation)]
-pub use registry::{Guard, Mark, disable, guards, marks, submit};
+pub use registry::{Guard, Mark, disable, guards, marks, rare_branches, submit};
 
 /// The condition under which it is safe to continue; true if the simulation has disabled the guard.
 #[macro_export]
@@ -65,6 +65,16 @@ mod registry {
 
     inventory::collect!(&'static Guard);
     inventory::collect!(&'static Mark);
+
+    /// A branch that was taken more often is no longer rare.
+    const RARE_MAX: u64 = 3;
+
+    static RARE_BRANCHES: AtomicU64 = AtomicU64::new(0);
+
+    /// How often this process has reached a mark for one of the first few times.
+    pub fn rare_branches() -> u64 {
+        RARE_BRANCHES.load(Ordering::Relaxed)
+    }
 
     /// Disables a guard on all nodes and clients of this process.
     ///
@@ -124,7 +134,9 @@ mod registry {
         }
 
         pub fn count(&self) {
-            self.count.fetch_add(1, Ordering::Relaxed);
+            if self.count.fetch_add(1, Ordering::Relaxed) < RARE_MAX {
+                RARE_BRANCHES.fetch_add(1, Ordering::Relaxed);
+            }
         }
     }
 }

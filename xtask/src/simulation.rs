@@ -43,21 +43,26 @@ pub fn build(x: &Checkout) -> Result<PathBuf> {
     let (profile, directory) =
         if x.setting("OPTIMISED").is_some() { ("simulation", "simulation") } else { ("dev", "debug") };
     let cargo = cargo::prepare(x, Rocksdb::Prebuilt)?.with("RUSTC_WORKSPACE_WRAPPER", x.path("tests/simulation/rustc"));
-    // These are compiled for the simulation anyway, and a seed takes many times as long without optimisation.
-    let optimised = ["client", "common", "proto", "server", "simulation", "tests"]
-        .map(|name| format!("--config=profile.dev.package.d-engine-{name}.opt-level=2"));
+    // These are compiled for the simulation anyway, and a seed takes many times as long without optimisation. An
+    // incremental build hardly inlines, so only the simulation's own code has one.
+    let set = |name: &str, setting: &str| format!("--config=profile.dev.package.d-engine-{name}.{setting}");
+    let mut optimised = vec![set("simulation", "opt-level=2"), set("tests", "opt-level=2")];
+    for name in ["client", "common", "model", "proto", "server"] {
+        let settings = ["opt-level=2", "incremental=false", "codegen-units=1", "debug-assertions=false"];
+        optimised.extend(settings.map(|setting| set(name, setting)));
+    }
     cmd!(cargo, "cargo build --quiet --profile {profile} {optimised...} {SELECTION...}").run()?;
     let built = x.target.join(directory);
     go::build_checker(x, &built)?;
     Ok(built.join("d-engine-simulation"))
 }
 
-/// The stage `simulation`: the scenarios, and then a minute of seeds.
+/// The stage `simulation`: the scenarios, and then five minutes of seeds.
 pub fn test(x: &Checkout) -> Result<()> {
     check_guard_table(x)?;
     let built = build(x)?;
     x.cmd(&built).arg("scenarios").run()?;
-    Ok(x.cmd(built).args(["--from", &suite::seed(x), "--minutes", "1"]).run()?)
+    Ok(x.cmd(built).args(["--from", &suite::seed(x), "--minutes", "5"]).run()?)
 }
 
 /// The stage `quick_simulation`: a few seeds, but only if that needs no build.

@@ -62,6 +62,8 @@ pub struct Host {
     pub free_memory_bytes: fn() -> Option<u64>,
     /// The feature level that the node advertises. `None`: the latest.
     pub feature_level: fn() -> Option<u32>,
+    /// Tells the simulation that renewals of these leases have reached a leader.
+    pub on_renewal: fn(&[u64]),
 }
 
 /// A write to the disk takes time, in which the node may crash.

@@ -23,14 +23,13 @@ use crate::host::Host;
 use crate::invariants::Invariants;
 use crate::ledger::Ledger;
 use crate::machine::Machine;
-use crate::process::Process;
+use crate::oracle::{self, Oracle};
 use crate::settings::{Joining, Placement, Settings, client_address, peer_address, time_between};
+use crate::workload::Workload;
 use crate::{network, trace};
 
 /// Timeout of an operator's requests.
 pub(crate) const OPERATOR_TIMEOUT: Duration = Duration::from_secs(5);
-/// A mark that was reached more often is no longer rare.
-const EVENTS_OF_A_MARK: u64 = 3;
 
 pub(crate) struct Cluster {
     pub(crate) settings: Settings,
@@ -39,8 +38,8 @@ pub(crate) struct Cluster {
     pub(crate) model: RefCell<FaultModel>,
     pub(crate) invariants: RefCell<Invariants>,
     pub(crate) ledger: RefCell<Ledger>,
-    /// Clients in processes of their own, which can be paused.
-    pub(crate) applications: RefCell<Vec<Process<()>>>,
+    pub(crate) oracle: RefCell<Oracle>,
+    pub(crate) workload: Workload,
     /// Notified when a protocol takes a rare step, such as an election. That is a good moment for a fault.
     pub(crate) event: Notify,
     /// Safety must not depend on pre-votes, because a granted one may be outdated when it arrives. Without them, there
@@ -65,7 +64,8 @@ impl Cluster {
             model: RefCell::default(),
             invariants: RefCell::default(),
             ledger: RefCell::default(),
-            applications: RefCell::default(),
+            oracle: RefCell::default(),
+            workload: Workload::default(),
             event: Notify::new(),
             no_pre_vote: Until::default(),
             machines: RefCell::default(),
@@ -96,21 +96,25 @@ impl Cluster {
                 Some(Err(error)) => self.handle_failure(&machine, &error)?,
             }
         }
-        self.applications.borrow_mut().retain_mut(|application| application.step(self.settings.step).is_none());
-        let marks = simulation::marks().iter().map(|(_, times)| EVENTS_OF_A_MARK.min(*times)).sum();
+        self.workload.step(self.settings.step);
+        let marks = simulation::rare_branches();
         if self.marks.replace(marks) < marks {
             self.event.notify_waiters();
         }
         let machines = self.machines();
-        for node in machines.iter().filter_map(|machine| machine.node()) {
-            node.set_pre_vote(!self.no_pre_vote.is_active());
-        }
+        machines.iter().for_each(|machine| machine.skip_pre_vote(self.no_pre_vote.is_active()));
         // An old level is only advertised. As the leader, such a node would propose newer commands.
         if let Some(leader) = self.leader() {
             leader.host.old_level.take();
         }
         self.model.borrow_mut().observe(self, &machines)?;
-        self.invariants.borrow_mut().check(self, &machines)
+        self.invariants.borrow_mut().check(self, &machines)?;
+        let observed = oracle::take_observed();
+        self.check(|oracle| {
+            oracle.follow(observed, &machines)?;
+            self.workload.check_holders(oracle)
+        });
+        Ok(())
     }
 
     fn handle_failure(&self, machine: &Rc<Machine>, error: &NodeError) -> Result<(), String> {
@@ -258,13 +262,14 @@ impl Cluster {
 
     /// Destroys all machines but `leftover`, and forgets the cluster that they were.
     pub(crate) fn abandon(&self, leftover: Option<&Rc<Machine>>) {
-        self.applications.take();
+        self.workload.kill();
         for machine in self.machines_and_leftovers().iter().filter(|machine| Some(*machine) != leftover) {
             self.destroy(machine);
         }
         self.leftovers.replace(self.machines.take());
         self.invariants.take();
         self.model.take();
+        self.oracle.take();
     }
 
     pub(crate) fn endpoints(&self) -> Endpoints {
@@ -284,6 +289,14 @@ impl Cluster {
             builder = builder.user(access::ROOT).password(access::PASSWORD);
         }
         builder.build().expect("the options are valid")
+    }
+
+    /// Fails the run if the oracle contradicts a client. It knows nothing once the members may have different states.
+    pub(crate) fn check(&self, check: impl FnOnce(&mut Oracle) -> Result<(), String>) {
+        let has_one_history = self.model.borrow().promises_safety() && !self.model.borrow().has_divergence();
+        if has_one_history && let Err(violation) = check(&mut self.oracle.borrow_mut()) {
+            trace::fail(violation);
+        }
     }
 
     /// Fails the run because a client has seen a guarantee broken, unless the faults have exceeded the fault model.

@@ -41,6 +41,11 @@ impl Copies {
         self.addresses_with(incarnation, entry).next().is_some()
     }
 
+    /// The hosts of all copies of this data directory.
+    pub(crate) fn hosts(&self, incarnation: u64) -> impl Iterator<Item = u16> {
+        self.stored.get(&incarnation).into_iter().flat_map(BTreeMap::keys).copied()
+    }
+
     /// The disks of all copies of this data directory.
     pub(crate) fn disks(&self, incarnation: u64) -> impl Iterator<Item = &Disk> {
         self.stored.get(&incarnation).into_iter().flat_map(BTreeMap::values).map(|copy| &copy.disk)

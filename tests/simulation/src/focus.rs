@@ -32,6 +32,7 @@ pub(crate) enum Variant {
     FrequentFaults,
     LongFaults,
     Liveness,
+    Delays,
 }
 
 impl Variant {

@@ -55,6 +55,10 @@ impl Pace {
         }
     }
 
+    pub(crate) fn of_delays() -> Self {
+        Self { long_one_in: u32::MAX, ..Self::every(time_between(400, 1600)) }
+    }
+
     pub(crate) fn of_requests() -> Self {
         Self::every(if Variant::FrequentRequests.is_drawn(3) {
             time_between(100, 400)
@@ -88,11 +92,16 @@ enum Victim {
 impl Generator {
     /// Enables some actions of the table, or those of the focus.
     pub(crate) fn draw(cluster: &'static Cluster, table: &'static [Action], pace: Pace) -> Self {
+        let draws = if one_in(4) { fastrand::usize(6..30) } else { fastrand::usize(2..=5) };
+        Self::with_draws(cluster, table, pace, draws)
+    }
+
+    /// Enables up to `draws` actions, or those of the focus.
+    pub(crate) fn with_draws(cluster: &'static Cluster, table: &'static [Action], pace: Pace, draws: usize) -> Self {
         let enabled: Vec<_> = if focus::is_set() {
             table.iter().filter(|action| focus::has(action.name)).collect()
         } else {
             let all: Vec<_> = table.iter().map(|action| (action, action.weight)).collect();
-            let draws = if one_in(4) { fastrand::usize(6..30) } else { fastrand::usize(2..=5) };
             (0..draws).filter_map(|_| choose(&all)).collect()
         };
         let actions: Vec<_> = enabled.into_iter().map(|action| (action, fastrand::u32(1..=4))).collect();

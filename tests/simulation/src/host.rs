@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use crate::clock::{self, ClockError, Until};
+use crate::oracle;
 use crate::settings::one_in;
 
 /// The number of the host of all clients.
@@ -141,6 +142,7 @@ pub(crate) fn install() {
         free_disk_bytes: || Some(free_bytes(&current().low_disk)),
         free_memory_bytes: || Some(free_bytes(&current().low_memory)),
         feature_level: || current().old_level.get(),
+        on_renewal: oracle::note_renewals,
     });
 }
 

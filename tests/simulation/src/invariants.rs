@@ -15,6 +15,8 @@ use crate::configuration::Configuration;
 use crate::copies::{self, Copies};
 use crate::deposed::Deposed;
 use crate::machine::Machine;
+use crate::network::Heard;
+use crate::quorums::Quorums;
 use crate::replacement::Replacements;
 use crate::{clock, trace};
 
@@ -31,6 +33,7 @@ pub(crate) struct Invariants {
     memberships: Vec<Rc<Membership>>,
     membership_position: Option<LogPosition>,
     copies: Copies,
+    quorums: Quorums,
     /// For each process, by its host and start: the last entry in its log that it knew to be committed.
     held: BTreeMap<(u16, Duration), Option<LogPosition>>,
     /// By how many nanoseconds store time was behind the time of the run, when a leader last had its lease.
@@ -75,6 +78,11 @@ impl Invariants {
                 .is_some_and(|member| member.peer_address != machine.peer_address() && !machine.has_to_move(member))
     }
 
+    /// Checks a linearizable read by what the hosts had `heard` when it ended.
+    pub(crate) fn a_quorum_has_confirmed(&self, began: Duration, heard: &Heard) -> Result<(), String> {
+        self.quorums.check(&self.copies, began, heard)
+    }
+
     /// To be called after every step. Returns the first invariant that does not hold.
     pub(crate) fn check(&mut self, cluster: &Cluster, machines: &[Rc<Machine>]) -> Result<(), String> {
         let safety = self.check_safety(cluster, machines);
@@ -102,6 +110,7 @@ impl Invariants {
             if !node.leads() {
                 continue;
             }
+            self.quorums.note_leader(machine);
             if self.one_leader_in_a_term(machine, node)? {
                 cluster.event.notify_waiters();
                 a_leader_is_a_member(machine)?;

@@ -12,8 +12,6 @@ pub(crate) struct Ledger {
     pub(crate) revision: u64,
     /// No checker needs the history before this revision.
     pub(crate) compactable: u64,
-    /// By the name of the lock, semaphore, election or job.
-    pub(crate) holders: BTreeMap<String, Holders>,
     pub(crate) jobs: BTreeMap<String, Job>,
     /// The epoch of the last restore.
     pub(crate) epoch: u64,
@@ -33,14 +31,6 @@ impl Ledger {
     pub(crate) fn require_format(&mut self, format: u32) {
         self.format = self.format.max(format);
     }
-}
-
-#[derive(Default)]
-pub(crate) struct Holders {
-    /// For every holder so far: whether it believes that it still holds.
-    pub(crate) beliefs: Vec<Box<dyn Fn() -> bool>>,
-    /// The token of the last holder. A semaphore has none.
-    pub(crate) token: Option<FencingToken>,
 }
 
 /// The results of all claims of a scheduled job.

@@ -64,6 +64,7 @@ pub(crate) struct Machine {
     starts: Arc<AtomicU64>,
     process: RefCell<Option<Process<Result<(), NodeError>>>>,
     engine: RefCell<Option<Engine>>,
+    skips_pre_vote: Cell<bool>,
     told_to_stop: Notify,
 }
 
@@ -99,6 +100,7 @@ impl Machine {
             starts,
             process: RefCell::default(),
             engine: RefCell::default(),
+            skips_pre_vote: Cell::new(false),
             told_to_stop: Notify::new(),
         })
     }
@@ -119,12 +121,22 @@ impl Machine {
         let config = self.settings.get().config(self.id, self.directory.clone(), &self.placement.borrow());
         let node = NodeBuilder::new(config).storage_engine(self.disk.mount()).start().await?;
         self.engine.replace(node.engine().cloned());
+        self.skips_pre_vote.set(false);
         node.run_until(self.told_to_stop.notified()).await
     }
 
     /// Runs a task in the node's process; `None` if that is down.
     pub(crate) fn spawn<F: Future<Output: Send> + Send + 'static>(&self, task: F) -> Option<JoinHandle<F::Output>> {
         self.process.borrow().as_ref()?.spawn(task)
+    }
+
+    /// Tells Raft only of a change, because that wakes it, which takes time and could hide a lost wakeup.
+    pub(crate) fn skip_pre_vote(&self, skips: bool) {
+        if self.skips_pre_vote.replace(skips) != skips
+            && let Some(node) = self.node()
+        {
+            node.set_pre_vote(!skips);
+        }
     }
 
     /// As SIGKILL. The node starts again at `restart`.

@@ -6,11 +6,12 @@
 //! scenarios                   scripted runs
 //! liveness  progress          a round whose faults never end, and what it demands
 //! generator  actions  focus   what happens in a round, and when
+//! workload  oracle            clients that share keys and leases, and what they may be told
 //! recovery  restore           how a round ends
 //! fault_model                 what a run may demand after its faults
 //! invariants                  what must hold at every step
 //! replacement  deposed        the same for self-replacements, and for former leaders
-//! copies                      the same for the copies of a member
+//! copies  quorums             the same for the copies of a member, and for linearizable reads
 //! ledger  configuration       what clients were told, and which members a node knows
 //! cluster  machine            all machines, and one of them
 //! process  host  network      what nodes and clients run on
@@ -35,8 +36,10 @@ mod ledger;
 mod liveness;
 mod machine;
 mod network;
+mod oracle;
 mod process;
 mod progress;
+mod quorums;
 mod recovery;
 mod released;
 mod replacement;
@@ -47,6 +50,7 @@ mod search;
 mod seed;
 mod settings;
 mod trace;
+mod workload;
 
 use arguments::{Arguments, Task};
 

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Barrier};
 use std::time::Duration;
 
+use d_engine_tests::wait;
 use futures_util::future::LocalBoxFuture;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
@@ -43,7 +44,12 @@ impl<T> Process<T> {
             if !missed.is_zero() {
                 tokio::time::advance(missed).await;
             }
-            tokio::time::timeout(step, main).await.ok()
+            // If `main` yielded in the last poll of `block_on`, its wakeup would be lost.
+            tokio::select! {
+                biased;
+                () = wait::pass(step) => None,
+                result = main => Some(result),
+            }
         };
         self.host.enter(|| runtime.block_on(run))
     }

@@ -8,18 +8,21 @@ use d_engine_tests::judge::history::Operation;
 use d_engine_tests::load::episode::{Episode, History, check_linearizable};
 use d_engine_tests::wait;
 use fastrand::Rng;
+use futures_util::future::join;
 
-use crate::actions::{AUTHENTICATED_REQUESTS, Action, FAULTS, REQUESTS, access, leases, operator};
+use crate::actions::{
+    AUTHENTICATED_REQUESTS, Action, DELAYS, FAULTS, REQUESTS, WORKLOAD, access, operator, read_index,
+};
 use crate::cluster::Cluster;
-use crate::focus::Variant;
+use crate::focus::{self, Variant};
 use crate::generator::{Generator, Pace};
 use crate::process::Process;
 use crate::restore::OldClient;
 use crate::scenarios::Scenario;
 use crate::settings::{Joining, Settings, one_in, time_between};
-use crate::{clock, host, liveness, network, recovery, restore, trace};
+use crate::{clock, host, liveness, network, oracle, recovery, restore, trace};
 
-/// The workload gives up after a minute without progress, so faults must end well before.
+/// An episode gives up after a minute without progress, so faults must end well before.
 const ROUND_MAX: Duration = Duration::from_secs(30);
 /// A round and its checks take no longer than this.
 const FINISH_MAX: Duration = Duration::from_secs(600);
@@ -27,7 +30,7 @@ const FINISH_MAX: Duration = Duration::from_secs(600);
 /// Steps done: a run in which it does not grow hangs.
 pub(crate) static STEPS: AtomicU64 = AtomicU64::new(0);
 
-/// What the clients of the workload saw in each round.
+/// What the clients of each round's episode saw.
 #[derive(Default)]
 pub(crate) struct Seen {
     histories: Vec<History>,
@@ -54,6 +57,7 @@ pub(crate) fn simulate(
     clock::simulate(seed);
     host::install();
     network::install();
+    oracle::install();
     let settings = scenario.map_or_else(Settings::draw, |scenario| scenario.settings);
     trace::say(&format!("{settings:?}"));
     // Every process refers to it, until this binary exits.
@@ -168,7 +172,7 @@ impl Run {
     async fn round_with_workload(&mut self, number: usize, duration: Duration) -> Result<bool, String> {
         let cluster = self.cluster;
         let (endpoints, volume) = (cluster.endpoints(), cluster.settings.volume(number));
-        let workload = Episode::start(&endpoints, volume, number, Instant::now() + duration, Rng::new()).await;
+        let episode = Episode::start(&endpoints, volume, number, Instant::now() + duration, Rng::new()).await;
         // A watch "from now" must open before a restart sets its node behind the history that the checker has.
         wait::pass(Duration::from_millis(300)).await;
         let backup = async {
@@ -177,17 +181,36 @@ impl Run {
                 operator::save_backup(cluster, &cluster.any()).await;
             }
         };
-        let is_up = tokio::join!(self.round(REQUESTS, duration), backup).0?;
+        let is_up = tokio::join!(self.round(REQUESTS, duration), self.workload(duration), backup).0?;
         if is_up {
-            leases::wait_for_expiry(cluster).await;
-            let history = workload.finish().await;
+            cluster.workload.finish(cluster).await?;
+        }
+        cluster.workload.kill();
+        if is_up {
+            let history = episode.finish().await;
             recovery::check_stores(cluster).await?;
             history.operations.iter().for_each(trace::include);
             self.seen.histories.push(history);
         } else if cluster.model.borrow().promises_safety() {
-            self.seen.unfinished.push(workload.abandon().await);
+            self.seen.unfinished.push(episode.abandon().await);
         }
         Ok(is_up)
+    }
+
+    async fn workload(&self, duration: Duration) {
+        // Only while nothing is written can a node that was partitioned for a moment be elected.
+        if !focus::is_set() && one_in(3) {
+            return;
+        }
+        let (cluster, end) = (self.cluster, clock::elapsed() + duration);
+        let actions =
+            Generator::with_draws(cluster, WORKLOAD, Pace::every(time_between(100, 800)), fastrand::usize(4..24));
+        let delays = async {
+            if Variant::Delays.is_drawn(2) {
+                Generator::draw(cluster, DELAYS, Pace::of_delays()).run(end).await;
+            }
+        };
+        join(actions.run(end), delays).await;
     }
 
     /// Returns false if the cluster is lost.
@@ -196,15 +219,15 @@ impl Run {
         trace::count("round");
         let faults = Generator::draw(cluster, FAULTS, Pace::of_faults());
         let requests = Generator::draw(cluster, requests, Pace::of_requests());
-        let repairs = async {
-            let _ = tokio::time::timeout(duration, recovery::keep_repairing(cluster)).await;
+        let background = async {
+            let forever = join(recovery::keep_repairing(cluster), read_index::ask_after_events(cluster));
+            let _ = tokio::time::timeout(duration, forever).await;
         };
         if Variant::NoPreVote.is_drawn(5) {
             trace::say("candidates skip the pre-vote");
             cluster.no_pre_vote.extend(end);
         }
-        tokio::join!(faults.run(end), requests.run(end), repairs);
-        cluster.applications.take();
+        tokio::join!(faults.run(end), requests.run(end), background);
         for machine in cluster.machines().iter().filter(|machine| machine.host.old_level.take().is_some()) {
             machine.kill(clock::elapsed());
         }

@@ -89,7 +89,7 @@ impl Settings {
     pub(crate) fn draw() -> Self {
         let nodes = if Variant::FiveNodes.is_drawn(4) { 5 } else { 3 };
         // The others take several times as long as a quiet run.
-        let load = match Variant::Load.is_drawn(10) {
+        let load = match Variant::Load.is_drawn(20) {
             true if fastrand::bool() => Load::Busy,
             true => Load::Writing,
             false => Load::Quiet,

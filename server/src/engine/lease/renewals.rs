@@ -57,6 +57,8 @@ impl Engine {
     /// The leader's part of [`renew`](Self::renew). A TTL of 0 means that there is no such lease. It is idempotent.
     pub(in crate::engine) async fn renew_here(&self, leases: &[u64], deadline: Deadline) -> Answer {
         self.leave_denial_to_leader(self.permit_as_leader(deadline, || self.permit_renewal(leases).map(drop)).await)?;
+        #[cfg(simulation)]
+        crate::work::HOST.get().inspect(|host| (host.on_renewal)(leases));
         self.inner.renewals.metrics.leases_renewed(leases.len());
         let mut ttls_ms = self.inner.lease_keeper.renew(leases);
         let unconfirmed = leases.iter().zip(&mut ttls_ms).filter(|(_, ttl_ms)| **ttl_ms == 0);

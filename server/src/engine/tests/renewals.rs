@@ -186,3 +186,22 @@ async fn a_holder_is_not_confirmed_after_another_member_has_shown_its_loss() {
     let states: Vec<_> = results.iter().map(v1::RenewalResult::holder).collect();
     assert_eq!(states, [Unspecified, Unspecified, Unspecified, Confirmed, Confirmed]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_holder_is_not_confirmed_once_its_key_was_deleted_or_created_again() {
+    let cluster = start(&Hold::default()).await;
+    let (engine, lease) = (&cluster.0[0].engine, kept(&cluster.0[0], LONG_MS).await.get());
+    let create =
+        async || engine.put(v1::PutRequest { lease, ..put("k") }, soon()).await.unwrap().header.unwrap().revision;
+    let holder =
+        v1::LockHolder { key: "k".into(), value: "v".into(), create_revision: create().await, ..Default::default() };
+    let is_confirmed = async || {
+        let renewal = v1::Renewal { id: 1, lease, holder: Some(holder.clone()) };
+        engine.renew_holders(vec![renewal], soon()).await.unwrap()[0].holder() == v1::HolderState::Confirmed
+    };
+    assert!(is_confirmed().await);
+    engine.delete(v1::DeleteRequest { key: "k".into(), ..Default::default() }, soon()).await.unwrap();
+    assert!(!is_confirmed().await);
+    create().await;
+    assert!(!is_confirmed().await);
+}

@@ -364,9 +364,8 @@ impl StateMachine for KvStateMachine {
         let _applying = self.applying.lock();
         let apply = |store: &mut Store| {
             let effects = store.apply(entry);
-            // Reads the whole store, so only a simulation can afford it for each entry.
             #[cfg(simulation)]
-            assert_eq!(store.validate(), Ok(()), "after entry {}", entry.position.index);
+            store.inspect(entry, &effects);
             let checked = (store.checked() == Some(entry.position.index)).then(|| Arc::new(store.clone()));
             (effects, store.state().clone(), store.due(), store.bytes(), store.access().state(), checked)
         };

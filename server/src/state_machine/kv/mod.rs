@@ -17,6 +17,8 @@ mod etcd_range;
 mod etcd_txn;
 mod hash;
 mod importer;
+#[cfg(simulation)]
+mod inspection;
 mod interval;
 mod invariants;
 mod key_access;
@@ -54,6 +56,8 @@ pub use etcd_range::names_one_key;
 #[doc(hidden)]
 pub use hash::STATE_HASH_KIND;
 pub(crate) use importer::Importer;
+#[cfg(simulation)]
+pub use inspection::{Applied, ON_APPLIED};
 pub(crate) use interval::Interval;
 pub(crate) use key_access::{AccessesKeys, KeyAccess, Keys, any_access, keys_of_command};
 #[doc(hidden)]

@@ -2,19 +2,16 @@
 //! waits for a recovery. To add one, write its function and add a row.
 
 pub(crate) mod access;
-mod atomicity;
 mod data;
 mod etcd;
 pub(crate) mod lasting;
-pub(crate) mod leases;
 mod links;
 pub(crate) mod moves;
 mod neighbours;
 mod nodes;
 pub(crate) mod operator;
 mod proxies;
-mod read_index;
-mod recipes;
+pub(crate) mod read_index;
 mod requests;
 pub(crate) mod sessions;
 mod tasks;
@@ -28,6 +25,7 @@ use futures_util::future::LocalBoxFuture;
 use crate::clock;
 use crate::cluster::Cluster;
 use crate::machine::Machine;
+use crate::workload::{self, leases, reads, recipes, registrations, with_client, writes};
 
 pub(crate) struct Action {
     pub(crate) name: &'static str,
@@ -37,7 +35,7 @@ pub(crate) struct Action {
 }
 
 macro_rules! actions {
-    ($($name:literal, $weight:literal, $run:path;)+) => {
+    ($($name:literal, $weight:literal, $run:expr;)+) => {
         &[$(Action { name: $name, weight: $weight, run: |turn| Box::pin($run(turn)) }),+]
     };
 }
@@ -102,26 +100,46 @@ pub(crate) const REQUESTS: &[Action] = actions! {
     "watch",              3, watches::watch;
     "tcp-balancer",       1, proxies::tcp_balancer;
     "http2-proxy",        1, proxies::http2_proxy;
-    "increment",          3, requests::increment;
-    "failing-txn",        3, atomicity::failing_txn;
-    "delete-range",       1, atomicity::delete_range;
-    "revoke-lease",       1, atomicity::revoke_lease;
-    "etcd",               2, etcd::keys;
     "flood",              1, requests::flood;
     "neighbours",         2, neighbours::write;
-    "lease",              4, leases::lease;
-    "lock",               3, recipes::lock;
-    "semaphore",          1, recipes::semaphore;
-    "election",           2, recipes::election;
-    "once",               2, recipes::once;
-    "register",           1, recipes::register;
-    "pause-client",       3, recipes::pause_client;
     "list-members",       2, operator::list_members;
     "backup",             1, operator::backup;
     "recover-copy",       1, operator::recover_copy;
     "check",              2, operator::check;
     "compact",            1, operator::compact;
     "add-role",           1, operator::add_role;
+};
+
+/// What happens to the keys and leases that all clients share.
+pub(crate) const WORKLOAD: &[Action] = actions! {
+    "writes",             6, with_client(writes::burst);
+    "increment",          1, with_client(writes::increment);
+    "evict",              5, with_client(writes::evict);
+    "reads",              3, with_client(reads::burst);
+    "client-watch",       2, with_client(workload::watches::by_client);
+    "cache",              1, with_client(workload::watches::cache);
+    "keep-lease",         3, with_client(leases::keep);
+    "lock",               2, with_client(recipes::lock);
+    "semaphore",          1, with_client(recipes::semaphore);
+    "election",           1, with_client(recipes::election);
+    "once",               1, with_client(recipes::once);
+    "register",           4, with_client(registrations::register);
+    "lease",              1, leases::lease;
+    "renew",              2, leases::renew_any;
+    "node-watch",         3, workload::watches::at_node;
+    "etcd",               2, workload::etcd::request;
+    "pause-client",       1, workload::pause_client;
+    "end-client",         1, workload::end_client;
+};
+
+/// The [`FAULTS`] that widen the workload's races. They are brief, so that leaders and leases outlast most of them.
+pub(crate) const DELAYS: &[Action] = actions! {
+    "hang-state-machine", 4, nodes::hang_state_machine;
+    "slow-proposer",      1, tasks::slow_proposer;
+    "slow-tasks",         1, tasks::slow_tasks;
+    "slow-disk",          1, nodes::slow_disk;
+    "stall-connections",  1, links::stall_connections;
+    "reset-connections",  1, links::reset_connections;
 };
 
 /// The requests once authentication is enabled.
@@ -165,7 +183,10 @@ pub(crate) const INTERRUPTIONS: &[Action] = actions! {
 };
 
 pub(crate) fn names() -> impl Iterator<Item = &'static str> {
-    [FAULTS, REQUESTS, AUTHENTICATED_REQUESTS, SLOWNESS, BREAKDOWNS].into_iter().flatten().map(|action| action.name)
+    [FAULTS, REQUESTS, WORKLOAD, AUTHENTICATED_REQUESTS, SLOWNESS, BREAKDOWNS]
+        .into_iter()
+        .flatten()
+        .map(|action| action.name)
 }
 
 /// What the generator has drawn for one action.
@@ -178,7 +199,7 @@ pub(crate) struct Turn {
 }
 
 impl Turn {
-    fn remaining(&self) -> Duration {
+    pub(crate) fn remaining(&self) -> Duration {
         self.end.saturating_sub(clock::elapsed())
     }
 
@@ -199,6 +220,6 @@ impl Turn {
 }
 
 /// A key or a name that no other action uses.
-fn unique(prefix: &str) -> String {
+pub(crate) fn unique(prefix: &str) -> String {
     format!("{prefix}-{:012x}", fastrand::u64(..1 << 48))
 }

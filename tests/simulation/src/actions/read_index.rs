@@ -5,11 +5,13 @@ use std::rc::Rc;
 use d_engine_client::NodeId;
 use d_engine_tests::wait;
 use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 
 use super::Turn;
 use crate::cluster::Cluster;
 use crate::machine::Machine;
 use crate::settings::time_between;
+use crate::{clock, network};
 
 /// Asks every node, often several times in a row.
 pub(super) async fn ask_all(Turn { cluster, .. }: Turn) {
@@ -23,10 +25,23 @@ pub(super) async fn ask_all(Turn { cluster, .. }: Turn) {
     join_all(cluster.machines().iter().map(keep_asking)).await;
 }
 
+/// Asks the leader after each rare step of a protocol, since states such as a joint configuration are brief. Never returns.
+pub(crate) async fn ask_after_events(cluster: &Cluster) {
+    let events = stream::repeat(()).then(|()| cluster.event.notified());
+    let ask_leader = async |()| {
+        if let Some(leader) = cluster.leader() {
+            ask(cluster, &leader).await;
+        }
+    };
+    events.for_each_concurrent(None, ask_leader).await;
+}
+
 async fn ask(cluster: &Cluster, machine: &Rc<Machine>) -> Option<()> {
     let (node, committed) = (machine.node()?, cluster.invariants.borrow().commit_index());
     let replaced_before = replacement(cluster, machine);
-    let index = machine.spawn(async move { node.read_index().await })?.await.ok()??;
+    let read = async move { Some((clock::elapsed(), node.read_index().await?, network::heard())) };
+    let (began, index, heard) = machine.spawn(read)?.await.ok()??;
+    cluster.check(|_| cluster.invariants.borrow().a_quorum_has_confirmed(began, &heard));
     if index < committed {
         cluster.report(format!("{machine} got the read index {index} after entry {committed} was committed"));
     }

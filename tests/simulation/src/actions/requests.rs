@@ -1,20 +1,18 @@
-//! Reads and writes. Unlike the clients of the workload, these also reach deposed leaders, predecessors and clones.
+//! Reads and writes. Unlike those of a client, these also reach deposed leaders, predecessors and clones.
 
 use std::rc::Rc;
 
-use d_engine_client::Outcome;
 use d_engine_proto::v1::Consistency;
 use d_engine_tests::wait;
 use futures_util::future::join_all;
 
-use super::{Turn, unique};
+use super::Turn;
 use crate::cluster::Cluster;
 use crate::machine::Machine;
 use crate::settings::{one_in, time_between};
+use crate::{clock, network};
 
 const KEY: &str = "probe";
-/// The storage format of a store that has counters.
-const FORMAT_FOR_COUNTERS: u32 = 6;
 
 /// Writes at every node that believes that it leads.
 pub(super) async fn write(Turn { cluster, .. }: Turn) {
@@ -46,28 +44,6 @@ pub(super) async fn read_and_read(turn: Turn) {
     tokio::join!(write(turn.clone()), reads);
 }
 
-/// Increments a new counter, which then shows how often the request was applied. It needs the latest feature level.
-pub(super) async fn increment(Turn { cluster, .. }: Turn) {
-    let (client, key, members) = (cluster.client(), unique("counter"), cluster.members());
-    let allowed = match client.increment(&key, 1).await {
-        Ok(_) => 1..=1,
-        Err(error) if error.outcome() == Outcome::NotApplied => 0..=0,
-        Err(_) => 0..=1,
-    };
-    if !allowed.contains(&0) {
-        cluster.ledger.borrow_mut().require_format(FORMAT_FOR_COUNTERS);
-        let mut holders = cluster.ids().filter_map(|id| cluster.holder(id));
-        if let Some(old) = holders.find(|holder| holder.host.old_level.get().is_some() && holder.is_in(&members)) {
-            cluster.report(format!("a counter was incremented, although {old} does not support counters"));
-        }
-    }
-    let Ok(found) = client.get(&key).consistency(d_engine_client::Consistency::Linearizable).await else { return };
-    let times = found.kv.map_or(0, |kv| kv.version);
-    if !allowed.contains(&times) {
-        cluster.report(format!("{key} was incremented {times} times, and its client was told {allowed:?}"));
-    }
-}
-
 /// Two clients send so much at once that the fair queue has to share the log. Each write must get its own revision.
 pub(super) async fn flood(Turn { cluster, .. }: Turn) {
     // It costs as much as a hundred other requests.
@@ -93,8 +69,11 @@ async fn write_at(cluster: &Cluster, machine: &Machine) -> bool {
 
 async fn read_at(cluster: &Cluster, machine: &Machine) {
     let consistency = if one_in(3) { Consistency::Lease } else { Consistency::Linearizable };
-    let least = cluster.ledger.borrow().revision;
+    let (least, began) = (cluster.ledger.borrow().revision, clock::elapsed());
     let Ok(response) = machine.direct.get(KEY, consistency, 0).await else { return };
+    if consistency == Consistency::Linearizable {
+        cluster.check(|_| cluster.invariants.borrow().a_quorum_has_confirmed(began, &network::heard()));
+    }
     let revision = response.header.unwrap_or_default().revision;
     observe(cluster, &format!("a {consistency:?} read on {machine}"), revision, least);
 }

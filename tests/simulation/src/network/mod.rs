@@ -79,8 +79,12 @@ struct InFlight {
     packet: Packet,
 }
 
+/// For each receiver and sender: when the latest packet was sent that has arrived.
+pub(crate) type Heard = BTreeMap<(u16, u16), Duration>;
+
 #[derive(Default)]
 struct State {
+    heard: Heard,
     names: BTreeMap<String, u16>,
     listeners: BTreeMap<u16, mpsc::Sender<TcpStream>>,
     connections: Vec<Weak<Connection>>,
@@ -132,6 +136,10 @@ pub(crate) fn last_late_delivery() -> Duration {
     STATE.lock().last_late_delivery
 }
 
+pub(crate) fn heard() -> Heard {
+    STATE.lock().heard.clone()
+}
+
 /// Delivers the packets that are due.
 pub(crate) fn deliver() {
     for (route, InFlight { connection, packet, .. }) in take_due() {
@@ -143,7 +151,7 @@ pub(crate) fn deliver() {
 }
 
 fn take_due() -> Vec<(Route, InFlight)> {
-    let State { in_flight, faults, last_late_delivery, .. } = &mut *STATE.lock();
+    let State { heard, in_flight, faults, last_late_delivery, .. } = &mut *STATE.lock();
     let (now, mut due) = (clock::elapsed(), Vec::new());
     faults.retain(|fault| now < fault.end);
     in_flight.retain(|route, packets| {
@@ -159,6 +167,10 @@ fn take_due() -> Vec<(Route, InFlight)> {
         }
         !packets.is_empty()
     });
+    for (route, packet) in due.iter().filter(|(_, it)| matches!(it.packet, Packet::Data(_))) {
+        let latest = heard.entry((route.to, route.from)).or_default();
+        *latest = packet.sent.max(*latest);
+    }
     if due.iter().any(|(_, packet)| packet.sent + 2 * LATENCY_MAX < now) {
         *last_late_delivery = now;
     }

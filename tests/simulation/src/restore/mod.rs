@@ -13,9 +13,10 @@ use tokio::time::timeout;
 
 use self::procedures::Restored;
 pub(crate) use self::procedures::new_node;
-use crate::actions::{leases, sessions};
+use crate::actions::sessions;
 use crate::cluster::{Cluster, OPERATOR_TIMEOUT};
 use crate::trace;
+use crate::workload::leases;
 
 /// Every backup has this key.
 const KEY: &str = "round";

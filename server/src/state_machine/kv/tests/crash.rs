@@ -3,11 +3,12 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use d_engine_model::Model;
 use d_engine_proto::Revision;
 use d_engine_proto::v1::{self, access_change::Change, command::Command};
 
-use super::model::Model;
 use super::random::log_entry;
+use super::replay::apply_to_model;
 use super::{contents, entry, put};
 use crate::killed::{index_of, run_and_kill, task, tell};
 use crate::seed::seed;
@@ -37,7 +38,7 @@ fn a_killed_process_leaves_exactly_a_prefix_of_what_it_applied() {
 
         let mut model = Model::default();
         for index in 1..=durable {
-            model.apply(&log_entry(seed, index));
+            apply_to_model(&mut model, &log_entry(seed, index));
         }
         let store = machine.current();
         store.validate().expect(&context);

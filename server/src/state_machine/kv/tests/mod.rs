@@ -10,7 +10,6 @@ mod examples;
 mod formats;
 mod leases;
 mod long;
-mod model;
 mod past;
 mod random;
 mod ranges;

@@ -4,11 +4,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
+use d_engine_model::{self as model, Event, Model};
 use d_engine_proto::{LeaseId, Revision, v1};
 use fastrand::Rng;
 use prost::Message;
 
-use super::model::{self, Event, Model};
 use super::random::{self, log_entry};
 use super::restore::Recorded;
 use super::{contents, decode};
@@ -20,6 +20,12 @@ use crate::storage::versions::{Change, KeyVersion, VersionStore};
 
 const GENEROUS: Duration = Duration::from_secs(60);
 
+pub(super) fn apply_to_model(model: &mut Model, entry: &CommittedEntry) -> Vec<v1::CommandReply> {
+    let EntryContent::Commands { store_time, .. } = &entry.content else { return Vec::new() };
+    model.advance(entry.position.term.get(), store_time.0);
+    commands(entry).iter().map(|command| model.answer(command)).collect()
+}
+
 /// Applies an entry to the model and compares the answers that the real store gave.
 fn check_answers(model: &mut Model, entry: &CommittedEntry, answers: &[Bytes], context: &str) {
     let mut answers = decode(answers);
@@ -29,7 +35,7 @@ fn check_answers(model: &mut Model, entry: &CommittedEntry, answers: &[Bytes], c
             assert!(!std::mem::take(&mut error.message).is_empty());
         }
     }
-    assert_eq!(answers, model.apply(entry), "{context}: {:?}", commands(entry));
+    assert_eq!(answers, apply_to_model(model, entry), "{context}: {:?}", commands(entry));
 }
 
 fn commands(entry: &CommittedEntry) -> Vec<v1::Command> {
@@ -264,7 +270,7 @@ fn go_on(path: &Path, seed: u64, last: u64, expected: Option<u64>) {
     for index in 1..=last {
         let entry = log_entry(seed, index);
         if index <= durable {
-            model.apply(&entry);
+            apply_to_model(&mut model, &entry);
             continue;
         }
         if index == durable + 1 {

@@ -1,6 +1,9 @@
 //! The store as slowly and plainly as it can be written: maps, a list of everything that ever happened, and no types of
 //! its own. It shares no code with the real one.
 
+#![allow(clippy::unwrap_used, clippy::panic, reason = "a failed step ends the test")]
+#![allow(missing_docs, missing_debug_implementations, reason = "only tests use this crate")]
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -9,54 +12,52 @@ use d_engine_proto::v1::{self, command::Command, command_reply::Reply, compare, 
 use d_engine_proto::{ErrorCode, limits};
 use prost::Message;
 
-use crate::state_machine::{CommittedEntry, EntryContent};
-
-pub(super) type Keys = BTreeMap<Bytes, v1::KeyValue>;
+pub type Keys = BTreeMap<Bytes, v1::KeyValue>;
 
 #[derive(Default)]
-pub(super) struct Model {
-    pub(super) state: State,
-    pub(super) history: Vec<Event>,
+pub struct Model {
+    pub state: State,
+    pub history: Vec<Event>,
 }
 
 /// What is gone when a command is refused.
 #[derive(Clone, Default)]
-pub(super) struct State {
-    term: u64,
-    pub(super) keys: Keys,
-    pub(super) revision: u64,
-    pub(super) compacted: u64,
-    pub(super) now: Duration,
-    pub(super) leases: BTreeMap<u64, Lease>,
-    last_lease: u64,
-    pub(super) sessions: BTreeMap<u64, Session>,
-    last_session: u64,
+pub struct State {
+    pub term: u64,
+    pub keys: Keys,
+    pub revision: u64,
+    pub compacted: u64,
+    pub now: Duration,
+    pub leases: BTreeMap<u64, Lease>,
+    pub last_lease: u64,
+    pub sessions: BTreeMap<u64, Session>,
+    pub last_session: u64,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Event {
-    pub(super) revision: u64,
-    pub(super) key: Bytes,
-    pub(super) after: Option<v1::KeyValue>,
-    pub(super) before: Option<v1::KeyValue>,
+pub struct Event {
+    pub revision: u64,
+    pub key: Bytes,
+    pub after: Option<v1::KeyValue>,
+    pub before: Option<v1::KeyValue>,
 }
 
-#[derive(Clone)]
-pub(super) struct Lease {
-    pub(super) ttl: Duration,
-    pub(super) deadline: Duration,
+#[derive(Clone, Debug, PartialEq)]
+pub struct Lease {
+    pub ttl: Duration,
+    pub deadline: Duration,
     /// Made by a put.
-    pub(super) own: bool,
+    pub own: bool,
     /// Ends when the leader says so.
-    pub(super) kept: bool,
+    pub kept: bool,
 }
 
-#[derive(Clone)]
-pub(super) struct Session {
-    ttl: Duration,
-    pub(super) deadline: Duration,
-    acknowledged: u64,
-    answers: BTreeMap<u64, (u64, v1::CommandReply)>,
+#[derive(Clone, Debug, PartialEq)]
+pub struct Session {
+    pub ttl: Duration,
+    pub deadline: Duration,
+    pub acknowledged: u64,
+    pub answers: BTreeMap<u64, (u64, v1::CommandReply)>,
 }
 
 type Refusal = (ErrorCode, v1::Outcome);
@@ -66,18 +67,21 @@ fn refuse<T>(code: ErrorCode) -> Result<T, Refusal> {
 }
 
 impl Model {
-    pub(super) fn apply(&mut self, entry: &CommittedEntry) -> Vec<v1::CommandReply> {
-        let EntryContent::Commands { store_time, commands } = &entry.content else { return Vec::new() };
-        self.state.term = entry.position.term.get();
-        self.state.now = self.state.now.max(store_time.0);
+    /// Begins an entry with commands.
+    pub fn advance(&mut self, term: u64, store_time: Duration) {
+        self.state.term = term;
+        self.state.now = self.state.now.max(store_time);
         for _ in 0..1000 {
-            self.expire_one();
+            match self.ends_next().filter(|(deadline, ..)| *deadline <= self.state.now) {
+                Some((_, 0, lease)) => drop(self.one_revision(|step| step.revoke(lease))),
+                Some((_, _, session)) => drop(self.state.sessions.remove(&session)),
+                None => return,
+            }
         }
-        commands.iter().map(|command| self.answer(&v1::Command::decode(command.clone()).unwrap())).collect()
     }
 
     /// When the first is due at all.
-    pub(super) fn due(&self) -> Option<Duration> {
+    pub fn due(&self) -> Option<Duration> {
         let kept = self.state.leases.values().filter(|lease| lease.kept).map(|lease| lease.deadline);
         kept.chain(self.ends_next().map(|(deadline, ..)| deadline)).min()
     }
@@ -90,19 +94,7 @@ impl Model {
         leases.chain(sessions).min()
     }
 
-    fn expire_one(&mut self) {
-        match self.ends_next() {
-            Some((deadline, 0, lease)) if deadline <= self.state.now => {
-                self.one_revision(|step| step.revoke(lease)).unwrap();
-            }
-            Some((deadline, _, session)) if deadline <= self.state.now => {
-                self.state.sessions.remove(&session);
-            }
-            _ => {}
-        }
-    }
-
-    fn answer(&mut self, command: &v1::Command) -> v1::CommandReply {
+    pub fn answer(&mut self, command: &v1::Command) -> v1::CommandReply {
         let reply = match self.known_answer(command) {
             Ok(Some(answer)) => return answer,
             Ok(None) => {
@@ -199,10 +191,10 @@ impl Model {
     }
 
     /// The keys as they were.
-    pub(super) fn at(&self, revision: u64) -> Keys {
-        let mut keys = Keys::new();
-        for event in self.history.iter().filter(|event| event.revision <= revision) {
-            match &event.after {
+    pub fn at(&self, revision: u64) -> Keys {
+        let mut keys = self.state.keys.clone();
+        for event in self.history.iter().rev().take_while(|event| event.revision > revision) {
+            match &event.before {
                 Some(kv) => keys.insert(event.key.clone(), kv.clone()),
                 None => keys.remove(&event.key),
             };
@@ -212,17 +204,17 @@ impl Model {
 }
 
 impl State {
-    pub(super) fn keys_of(&self, lease: u64) -> Vec<Bytes> {
+    pub fn keys_of(&self, lease: u64) -> Vec<Bytes> {
         self.keys.values().filter(|kv| kv.lease == lease).map(|kv| kv.key.clone()).collect()
     }
 }
 
-pub(super) fn get(keys: &Keys, get: &v1::GetRequest) -> v1::GetResponse {
+pub fn get(keys: &Keys, get: &v1::GetRequest) -> v1::GetResponse {
     v1::GetResponse { header: None, kv: keys.get(&get.key).cloned() }
 }
 
 /// `None`: the answer would be too large.
-pub(super) fn get_many(keys: &Keys, get: &v1::GetManyRequest) -> Option<v1::GetManyResponse> {
+pub fn get_many(keys: &Keys, get: &v1::GetManyRequest) -> Option<v1::GetManyResponse> {
     let kvs: Vec<_> = get.keys.iter().filter_map(|key| keys.get(key).cloned()).collect();
     (bytes_of_kvs(&kvs) <= limits::ANSWER_BYTES_MAX).then_some(v1::GetManyResponse { header: None, kvs })
 }
@@ -233,7 +225,7 @@ fn bytes_of_kvs(kvs: &[v1::KeyValue]) -> u64 {
 
 /// What the ranges of a request have returned so far. So few keys are never too many for a page.
 #[derive(Default)]
-pub(super) struct Page(u64);
+pub struct Page(u64);
 
 impl Page {
     fn takes(&mut self, kv: &v1::KeyValue) -> bool {
@@ -246,7 +238,7 @@ impl Page {
     }
 }
 
-pub(super) fn range(keys: &Keys, request: &v1::RangeRequest, page: &mut Page) -> v1::RangeResponse {
+pub fn range(keys: &Keys, request: &v1::RangeRequest, page: &mut Page) -> v1::RangeResponse {
     let bounds = request.range.clone().unwrap();
     let mut kvs: Vec<_> = keys.values().filter(|kv| within(&bounds, &kv.key)).cloned().collect();
     let descending = request.order() == v1::RangeOrder::Descending;
@@ -276,7 +268,7 @@ pub(super) fn range(keys: &Keys, request: &v1::RangeRequest, page: &mut Page) ->
 }
 
 /// `None`: the answer would be too large.
-pub(super) fn read_txn(keys: &Keys, txn: &v1::TxnRequest) -> Option<v1::TxnResponse> {
+pub fn read_txn(keys: &Keys, txn: &v1::TxnRequest) -> Option<v1::TxnResponse> {
     let mut state = State { keys: keys.clone(), ..Default::default() };
     let mut touched = Vec::new();
     let answer = Step::new(&mut state, &mut touched, 0).txn(txn).ok();

@@ -1,0 +1,63 @@
+//! The simulation's access to the store, which it compares with a model.
+
+use std::sync::OnceLock;
+
+use bytes::Bytes;
+use d_engine_proto::{LeaseId, SessionId, v1};
+
+use super::apply::Effects;
+use super::budget::key_value;
+use super::store::Store;
+use crate::state_machine::CommittedEntry;
+use crate::storage::versions::Change;
+
+/// Called whenever a store has applied an entry. The store is still locked.
+pub static ON_APPLIED: OnceLock<fn(Applied)> = OnceLock::new();
+
+/// An entry, and what it has led to.
+#[derive(Debug)]
+pub struct Applied {
+    /// The entry.
+    pub entry: CommittedEntry,
+    /// An encoded `CommandReply` for each command.
+    pub replies: Vec<Bytes>,
+    /// The changes of keys, in order.
+    pub changes: Vec<Change>,
+    /// The state after the entry.
+    pub store: Store,
+}
+
+impl Store {
+    /// Reads the whole store, so only a simulation can afford it for each entry.
+    pub(super) fn inspect(&self, entry: &CommittedEntry, effects: &Effects) {
+        assert_eq!(self.validate(), Ok(()), "after entry {}", entry.position.index);
+        if let Some(on_applied) = ON_APPLIED.get() {
+            let (replies, changes) = (effects.answers.clone(), effects.changes.clone());
+            on_applied(Applied { entry: entry.clone(), replies, changes, store: self.clone() });
+        }
+    }
+
+    /// All keys, in order.
+    #[must_use]
+    pub fn key_values(&self) -> Vec<v1::KeyValue> {
+        self.keys.iter().map(key_value).collect()
+    }
+
+    /// An encoded `StoredLease` for each lease.
+    #[must_use]
+    pub fn lease_records(&self) -> Vec<(LeaseId, Vec<u8>)> {
+        self.leases.records().collect()
+    }
+
+    /// An encoded `StoredSession` for each session.
+    #[must_use]
+    pub fn session_records(&self) -> Vec<(SessionId, Vec<u8>)> {
+        self.sessions.records().collect()
+    }
+
+    /// Whether commands can be denied.
+    #[must_use]
+    pub fn has_authentication(&self) -> bool {
+        self.access().mode() == v1::AccessMode::On
+    }
+}

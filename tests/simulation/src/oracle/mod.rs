@@ -1,0 +1,193 @@
+//! The true history of the store, by which clients are checked at once.
+//!
+//! The first member that applies an entry shows that it is committed. The [`Model`] then applies it too, and must get the
+//! same responses, changes and state. So must every other member, and every replay after a restart.
+
+mod conversion;
+mod lifetimes;
+mod requests;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use d_engine_model::{Event, Keys, Model, State};
+use d_engine_proto::v1::{self, command::Command};
+use d_engine_server::state_machine::EntryContent;
+use d_engine_server::state_machine::kv::{Applied, ON_APPLIED};
+
+use self::conversion::{decode, event_of, reply_of, state_of};
+use self::lifetimes::Lifetimes;
+use self::requests::Requests;
+use crate::machine::Machine;
+use crate::{clock, host, trace};
+
+thread_local! {
+    static OBSERVED: RefCell<Observed> = RefCell::default();
+}
+
+/// What the nodes have done in one step.
+#[derive(Default)]
+pub(crate) struct Observed {
+    renewals: Vec<u64>,
+    /// With the number of the host.
+    entries: Vec<(u16, Applied)>,
+}
+
+pub(crate) fn install() {
+    ON_APPLIED
+        .get_or_init(|| |applied| OBSERVED.with_borrow_mut(|it| it.entries.push((host::current().number, applied))));
+}
+
+pub(crate) fn note_renewals(leases: &[u64]) {
+    OBSERVED.with_borrow_mut(|observed| observed.renewals.extend(leases));
+}
+
+pub(crate) fn take_observed() -> Observed {
+    OBSERVED.take()
+}
+
+/// Why a key has changed or a lease has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    Expiry,
+    /// A random write of the workload, which may do anything.
+    Write,
+    /// Any other command. For the workload's keys, that is one of the client's recipes.
+    Recipe,
+}
+
+/// When a change was first applied, and why.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Origin {
+    pub(crate) time: Duration,
+    pub(crate) cause: Cause,
+}
+
+/// What is known of one cluster, from its bootstrap or restore on.
+#[derive(Default)]
+pub(crate) struct Oracle {
+    model: Model,
+    pub(crate) epoch: u64,
+    /// The history is known after this revision.
+    pub(crate) first_revision: u64,
+    /// By revision.
+    origins: BTreeMap<u64, Origin>,
+    /// By log index: the hash of the state, and the responses.
+    results: BTreeMap<u64, (u64, Vec<Bytes>)>,
+    pub(crate) leases: Lifetimes,
+    pub(crate) requests: Requests,
+}
+
+impl Oracle {
+    pub(crate) fn state(&self) -> &State {
+        &self.model.state
+    }
+
+    /// The keys as of a revision; `None` if that is before the known history.
+    pub(crate) fn at(&self, revision: u64) -> Result<Option<Keys>, String> {
+        if revision > self.state().revision {
+            return Err(format!("a client has seen revision {revision}, which no member has applied"));
+        }
+        Ok((revision >= self.first_revision).then(|| self.model.at(revision)))
+    }
+
+    pub(crate) fn events_after(&self, revision: u64) -> &[Event] {
+        &self.model.history[self.model.history.partition_point(|event| event.revision <= revision)..]
+    }
+
+    pub(crate) fn origin(&self, event: &Event) -> Origin {
+        self.origins[&event.revision]
+    }
+
+    /// What has deleted the key that was created at this revision; `None` while it exists.
+    pub(crate) fn deletion(&self, key: &Bytes, created: u64) -> Option<Origin> {
+        if self.state().keys.get(key).is_some_and(|kv| kv.create_revision == created) {
+            return None;
+        }
+        self.events_after(created).iter().find(|it| it.key == key && it.after.is_none()).map(|it| self.origin(it))
+    }
+
+    /// To be called after every step. Other hosts than these `machines` belong to other clusters.
+    pub(crate) fn follow(&mut self, observed: Observed, machines: &[Rc<Machine>]) -> Result<(), String> {
+        observed.renewals.into_iter().for_each(|lease| self.leases.note_renewal(lease));
+        for (host, applied) in observed.entries {
+            if let Some(machine) = machines.iter().find(|machine| machine.host.number == host) {
+                let index = applied.entry.position.index;
+                self.check_entry(&applied).map_err(|wrong| format!("entry {index} on {machine}: {wrong}"))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn check_entry(&mut self, applied: &Applied) -> Result<(), String> {
+        // A recovery applies the old cluster's last entries before it begins a new epoch.
+        let epoch = applied.store.state().epoch.get();
+        if epoch != self.epoch {
+            *self = Self { epoch, ..Self::default() };
+        }
+        let (index, result) = (applied.entry.position.index.get(), (applied.store.hash(), applied.replies.clone()));
+        match self.results.keys().next_back() {
+            Some(last) if index <= *last => {}
+            Some(last) if index == last + 1 => self.apply(applied)?,
+            // A member has begun with the state of a release or a backup.
+            _ => {
+                self.model = Model { state: state_of(&applied.store), history: Vec::new() };
+                self.first_revision = self.state().revision;
+                self.note_changes(Cause::Write)?;
+            }
+        }
+        expect("the hash and the responses", &result, self.results.entry(index).or_insert_with(|| result.clone()))
+    }
+
+    fn apply(&mut self, Applied { entry, replies, changes, store }: &Applied) -> Result<(), String> {
+        let EntryContent::Commands { store_time, commands } = &entry.content else { return Ok(()) };
+        trace::count(if commands.len() > 1 { "entry with several commands" } else { "entry with one command" });
+        let commands: Vec<v1::Command> = commands.iter().map(|command| decode(command)).collect();
+        let (before, state) = (self.state().revision, state_of(store));
+        self.model.advance(entry.position.term.get(), store_time.0);
+        self.note_changes(Cause::Expiry)?;
+        let is_modelled = !store.has_authentication() && commands.iter().all(is_modelled);
+        for (command, reply) in commands.iter().zip(replies) {
+            let reply = reply_of(reply);
+            let cause = self.requests.note_applied(command, &reply)?;
+            if is_modelled {
+                expect(command, &reply, &self.model.answer(command))?;
+                self.note_changes(cause)?;
+            }
+        }
+        let events: Vec<_> = changes.iter().map(event_of).collect();
+        if !is_modelled {
+            let known = std::mem::replace(&mut self.model.state, state).revision;
+            self.model.history.extend(events.into_iter().filter(|event| event.revision > known));
+            return self.note_changes(Cause::Write);
+        }
+        let counters = |it: &State| (it.revision, it.compacted, it.now, it.last_lease, it.last_session);
+        expect("the changes", &events[..], self.events_after(before))?;
+        expect("the counters", &counters(&state), &counters(self.state()))?;
+        expect("the keys", &state.keys, &self.state().keys)?;
+        expect("the leases", &state.leases, &self.state().leases)?;
+        expect("the sessions", &state.sessions, &self.state().sessions)
+    }
+
+    /// Attributes what has changed in the model since the last call.
+    fn note_changes(&mut self, cause: Cause) -> Result<(), String> {
+        let (origin, known) = (Origin { time: clock::elapsed(), cause }, self.origins.keys().next_back().copied());
+        let new = self.model.history.iter().rev().take_while(|event| Some(event.revision) > known);
+        self.origins.extend(new.map(|event| (event.revision, origin)));
+        self.leases.follow(&self.model.state, origin)
+    }
+}
+
+/// The model knows neither permissions nor the commands of etcd's API. After those, it takes over the store's state.
+fn is_modelled(command: &v1::Command) -> bool {
+    !matches!(command.command, Some(Command::Plan(_) | Command::Forget(_) | Command::Access(_)))
+}
+
+/// Compares what the product has with what it must have.
+pub(crate) fn expect<T: Debug + PartialEq + ?Sized>(what: impl Debug, found: &T, expected: &T) -> Result<(), String> {
+    if found == expected { Ok(()) } else { Err(format!("{what:?}: found {found:?}, but expected {expected:?}")) }
+}

@@ -1,0 +1,107 @@
+//! Registrations of keys that other registrations and random writes use too. Each value names its registration.
+
+use bytes::Bytes;
+use d_engine_client::{Client, Error, Registration, RegistrationState};
+use d_engine_model::Event;
+use d_engine_proto::v1;
+use d_engine_tests::wait;
+use futures_util::FutureExt;
+
+use super::{POLL_INTERVAL, pass_or_race, random};
+use crate::actions::{Turn, unique};
+use crate::oracle::{Cause, Oracle};
+use crate::settings::{one_in, time_between};
+use crate::trace;
+
+/// Registers a key, updates it for a while, and closes the registration at once or when it has settled.
+pub(crate) async fn register(turn: Turn, client: Client) -> Result<(), Error> {
+    let (cluster, key, name) = (turn.cluster, random::key(), unique("owner"));
+    let revision = || cluster.oracle.borrow().state().revision;
+    // Registrations with the same TTL share a lease.
+    let (ttl, began) = (random::TTL_MAX / fastrand::u32(1..=2), revision());
+    let registration = client.register(&key, &name).ttl(ttl).await?;
+    let (value, confirmed) = (name.clone(), name.clone());
+    let mut owner = Owner { registration, key, name, value, confirmed, began, registered: revision() };
+    while !turn.remaining().is_zero() && !one_in(8) {
+        if fastrand::bool() {
+            owner.value = unique(&owner.name);
+            owner.registration.update(&owner.value)?;
+        }
+        pass_or_race(cluster, time_between(10, 2560), &owner.key).await;
+        cluster.check(|oracle| owner.check(oracle));
+    }
+    if one_in(3) {
+        while !owner.has_settled(&cluster.oracle.borrow()) {
+            wait::pass(5 * POLL_INTERVAL).await;
+            cluster.check(|oracle| owner.check(oracle));
+        }
+    }
+    let closed = revision();
+    owner.registration.close().await?;
+    trace::count("registration closed");
+    // A client that is being closed revokes the lease instead, which may take longer.
+    client.get(&owner.key).await?;
+    cluster.check(|oracle| match oracle.state().keys.get(&owner.key) {
+        Some(kv) if owner.has_written(kv) && kv.mod_revision <= closed => {
+            Err(format!("a closed registration has left {kv:?}"))
+        }
+        _ => Ok(()),
+    });
+    Ok(())
+}
+
+struct Owner {
+    registration: Registration,
+    key: Bytes,
+    /// The prefix of its values.
+    name: String,
+    value: String,
+    /// The last value that it has reported as written.
+    confirmed: String,
+    /// The store's revision before and after `register`.
+    began: u64,
+    registered: u64,
+}
+
+impl Owner {
+    fn has_written(&self, kv: &v1::KeyValue) -> bool {
+        kv.value.starts_with(self.name.as_bytes())
+    }
+
+    fn has_settled(&self, oracle: &Oracle) -> bool {
+        match (self.registration.state(), oracle.state().keys.get(&self.key)) {
+            (RegistrationState::Registered, Some(kv)) => kv.value == self.value,
+            (RegistrationState::Superseded, Some(kv)) => !self.has_written(kv),
+            (state, _) => state == RegistrationState::Closed,
+        }
+    }
+
+    fn check(&mut self, oracle: &Oracle) -> Result<(), String> {
+        if matches!(self.registration.wait_registered().now_or_never(), Some(Ok(()))) {
+            self.confirmed = self.value.clone();
+        }
+        let events: Vec<_> = oracle.events_after(self.began).iter().filter(|event| event.key == self.key).collect();
+        let is_own = |kv: &Option<v1::KeyValue>| kv.as_ref().is_some_and(|kv| self.has_written(kv));
+        let is_foreign = |kv: &Option<v1::KeyValue>| kv.is_some() && !is_own(kv);
+        let is_deleted =
+            |it: &Event, cause| is_own(&it.before) && it.after.is_none() && oracle.origin(it).cause == cause;
+        let takes_back = |it: &&Event| it.revision > self.registered && is_foreign(&it.before) && is_own(&it.after);
+        let written = events.iter().position(|it| it.after.as_ref().is_some_and(|kv| kv.value == self.confirmed));
+        let problem = match (self.registration.state(), written) {
+            (RegistrationState::Closed, _) => return Ok(()),
+            (_, None) => "has confirmed a value that was never written",
+            _ if events.iter().any(|event| is_deleted(event, Cause::Recipe)) => "has lost its key to another's cleanup",
+            _ if events.iter().any(takes_back) => "has taken the key back from its successor",
+            (RegistrationState::Superseded, Some(written))
+                if !events[written..].iter().any(|it| is_foreign(&it.after)) =>
+            {
+                "is superseded, although nobody else has written its key"
+            }
+            (RegistrationState::Registered, _) if events.last().is_some_and(|last| is_deleted(last, Cause::Expiry)) => {
+                "is registered, although its key has expired"
+            }
+            _ => return Ok(()),
+        };
+        Err(format!("the registration {} {problem}: {events:?}", self.name))
+    }
+}

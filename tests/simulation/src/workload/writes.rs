@@ -1,0 +1,122 @@
+//! Random writes. Each is applied at most once, with the response or the outcome that its client gets.
+
+use bytes::Bytes;
+use d_engine_client::{Client, Error, KeyRange, Outcome};
+use d_engine_model::State;
+use d_engine_proto::v1::{self, answer, command::Command, command_reply::Reply, operation::Request};
+use d_engine_tests::wait;
+use futures_util::future::join_all;
+use tokio::time::timeout;
+
+use super::{POLL_INTERVAL, leases, random, reads};
+use crate::actions::Turn;
+use crate::cluster::Cluster;
+use crate::settings::one_in;
+use crate::{clock, trace};
+
+/// The storage format of a store that has counters.
+const FORMAT_FOR_COUNTERS: u32 = 6;
+
+/// Writes that are sent together share a log entry. Their client must see them from then on, at any member.
+pub(crate) async fn burst(Turn { cluster, .. }: Turn, client: Client) -> Result<(), Error> {
+    let writes = (0..fastrand::usize(1..6)).map(|_| write(cluster, &client, any_command(cluster)));
+    match join_all(writes).await.into_iter().flatten().max() {
+        Some(revision) if one_in(3) => reads::read(cluster, &client, revision).await,
+        _ => Ok(()),
+    }
+}
+
+/// Takes a key or a lease from its holder, as an operator might. A renewal follows as soon as any member has applied that,
+/// when the fewest know of it.
+pub(crate) async fn evict(turn: Turn, client: Client) -> Result<(), Error> {
+    let (cluster, key) = (turn.cluster, random::leased_key(turn.cluster).filter(|_| one_in(3)));
+    let lease = key.as_ref().map_or_else(|| random::lease(cluster), |kv| kv.lease);
+    let command = match key.clone() {
+        Some(kv) if fastrand::bool() => Command::Delete(random::delete(kv.key)),
+        Some(kv) => Command::DeleteRange(random::delete_range(KeyRange::prefix(kv.key))),
+        None => revocation(lease),
+    };
+    let renewal = async {
+        let is_held = |state: &State| match &key {
+            Some(kv) => state.keys.contains_key(&kv.key),
+            None => state.leases.contains_key(&lease),
+        };
+        while is_held(cluster.oracle.borrow().state()) {
+            wait::pass(POLL_INTERVAL).await;
+        }
+        leases::renew(cluster, &cluster.leader().unwrap_or(turn.victim).direct, lease, key).await
+    };
+    tokio::join!(write(cluster, &client, command), timeout(random::TTL_MAX, renewal)).0.map(drop)
+}
+
+/// An increment needs the latest feature level.
+pub(crate) async fn increment(Turn { cluster, .. }: Turn, client: Client) -> Result<(), Error> {
+    let members = cluster.members();
+    write(cluster, &client, Command::Increment(random::increment(cluster, random::key()))).await?;
+    cluster.ledger.borrow_mut().require_format(FORMAT_FOR_COUNTERS);
+    let mut holders = cluster.ids().filter_map(|id| cluster.holder(id));
+    if let Some(old) = holders.find(|holder| holder.host.old_level.get().is_some() && holder.is_in(&members)) {
+        cluster.report(format!("a counter was incremented, although {old} does not support counters"));
+    }
+    Ok(())
+}
+
+fn any_command(cluster: &Cluster) -> Command {
+    let key = random::key();
+    match fastrand::u8(..20) {
+        0 => revocation(random::lease(cluster)),
+        1 => Command::DeleteRange(random::delete_range(random::key_range())),
+        2..4 => Command::Delete(random::delete(key)),
+        4..6 => Command::CompareAndSwap(random::compare_and_swap(cluster, key)),
+        6..8 => Command::Increment(random::increment(cluster, key)),
+        8..13 => {
+            let mut keys = random::KEYS.map(Bytes::from).to_vec();
+            fastrand::shuffle(&mut keys);
+            Command::Txn(random::txn(cluster, &mut keys, 0))
+        }
+        _ => Command::Put(random::put(cluster, key)),
+    }
+}
+
+fn revocation(lease: u64) -> Command {
+    Command::LeaseRevoke(v1::LeaseRevokeRequest { lease, session: None })
+}
+
+/// Returns the revision of the response.
+async fn write(cluster: &Cluster, client: &Client, command: Command) -> Result<u64, Error> {
+    let sent = clock::elapsed();
+    cluster.oracle.borrow_mut().requests.note_sent(&command);
+    let result = client.request(request_of(command.clone())).await.map(reply_of);
+    match &result {
+        Ok(reply) => cluster.check(|oracle| oracle.requests.check_reply(&command, sent, reply)),
+        Err(error) if error.outcome() == Outcome::NotApplied => {
+            cluster.check(|oracle| {
+                oracle.requests.check_not_applied(&command).map_err(|wrong| format!("{wrong}: {error}"))
+            });
+        }
+        Err(_) => trace::count("unknown outcome"),
+    }
+    result.map(|reply| reply.revision)
+}
+
+/// A write has the same name in the log and in the API.
+macro_rules! conversions {
+    ($($write:ident),+) => {
+        fn request_of(command: Command) -> Request {
+            match command {
+                $(Command::$write(request) => Request::$write(request),)+
+                other => unreachable!("the workload does not send {other:?}"),
+            }
+        }
+
+        fn reply_of(response: answer::Reply) -> v1::CommandReply {
+            let (header, reply) = match response {
+                $(answer::Reply::$write(mut response) => (response.header.take(), Reply::$write(response)),)+
+                other => unreachable!("a write got {other:?}"),
+            };
+            v1::CommandReply { revision: header.unwrap_or_default().revision, reply: Some(reply) }
+        }
+    };
+}
+
+conversions!(Put, Delete, DeleteRange, CompareAndSwap, Increment, Txn, LeaseRevoke);
