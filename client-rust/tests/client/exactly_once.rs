@@ -167,7 +167,7 @@ async fn a_full_window_makes_calls_wait_and_says_so_at_their_deadline() {
     let mut waiting = tokio::task::JoinSet::new();
     for _ in 0..window {
         let client = client.clone();
-        waiting.spawn(async move { client.put("k", "v").timeout(Duration::from_secs(5)).await });
+        waiting.spawn(async move { client.put("k", "v").await });
     }
     eventually("all have begun", || client.stats().calls == window + 2).await;
     let error = client.put("late", "v").timeout(Duration::from_millis(700)).await.unwrap_err();

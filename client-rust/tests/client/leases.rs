@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use d_engine_client::{Client, ErrorKind, KeyRange, LeaseId, LeaseKeeper, LeaseState};
+use d_engine_client::{Client, ErrorKind, KeyRange, LeaseId, LeaseKeeper, LeaseState, LossReason, NodeId};
 
 use super::support::{Behaviour, PATIENCE, client, cluster, elect, eventually, not_leader, tasks};
 
@@ -108,15 +108,14 @@ async fn a_lease_is_lost_when_another_cluster_responds_to_its_renewal_and_not_fo
     nodes[2].set(|script| script.header.cluster_id += 1);
     elect(&nodes, 1, 2);
     nodes[0].behave(Behaviour::Garble);
-    eventually("the next leader was asked", || nodes[1].renewals() > 0).await;
+    let begun = Instant::now();
+    eventually("the next leader has renewed it", || begun.elapsed() + keeper.remaining() > TTL).await;
+    eventually("that leader is known", || client.leader().is_some_and(|leader| leader.id == NodeId(2))).await;
     assert!(keeper.is_alive());
 
     nodes[1].set(|script| script.header.cluster_id += 1);
-    let renewals = nodes[1].renewals();
-    eventually("the other cluster was asked", || nodes[1].renewals() > renewals || !keeper.is_alive()).await;
-    // This leader would go on renewing it.
-    elect(&nodes, 0, 3);
     lost(&keeper).await;
+    assert_eq!(keeper.hold_state().loss(), Some(LossReason::ClusterRestored));
 }
 
 #[tokio::test]

@@ -171,6 +171,7 @@ async fn stuff(nodes: &[FakeNode], client: &Client) -> JoinSet<Result<d_engine_c
 
 #[tokio::test]
 async fn calls_that_end_in_the_queue_are_not_applied_and_never_sent() {
+    virtual_time::start();
     let nodes = cluster(1);
     let client = builder(&[&nodes[0]], PATIENCE).sessions(false).build().unwrap();
     let mut stuffing = stuff(&nodes, &client).await;

@@ -73,6 +73,8 @@ async fn a_waiter_whose_predecessor_gives_up_does_not_overtake_the_holder() {
 
 #[tokio::test]
 async fn an_attempt_takes_a_free_lock_and_leaves_no_trace_at_a_taken_one() {
+    // A claim that timed out during its grant would leave a lease, which fake nodes never expire.
+    crate::virtual_time::start();
     let store = FakeStore::new();
     let nodes = nodes(1, &store);
     let lock = client(&nodes).lock("l").value("me");
