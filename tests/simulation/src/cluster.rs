@@ -299,6 +299,11 @@ impl Cluster {
         }
     }
 
+    /// Checks a linearizable read whose response has just arrived.
+    pub(crate) fn check_quorum(&self, began: Duration) {
+        self.check(|_| self.invariants.borrow().a_quorum_has_confirmed(began, &network::heard()));
+    }
+
     /// Fails the run because a client has seen a guarantee broken, unless the faults have exceeded the fault model.
     pub(crate) fn report(&self, violation: String) {
         if self.model.borrow().promises_safety() {

@@ -29,7 +29,8 @@ impl Quorums {
     pub(crate) fn note_leader(&mut self, leader: &Machine) {
         let (configuration, start) = (leader.configuration(), clock::elapsed());
         let end = start + leader.settings.get().step;
-        match self.0.iter_mut().rfind(|period| Rc::ptr_eq(&period.configuration, &configuration)) {
+        let mut own = self.0.iter_mut().filter(|period| period.leader == leader.host.number);
+        match own.rfind(|period| Rc::ptr_eq(&period.configuration, &configuration)) {
             Some(period) => period.end = end,
             None => {
                 let was_alone = configuration.voter_sets.first().is_some_and(|old| old.iter().eq([&leader.id]));

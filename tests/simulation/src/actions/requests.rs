@@ -7,10 +7,10 @@ use d_engine_tests::wait;
 use futures_util::future::join_all;
 
 use super::Turn;
+use crate::clock;
 use crate::cluster::Cluster;
 use crate::machine::Machine;
 use crate::settings::{one_in, time_between};
-use crate::{clock, network};
 
 const KEY: &str = "probe";
 
@@ -72,7 +72,7 @@ async fn read_at(cluster: &Cluster, machine: &Machine) {
     let (least, began) = (cluster.ledger.borrow().revision, clock::elapsed());
     let Ok(response) = machine.direct.get(KEY, consistency, 0).await else { return };
     if consistency == Consistency::Linearizable {
-        cluster.check(|_| cluster.invariants.borrow().a_quorum_has_confirmed(began, &network::heard()));
+        cluster.check_quorum(began);
     }
     let revision = response.header.unwrap_or_default().revision;
     observe(cluster, &format!("a {consistency:?} read on {machine}"), revision, least);

@@ -34,6 +34,12 @@ impl Requests {
         self.tallies.entry(encode(command)).or_default().close_one(command)
     }
 
+    /// Checks an error with the outcome `Applied`.
+    pub(crate) fn check_applied(&self, command: &Command, sent: Duration) -> Result<(), String> {
+        let last = self.tallies.get(&encode(command)).and_then(|tally| tally.replies.last());
+        last.filter(|(time, _)| *time >= sent).map(drop).ok_or_else(|| format!("{command:?} was reported as applied"))
+    }
+
     /// Checks that the command was applied with this response after it was `sent`.
     pub(crate) fn check_reply(
         &mut self,

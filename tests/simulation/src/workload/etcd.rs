@@ -14,6 +14,7 @@ use tonic::{Code, Status};
 use super::random;
 use super::watches::Cursor;
 use crate::actions::Turn;
+use crate::clock;
 use crate::cluster::Cluster;
 use crate::oracle::expect;
 use crate::settings::one_in;
@@ -83,7 +84,11 @@ async fn range(cluster: &Cluster, node: &DirectNode) -> Result<(), Status> {
     let past = one_in(3).then(|| random::revision(cluster));
     let (key, range_end, revision) = (range.start().clone(), range.end().clone(), past.unwrap_or(0).cast_signed());
     let request = etcd::RangeRequest { key, range_end, revision, ..Default::default() };
+    let began = clock::elapsed();
     let response = node.etcd().range(node.timed(request)).await?.into_inner();
+    if past.is_none() {
+        cluster.check_quorum(began);
+    }
     cluster.check(|oracle| {
         let keys = oracle.at(past.unwrap_or(revision_of(response.header).max(least)))?.unwrap_or_default();
         let expected: Vec<_> = keys.into_values().filter(|kv| contains(&range, &kv.key)).collect();

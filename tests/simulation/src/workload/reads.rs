@@ -10,7 +10,7 @@ use crate::actions::Turn;
 use crate::cluster::Cluster;
 use crate::oracle::expect;
 use crate::settings::one_in;
-use crate::{clock, network, trace};
+use crate::{clock, trace};
 
 pub(crate) async fn burst(Turn { cluster, .. }: Turn, client: Client) -> Result<(), Error> {
     let reads = join_all((0..fastrand::usize(1..5)).map(|_| read(cluster, &client, 0)));
@@ -36,13 +36,13 @@ pub(super) async fn read(cluster: &Cluster, client: &Client, seen: u64) -> Resul
             _ => Ok(()),
         });
     })?;
+    if past == 0 && consistency == Consistency::Linearizable {
+        cluster.check_quorum(began);
+    }
     let current = take_revision(&mut reply);
     cluster.check(|oracle| {
         if past == 0 && current < least {
             return Err(format!("{request:?} returned revision {current}, and must have at least {least}"));
-        }
-        if past == 0 && consistency == Consistency::Linearizable {
-            cluster.invariants.borrow().a_quorum_has_confirmed(began, &network::heard())?;
         }
         let Some(keys) = oracle.at(if past == 0 { current } else { past })? else { return Ok(()) };
         trace::count("read checked");
@@ -96,5 +96,6 @@ async fn read_lease(cluster: &Cluster, client: &Client) -> Result<(), Error> {
         Err(error) if error.kind() == ErrorKind::LeaseNotFound => cluster.check(|it| it.leases.check_gone(lease)),
         other => drop(other?),
     }
+    cluster.check_quorum(began);
     Ok(())
 }

@@ -94,6 +94,9 @@ async fn write(cluster: &Cluster, client: &Client, command: Command) -> Result<u
                 oracle.requests.check_not_applied(&command).map_err(|wrong| format!("{wrong}: {error}"))
             });
         }
+        Err(error) if error.outcome() == Outcome::Applied => {
+            cluster.check(|it| it.requests.check_applied(&command, sent));
+        }
         Err(_) => trace::count("unknown outcome"),
     }
     result.map(|reply| reply.revision)
