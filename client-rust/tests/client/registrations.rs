@@ -5,9 +5,10 @@ use std::time::Duration;
 use d_engine_client::RegistrationState;
 use d_engine_fake_nodes::store::refused;
 use d_engine_proto::{ErrorCode, v1};
+use futures_util::FutureExt;
 
 use crate::fake_store::{FakeStore, client, eventually, nodes, put, soon};
-use crate::support::Behaviour;
+use crate::support::{Behaviour, not_leader};
 
 /// No renewal is due during a test.
 const TTL: Duration = Duration::from_secs(3600);
@@ -41,14 +42,15 @@ async fn closing_a_registration_leaves_the_key_of_a_successor_that_it_has_not_no
 
 /// With a write in flight, the client closes at once, without ending its claims first.
 #[tokio::test]
-async fn a_client_closes_while_its_registration_waits_for_a_response() {
+async fn a_client_closes_while_its_registration_waits_for_a_leader() {
     let nodes = nodes(1, &FakeStore::new());
     let client = client(&nodes);
     let registration = client.register("k", "first").ttl(TTL).await.unwrap();
-    nodes[0].behave(Behaviour::Silent);
+    nodes[0].set(|script| (script.leader, script.behaviour) = (None, Behaviour::Refuse(not_leader(None))));
     registration.update("second").unwrap();
-    let _write = tokio::spawn(client.put("other", "v").into_future());
-    eventually("both wait", || nodes[0].seen(|script| script.puts > 0 && script.gets > 1)).await;
+    let mut write = client.put("other", "v").into_future();
+    assert!((&mut write).now_or_never().is_none());
+    eventually("the leader is given up", || client.leader().is_none()).await;
     assert!(!client.close_within(Duration::ZERO).await);
     assert_eq!(registration.state(), RegistrationState::Closed);
 }
