@@ -31,7 +31,7 @@ class KeysTest {
         assertEquals(workspace, File("pom.xml").readText().substringAfter("<version>").substringBefore("</version>"))
         assertEquals(workspace, Client.version)
         // The projects and pages that use the client.
-        val poms = listOf("../examples", "../bench").flatMap { File(it).walk().filter { file -> file.name == "pom.xml" } }
+        val poms = listOf("../examples", "../bench/languages").flatMap { File(it).walk().filter { file -> file.name == "pom.xml" } }
         val users = (poms + File("../docs/guides/kotlin.md")).associateWith { file ->
             val dependency = file.readText().substringAfter("<artifactId>d-engine</artifactId>")
             dependency.substringAfter("<version>").substringBefore("</version>")
