@@ -33,6 +33,7 @@
 mod disk;
 mod frame;
 mod recovery;
+mod scanner;
 mod sparse_index;
 #[cfg(test)]
 mod tests;
@@ -65,8 +66,7 @@ const READ_BYTES: usize = 256 << 10;
 /// Tests choose smaller sizes, so that segments are created and deleted.
 #[derive(Clone, Copy, Debug)]
 struct Sizes {
-    /// No segment grows beyond this, except for a single larger write, which gets a segment of its own. Opening the log
-    /// reads one segment at a time into memory.
+    /// No segment grows beyond this, except for a single larger write, which gets a segment of its own.
     segment_bytes: u64,
     /// Zeros are written ahead in steps of this size, small enough that a write hardly notices if it has to wait for
     /// one.
@@ -145,7 +145,7 @@ enum IndexChange {
 
 impl SegmentStorageEngine {
     /// Opens the log in the directory at `path`, or makes an empty one in an empty or absent directory. Reads all of it
-    /// once, a segment at a time.
+    /// once, so that a member never votes with entries that it cannot replicate.
     ///
     /// # Errors
     /// Any [`StorageError`]. What was in the directory is still there then, so it can be examined or copied.

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use d_engine_common::text;
 
 use super::disk::{self, SegmentFile};
-use super::frame::{self, FIRST_FRAME, Found, SEGMENT_HEADER_BYTES, SegmentHeader, Stored, Tail};
+use super::frame::{self, FIRST_FRAME, FRAME_HEADER_BYTES, Found, SEGMENT_HEADER_BYTES, SegmentHeader, Stored, Tail};
+use super::scanner::Scanner;
 use super::sparse_index::Point;
 use super::{Contents, Segment, segment_path};
 use crate::storage::directory::io_error;
@@ -46,17 +47,18 @@ impl Recovered {
         header: &SegmentHeader,
         declared_end: Option<u64>,
     ) -> Result<(), StorageError> {
-        let mut bytes = vec![0; usize::try_from(file.length()?).unwrap_or(usize::MAX)];
-        let length = file.read(&mut bytes, 0)?;
-        bytes.truncate(length);
-        let limit = declared_end.and_then(|end| usize::try_from(end).ok()).unwrap_or(length).min(length);
-
+        let mut scanner = Scanner::new(file, SEGMENT_HEADER_BYTES, declared_end)?;
         let mut offset = SEGMENT_HEADER_BYTES;
         let mut sequence = self.next_sequence;
         let mut write = Vec::new();
         self.number = header.number;
         self.end = FIRST_FRAME;
-        while let Found::Frame(found, body) = frame::find(bytes.get(offset..limit).unwrap_or_default(), header.salt) {
+        loop {
+            let mut next = frame::find(scanner.at(offset, FRAME_HEADER_BYTES)?, header.salt);
+            if let Found::Partial(frame_bytes) = next {
+                next = frame::find(scanner.at(offset, frame_bytes)?, header.salt);
+            }
+            let Found::Frame(found, body) = next else { break };
             if found.sequence != sequence {
                 break;
             }
@@ -79,7 +81,11 @@ impl Recovered {
                 false => Err(corrupt(file.path(), offset, "the frame is corrupt")),
             };
         }
-        match frame::judge(&bytes, offset, header.salt, sequence) {
+        let tail = match scanner.has_only_zeros(offset)? {
+            true => Tail::Empty,
+            false => frame::judge(Scanner::new(file, 0, None)?.at(0, usize::MAX)?, offset, header.salt, sequence),
+        };
+        match tail {
             Tail::Damaged => return Err(corrupt(file.path(), offset, "the frame is corrupt")),
             Tail::Empty => self.needs_segment = !write.is_empty(),
             Tail::Torn => self.needs_segment = true,

@@ -1,0 +1,54 @@
+//! Reads a segment from front to back through one small buffer. A buffer of the segment's size would cost more in page
+//! faults than verifying the segment does.
+
+use super::READ_BYTES;
+use super::disk::SegmentFile;
+use crate::storage::StorageError;
+
+/// Small in tests, so that frames cross the buffer's end in every way.
+const STEP_BYTES: usize = if cfg!(test) { 1000 } else { READ_BYTES };
+
+/// A part of a file that moves towards the file's end.
+pub(super) struct Scanner<'a> {
+    file: &'a SegmentFile,
+    /// Nothing is read from this offset on.
+    end: usize,
+    /// Begins with the bytes of the file from `start` to `filled`.
+    buffer: Vec<u8>,
+    start: usize,
+    filled: usize,
+}
+
+impl<'a> Scanner<'a> {
+    /// Reads from `start` to `end`, or to the end of the file.
+    pub(super) fn new(file: &'a SegmentFile, start: usize, end: Option<u64>) -> Result<Self, StorageError> {
+        let end = usize::try_from(file.length()?.min(end.unwrap_or(u64::MAX))).unwrap_or(usize::MAX).max(start);
+        Ok(Self { file, end, buffer: Vec::new(), start, filled: start })
+    }
+
+    /// At least `bytes_min` bytes from `offset` on, or all that are left. `offset` must lie within the last result, or
+    /// at its end.
+    pub(super) fn at(&mut self, offset: usize, bytes_min: usize) -> Result<&[u8], StorageError> {
+        let kept = self.filled - offset;
+        if kept < bytes_min && self.filled < self.end {
+            self.buffer.copy_within(offset - self.start..self.filled - self.start, 0);
+            let wanted = bytes_min.max(STEP_BYTES).min(self.end - offset);
+            self.buffer.resize(wanted.max(self.buffer.len()), 0);
+            self.start = offset;
+            self.filled += self.file.read(&mut self.buffer[kept..wanted], self.filled as u64)?;
+        }
+        Ok(&self.buffer[offset - self.start..self.filled - self.start])
+    }
+
+    /// Whether nothing but zeros follows `offset`.
+    pub(super) fn has_only_zeros(mut self, mut offset: usize) -> Result<bool, StorageError> {
+        loop {
+            let bytes = self.at(offset, 1)?;
+            // Without an early exit, the compiler uses vector instructions.
+            if bytes.is_empty() || bytes.iter().fold(0, |all, byte| all | byte) != 0 {
+                return Ok(bytes.is_empty());
+            }
+            offset += bytes.len();
+        }
+    }
+}
