@@ -1,11 +1,13 @@
-//! `d-engine check`: whether all members hold the same state.
+//! `d-engine check`: whether all members hold the same state, and none has found its files corrupt.
 
+use d_engine_cli_common::members::Node;
 use d_engine_client::{CheckFinding, CheckResponse};
 use serde::Serialize;
 
 use crate::args::{ClientArgs, OutputFormat};
 use crate::failure::Failure;
 use crate::output;
+use crate::status;
 use crate::table;
 
 #[derive(Serialize)]
@@ -47,7 +49,10 @@ pub(crate) async fn run(args: &ClientArgs) -> Result<(), Failure> {
     }
     let different = different.join(", ");
     if different.is_empty() {
-        Ok(())
+        // The hashes are of the members' memory.
+        let nodes = status::survey(args).await?;
+        let corrupt: Vec<_> = nodes.iter().filter_map(Node::corruption).collect();
+        if corrupt.is_empty() { Ok(()) } else { Err(Failure::Unhealthy(corrupt.join(". "))) }
     } else if members.iter().any(|member| member.finding == CheckFinding::Same) {
         Err(Failure::Unhealthy(format!(
             "after log entry {index}, the state of these members differed from the cluster's: {different}. These \

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum, value_parser};
+use d_engine_cli_common::members::ask_one;
 use d_engine_cli_common::units::{self, format_age, format_size};
 use d_engine_client::{Client, Snapshot};
 use d_engine_common::text::{self, parse_duration};
@@ -37,6 +38,7 @@ use crate::block_on;
 use crate::failure::Failure;
 use crate::output;
 use crate::signals::EndSignals;
+use crate::status;
 use crate::table;
 use crate::umask::keep_others_out;
 use etcd::{EtcdArgs, Input, ReadArgs, Source};
@@ -199,7 +201,16 @@ async fn save(target: &Path, keep: Option<Keep>, format: Format, args: &ClientAr
     if file.exists() {
         return Err(exists(file));
     }
-    let (manifest, bytes) = EndSignals::listen()?.unless_ended(receive(file, format, args)).await?;
+    let receiving = async {
+        match receive(file, format, args).await {
+            // If this backup has found its member corrupt, the next one avoids that member.
+            Err(Failure::Call(error)) if error.kind() == d_engine_client::ErrorKind::Internal => {
+                receive(file, format, args).await
+            }
+            received => received,
+        }
+    };
+    let (manifest, bytes) = EndSignals::listen()?.unless_ended(receiving).await?;
     match args.output {
         OutputFormat::Json => output::json(&described(file, &manifest, bytes))?,
         OutputFormat::Table => output::line(&saved(&manifest, bytes, &file.display()))?,
@@ -378,16 +389,24 @@ async fn begin(client: &Client, args: &ClientArgs) -> Result<Snapshot, Failure> 
     loop {
         let (mut problems, mut failure, mut is_unready) = (Vec::new(), None, false);
         for endpoint in args.endpoints() {
+            let node = ask_one(client, None, endpoint.to_owned()).await;
             // One that does not tell its state says more when it is asked for the backup.
-            if let Ok(status) = client.status(endpoint).await
+            if let Ok(status) = &node.status
                 && !status.ready
             {
                 problems.push(format!("{endpoint}: {}", status.problem));
                 is_unready = true;
                 continue;
             }
+            if let Some(alarm) = node.corruption() {
+                output::message(&text::visible(&format!("d-engine: warning: {endpoint}: {alarm}")));
+                if let Some(snapshot) = begin_at_intact_member(client, args).await? {
+                    return Ok(snapshot);
+                }
+            }
             match client.snapshot(endpoint).await {
-                // A node that is down or busy is passed over. One with damaged data is not: somebody has to replace it.
+                // A node that is down or busy is passed over. One that fails without an alarm is not: no operator would
+                // notice.
                 Err(error) if error.is_retryable() => {
                     problems.push(format!("{endpoint}: {}", error.message()));
                     failure = Some(error);
@@ -401,6 +420,19 @@ async fn begin(client: &Client, args: &ClientArgs) -> Result<Snapshot, Failure> 
             _ => tokio::time::sleep(READY_PACE).await,
         }
     }
+}
+
+/// Begins a backup of any member that is ready and knows of no corruption.
+async fn begin_at_intact_member(client: &Client, args: &ClientArgs) -> Result<Option<Snapshot>, Failure> {
+    for node in status::survey(args).await? {
+        if node.corruption().is_none()
+            && node.status.is_ok_and(|status| status.ready)
+            && let Ok(snapshot) = client.snapshot(&node.address).await
+        {
+            return Ok(Some(snapshot));
+        }
+    }
+    Ok(None)
 }
 
 /// Rejects a backup that would fill its volume: a node that shares the volume would stop.

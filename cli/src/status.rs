@@ -108,6 +108,13 @@ pub(crate) async fn has_data(client: &Client, id: NodeId, cluster_id: u64, args:
     headers.any(|header| header.node_id == id && header.cluster_id == cluster_id)
 }
 
+/// The status of each member that responds soon.
+pub(crate) async fn survey(args: &ClientArgs) -> Result<Vec<Node>, Failure> {
+    let (client, endpoints) = (args.builder()?.call_timeout(TIMEOUT).build()?, args.endpoints());
+    let members = members::list(&client, &endpoints).await;
+    Ok(members::ask_members(&client, &endpoints, args.only_endpoints, &members).await)
+}
+
 async fn ask_everybody(client: &Client, args: &ClientArgs) -> Vec<Node> {
     members::ask_everybody(client, &args.endpoints(), args.only_endpoints).await
 }

@@ -142,6 +142,12 @@ groups:
         annotations:
           summary: "A member's state diverged from the cluster's"
           description: "d-engine status names the member, or says that no majority agrees on a state. Save a snapshot, and keep the data directories until you know which member is wrong: docs/operating/troubleshooting.md."
+      - alert: DEngineDataCorrupt
+        expr: d_engine_alarm{job="d-engine",name="corruption"} == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has corrupt data on disk"
+          description: "The node may not start again. Replace it if the other voters are a quorum, and otherwise keep it running: docs/operating/troubleshooting.md."
       - alert: DEngineMemberReplaced
         expr: sum by (namespace) (increase(d_engine_self_replacement_steps_total{job="d-engine",step="replaced"}[1h])) > 0
         labels: { severity: warning }

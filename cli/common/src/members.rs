@@ -50,6 +50,13 @@ impl Node {
         if listed.is_empty() { joined.collect() } else { listed }
     }
 
+    /// The message of its alarm for corrupt data on disk.
+    #[must_use]
+    pub fn corruption(&self) -> Option<&str> {
+        let mut alarms = self.load.iter().flat_map(|load| &load.alarms);
+        alarms.find(|alarm| alarm.name == "corruption").map(|alarm| alarm.message.as_str())
+    }
+
     /// The messages of its warnings, which do not make the cluster unhealthy.
     #[must_use]
     pub fn warnings(&self) -> Vec<&str> {
@@ -149,7 +156,8 @@ async fn ask(client: &Client, nodes: Vec<(Option<NodeId>, String)>) -> Vec<Node>
     join_all(nodes.into_iter().map(|(id, address)| ask_one(client, id, address))).await
 }
 
-async fn ask_one(client: &Client, id: Option<NodeId>, address: String) -> Node {
+/// Asks the node at `address`, which must be member `id` if that is given.
+pub async fn ask_one(client: &Client, id: Option<NodeId>, address: String) -> Node {
     let mut load = None;
     let response = match id {
         Some(id) => client.ask_member_status(id, &address).await,

@@ -16,7 +16,7 @@ use crate::state_machine::StoreTime;
 use crate::state_machine::kv::{KvStateMachine, Store};
 use crate::storage::disk_space;
 use crate::storage::space::{HistoryUsage, Space};
-use crate::storage::versions::{OrderedCheckpoint, verify_copy};
+use crate::storage::versions::{Corruption, OrderedCheckpoint, verify_copy};
 use crate::storage::{StorageError, file_checksum};
 
 /// Writes a backup in one file format. Blocks.
@@ -50,6 +50,8 @@ pub struct Backup {
     source: PathBuf,
     /// The original in memory, which goes on changing.
     store: Weak<RwLock<Store>>,
+    /// That of the original, which shares its tables with the copy.
+    corruption: Corruption,
     manifest: v1::ArchiveManifest,
 }
 
@@ -65,7 +67,8 @@ impl Backup {
         let history = kv.history();
         check_space(history.path(), history.usage())?;
         let (directory, source) = (into.to_owned(), history.path().to_owned());
-        let mut backup = Self { directory, source, store: kv.shared_store(), manifest: v1::ArchiveManifest::default() };
+        let (store, corruption) = (kv.shared_store(), history.corruption());
+        let mut backup = Self { directory, source, store, corruption, manifest: v1::ArchiveManifest::default() };
         let state = history.checkpoint(into)?;
         let files = files(into).map_err(io_error("list", into))?;
         backup.manifest = v1::ArchiveManifest {
@@ -98,6 +101,15 @@ impl Backup {
             .with_memory(move |key| store.upgrade()?.read().version(key).cloned()))
     }
 
+    /// Writes it in any format, and notes the corruption that this finds.
+    pub(crate) fn write_as(&self, format: Format, out: &mut dyn Output) -> Result<(), BackupError> {
+        format(self, out).inspect_err(|error| {
+            if let BackupError::Storage(error) = error {
+                self.corruption.note(error);
+            }
+        })
+    }
+
     /// d-engine's own [`Format`].
     pub(crate) fn write_archive(&self, mut out: &mut dyn Output) -> Result<(), BackupError> {
         out.announce(self.archive_bytes());
@@ -118,7 +130,8 @@ impl Backup {
         let is_table = |name: &str| Path::new(name).extension().is_some_and(|extension| extension == "sst");
         let saved = |name: &str| file_checksum::saved(&self.directory.join(name));
         // Only RocksDB can check a table that it wrote in a merge, and only by reading all tables.
-        if self.manifest.files.iter().any(|file| is_table(&file.name) && saved(&file.name).is_none()) {
+        let has_merged = self.manifest.files.iter().any(|file| is_table(&file.name) && saved(&file.name).is_none());
+        if has_merged || self.corruption.is_found() {
             verify_copy(&self.directory, &self.source)?;
         }
         archive::write(&self.manifest, &self.directory, out, |name, file, read| match saved(name) {

@@ -345,6 +345,12 @@ fn engine_of(kind: &str) -> Option<&'static str> {
     }
 }
 
+/// Whether a directory has a valid marker of this kind, in a version that can be read. Does not claim it.
+pub(super) fn has_format(path: &Path, format: DirectoryFormat) -> bool {
+    super::descriptors::retry(|| fs::read_to_string(path.join(FORMAT)))
+        .is_ok_and(|text| check_marker(&text, path, format).is_ok())
+}
+
 fn marker(format: DirectoryFormat) -> String {
     let content = format!("{MAGIC} {} {}", format.kind, format.version);
     format!("{content} {:08x}\n", crc32c::crc32c(content.as_bytes()))

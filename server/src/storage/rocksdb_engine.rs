@@ -28,8 +28,8 @@ use std::path::Path;
 use d_engine_proto::LogIndex;
 use parking_lot::Mutex;
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBRecoveryMode, ErrorKind,
-    Options, ReadOptions, WriteBatch, WriteOptions,
+    Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBRecoveryMode, ErrorKind, Options,
+    ReadOptions, WriteBatch, WriteOptions,
 };
 
 use super::directory::{Directory, DirectoryFormat, refused};
@@ -326,7 +326,7 @@ fn database_options(is_new: bool, sizes: Sizes) -> Options {
 }
 
 fn family_options(memtable_bytes: usize) -> Options {
-    let mut table = BlockBasedOptions::default();
+    let mut table = rocksdb_options::table_defaults();
     table.set_block_size(BLOCK_BYTES);
     table.set_block_cache(&Cache::new_lru_cache(CACHE_BYTES));
     let mut options = Options::default();

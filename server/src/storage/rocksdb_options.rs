@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use rocksdb::{DBPath, Error, LogLevel, Options};
+use rocksdb::{BlockBasedOptions, DBPath, Error, LogLevel, Options};
 
 /// Bytes of a file `LOG`, and how many of them are kept.
 const INFO_LOG_BYTES_MAX: usize = 1 << 20;
@@ -10,6 +10,17 @@ const INFO_LOGS_MAX: usize = 2;
 /// Bytes of the file `MANIFEST`, the list of tables with every change to it, from which on the file is rewritten; it is
 /// larger only if the list itself is. RocksDB would let it grow to 1 GiB, and each snapshot has a copy.
 const MANIFEST_BYTES_MAX: usize = 1 << 20;
+
+/// The format of tables that every release writes. A newer RocksDB may default to one that an older member cannot read in a
+/// snapshot, nor an older version after a rollback.
+const TABLE_FORMAT_VERSION: i32 = 7;
+
+/// What the options for tables are set on.
+pub(super) fn table_defaults() -> BlockBasedOptions {
+    let mut table = BlockBasedOptions::default();
+    table.set_format_version(TABLE_FORMAT_VERSION);
+    table
+}
 
 /// What the options for the history are set on.
 #[cfg(not(simulation))]

@@ -2,6 +2,7 @@
 //! damaged and refused, restored into a node that runs, and recovered from a single survivor.
 
 use std::collections::BTreeSet;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::Arc;
@@ -464,4 +465,24 @@ async fn status_shows_the_log_of_a_survivor_when_authentication_is_enabled() {
         let output = status(user);
         assert!(String::from_utf8_lossy(&output.stderr).contains("credentials are missing or wrong"), "{output:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_that_finds_corruption_raises_the_alarm_and_comes_from_another_member() {
+    let mut cluster = Cluster::prepare(Shape { nodes: 2, extra: LONG_LEASE.into(), ..Shape::default() }).await;
+    cluster.start_all().await;
+    let value = "value".repeat(20_000);
+    cluster.client(wait::PATIENCE).put("key", value.clone()).await.unwrap();
+    crate::every_node_shows(&cluster, "key", &value).await;
+    let address = cluster.node(1).address.to_string();
+    let save = |name| json(&["--endpoints", &address, "snapshot", "save", text(&cluster.directory().join(name))]);
+    assert_eq!(save("before")["node_id"], 1);
+    let files = std::fs::read_dir(cluster.node(1).data().join("state")).unwrap().map(|file| file.unwrap().path());
+    let table = files.max_by_key(|path| path.metadata().unwrap().len()).unwrap();
+    std::fs::File::options().write(true).open(table).unwrap().write_all_at(b"bit rot", 50_000).unwrap();
+
+    assert_eq!(save("after")["node_id"], 2);
+    let error = refusal(&["--endpoints", &cluster.node(2).address.to_string(), "check"]);
+    assert!(error.contains("node 1 has corrupt data"), "{error}");
+    cluster.node(1).until_metric("d_engine_alarm{name=\"corruption\"}", |raised| raised == 1.0).await;
 }

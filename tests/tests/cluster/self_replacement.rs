@@ -309,6 +309,7 @@ async fn a_member_is_replaced_although_the_leaders_snapshot_is_corrupt() {
     wipe(cluster.node_mut(follower));
     until_replaced(&mut cluster, follower).await;
     cluster.node(leader).until_logged("this node's snapshot is corrupt; transferring leadership").await;
+    cluster.node(leader).until_metric("d_engine_alarm{name=\"corruption\"}", |raised| raised == 1.0).await;
     let successor = cluster.leader(&[]).await;
     assert_ne!(successor, leader);
     cluster.node(successor).until_logged("its snapshot is corrupt").await;
@@ -337,11 +338,11 @@ async fn named_members_that_take_their_id_from_the_cluster_reject_the_setting() 
 
 /// The tests above see these series on real nodes.
 #[test]
-fn alerts_report_a_replacement_and_a_node_that_keeps_waiting() {
+fn alerts_report_corruption_a_replacement_and_a_node_that_keeps_waiting() {
     let series = |name: &str, values: &str| json!({ "series": name, "values": values });
     let firing = |time: &str, alerts: &[&str]| {
         let samples = alerts.iter().map(|alert| json!({ "labels": format!("{{alertname=\"{alert}\"}}"), "value": 1 }));
-        let expr = "group by (alertname) (ALERTS{alertstate=\"firing\",alertname=~\".*Replace.*\"})";
+        let expr = "group by (alertname) (ALERTS{alertstate=\"firing\",alertname=~\".*(Replace|Corrupt).*\"})";
         json!({ "expr": expr, "eval_time": time, "exp_samples": samples.collect::<Vec<_>>() })
     };
     let test = json!({
@@ -351,12 +352,14 @@ fn alerts_report_a_replacement_and_a_node_that_keeps_waiting() {
             "input_series": [
                 series(&format!("{WAITING}{{job=\"d-engine\"}}"), "1x20 0x80"),
                 series(&step("replaced").replace('{', "{job=\"d-engine\","), "0x20 1x80"),
+                series("d_engine_alarm{job=\"d-engine\",name=\"corruption\"}", "0x96 1x4"),
             ],
             "promql_expr_test": [
                 firing("2m", &[]),
                 firing("15m", &["DEngineSelfReplacementBlocked"]),
                 firing("25m", &["DEngineMemberReplaced"]),
                 firing("95m", &[]),
+                firing("99m", &["DEngineDataCorrupt"]),
             ],
         }],
     });

@@ -163,7 +163,7 @@ async fn blocking<T: Send + 'static>(
 ) -> Result<T, Status> {
     let done = crate::work::spawn_blocking(work).await.map_err(|error| Status::internal(error.to_string()))?;
     done.map_err(|error| match &error {
-        ReceiveError::Refused(_) => Status::data_loss(error.to_string()),
+        ReceiveError::Refused(_) | ReceiveError::CorruptAtLeader => Status::data_loss(error.to_string()),
         ReceiveError::Superseded => Status::aborted(error.to_string()),
         ReceiveError::NoSpace { .. } | ReceiveError::Storage(_) => Status::resource_exhausted(error.to_string()),
     })

@@ -1,7 +1,7 @@
 //! Receives a snapshot, chunk by chunk, and goes on where a transfer broke off.
 //!
 //! Every chunk has a checksum, and so has every file. A file that is not what the manifest says is fetched again. Only
-//! what was received whole becomes a snapshot.
+//! what was received whole, and whose records are intact, becomes a snapshot.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
@@ -12,8 +12,9 @@ use std::sync::atomic::Ordering;
 use d_engine_proto::v1;
 
 use super::manifest::{Manifest, checksum, corrupt};
-use super::{RECEIVING, Snapshot, Snapshots, remove};
+use super::{RECEIVING, STATE, Snapshot, Snapshots, remove};
 use crate::limits::{SNAPSHOT_DISK_RESERVED_BYTES, SNAPSHOT_UNSYNCED_BYTES_MAX};
+use crate::state_machine::kv::verify_snapshot;
 use crate::storage::crash_points;
 use crate::storage::{LogPosition, StorageError, disk_space, io_error};
 
@@ -39,6 +40,12 @@ pub(crate) enum ReceiveError {
     /// Not what was sent, or not in order.
     #[error("{0}; the snapshot transfer must restart")]
     Refused(String),
+    /// It was corrupt before it was sent.
+    #[error(
+        "the leader's snapshot is corrupt, and was not installed: transfer leadership to another voter, and replace the \
+         former leader once the receiver has caught up"
+    )]
+    CorruptAtLeader,
     /// Another transfer has taken over.
     #[error("another snapshot transfer has replaced this one")]
     Superseded,
@@ -61,6 +68,9 @@ impl Snapshots {
     pub(crate) fn begin(&self, manifest: Manifest) -> Result<(u64, v1::snapshot_response::Resume), ReceiveError> {
         let _access = self.access.enter()?;
         let mut slot = self.incoming.lock();
+        if *self.rejected.lock() == Some(manifest.id()) {
+            return Err(ReceiveError::CorruptAtLeader);
+        }
         let transfer = self.transfers.fetch_add(1, Ordering::Relaxed);
         let incoming = match slot.take() {
             Some(incoming) if incoming.manifest == manifest => incoming,
@@ -114,9 +124,23 @@ impl Snapshots {
     /// Makes what was received a whole snapshot, but not yet the current one. It survives a crash: the next start
     /// [installs](super::recover) it if it is newer than the state.
     pub(crate) fn received(&self, transfer: u64) -> Result<Arc<Snapshot>, ReceiveError> {
+        let _access = self.access.enter()?;
         let mut slot = self.incoming.lock();
         let whole = |incoming: &mut Incoming| incoming.transfer == transfer && incoming.is_whole();
         let incoming = slot.take_if(whole).ok_or(ReceiveError::Superseded)?;
+        match verify_snapshot(&incoming.directory.join(STATE)) {
+            Err(StorageError::Corrupt { message, .. }) => {
+                // If this node's disk has changed a file, the next transfer fetches it again.
+                if incoming.manifest.verify(&incoming.directory).is_err() {
+                    return Err(ReceiveError::Refused(format!("a file was corrupted after it arrived: {message}")));
+                }
+                tracing::error!(cause = message, "{}", ReceiveError::CorruptAtLeader);
+                *self.rejected.lock() = Some(incoming.manifest.id());
+                remove(&incoming.directory)?;
+                return Err(ReceiveError::CorruptAtLeader);
+            }
+            verified => verified?,
+        }
         incoming.manifest.write(&incoming.directory)?;
         crash_points::reach("receive/described")?;
         let snapshot = self.finish(&incoming.directory, incoming.manifest)?;

@@ -11,6 +11,10 @@
 //! is removed when the transfer ends. The current one is never older than what the log was purged to, and never newer
 //! than the state, except between its arrival and its installation: after a crash in between, the next start
 //! [installs](recovery) it.
+//!
+//! The manifest's checksums may have been computed over a file that was already corrupt. So the sender and the receiver
+//! both verify the store's own checksums, as either may be an older version. A build does not: most snapshots are never
+//! sent.
 
 mod catch_up;
 mod incoming;
@@ -39,6 +43,7 @@ pub(crate) use recovery::newest_sound;
 pub(crate) use recovery::{holds, recover, was_restored};
 
 use crate::state_machine::StateMachine;
+use crate::state_machine::kv::verify_snapshot;
 use crate::storage::crash_points;
 use crate::storage::layout::LOG_DIRECTORY;
 use crate::storage::{FileAccess, LogPosition, StorageError, create_durably, descriptors, disk_space, io_error};
@@ -56,8 +61,10 @@ const STATE: &str = "state";
 pub(crate) struct Snapshot {
     directory: PathBuf,
     manifest: Manifest,
-    /// Whether a file turned out not to be what the manifest says.
+    /// Whether a file turned out to be corrupt.
     is_damaged: AtomicBool,
+    /// Whether a transfer has verified its records. The manifest shows any later corruption.
+    is_verified: Mutex<bool>,
     /// Bytes that it did not share with the state machine when it was built: all, if the state machine writes its files
     /// anew.
     never_shared: AtomicU64,
@@ -65,7 +72,13 @@ pub(crate) struct Snapshot {
 
 impl Snapshot {
     fn new(directory: PathBuf, manifest: Manifest) -> Arc<Self> {
-        Arc::new(Self { directory, manifest, is_damaged: AtomicBool::new(false), never_shared: AtomicU64::new(0) })
+        Arc::new(Self {
+            directory,
+            manifest,
+            is_damaged: AtomicBool::new(false),
+            is_verified: Mutex::new(false),
+            never_shared: AtomicU64::new(0),
+        })
     }
 
     pub(crate) fn manifest(&self) -> &Manifest {
@@ -93,6 +106,16 @@ impl Snapshot {
     pub(crate) fn end_installation(&self) -> Result<(), StorageError> {
         let marker = self.directory.join(INSTALLING);
         fs::remove_file(&marker).map_err(|error| io_error("remove", &marker, &error))
+    }
+
+    /// Verifies its records, unless that was done before. Blocks.
+    fn verify_once(&self) -> Result<(), StorageError> {
+        let mut is_verified = self.is_verified.lock();
+        if !*is_verified {
+            verify_snapshot(&self.state())?;
+            *is_verified = true;
+        }
+        Ok(())
     }
 
     pub(crate) fn is_damaged(&self) -> bool {
@@ -128,6 +151,10 @@ pub(crate) struct Snapshots {
     /// Held while a snapshot is built.
     building: Mutex<()>,
     incoming: Mutex<Option<Incoming>>,
+    /// The ID of the last snapshot that arrived as it was sent, but is corrupt. An older leader offers it again and again.
+    rejected: Mutex<Option<u64>>,
+    /// Whether a build has found corruption since the last snapshot.
+    is_state_corrupt: AtomicBool,
     /// How many transfers to this node have begun.
     transfers: AtomicU64,
     /// Payload bytes applied since the start.
@@ -179,6 +206,8 @@ impl Snapshots {
             replaced: Mutex::default(),
             building: Mutex::new(()),
             incoming: Mutex::new(None),
+            rejected: Mutex::default(),
+            is_state_corrupt: AtomicBool::new(false),
             transfers: AtomicU64::new(0),
             applied_bytes: AtomicU64::new(0),
         })
@@ -210,9 +239,22 @@ impl Snapshots {
         self.current().is_some_and(|current| current.is_damaged())
     }
 
+    /// Whether no snapshot can be built because the state is corrupt. Does not block.
+    pub(crate) fn is_state_corrupt(&self) -> bool {
+        self.is_state_corrupt.load(Ordering::Relaxed)
+    }
+
     /// Builds a snapshot of what the state machine has applied, and makes it the current one; not if the current one is
     /// sound, as new, and holds no space that the state has freed. What a failed build leaves behind is removed by the next one.
     pub(crate) fn build(&self, state_machine: &dyn StateMachine) -> Result<Option<Arc<Snapshot>>, StorageError> {
+        self.try_build(state_machine).inspect_err(|error| {
+            if matches!(error, StorageError::Corrupt { .. }) {
+                self.is_state_corrupt.store(true, Ordering::Relaxed);
+            }
+        })
+    }
+
+    fn try_build(&self, state_machine: &dyn StateMachine) -> Result<Option<Arc<Snapshot>>, StorageError> {
         let _access = self.access.enter()?;
         let _building = self.building.lock();
         let Some(applied) = state_machine.applied().position else { return Ok(None) };
@@ -234,6 +276,10 @@ impl Snapshots {
             let earlier = self.current();
             Manifest::of(&directory, earlier.as_deref(), position, saved.membership.as_ref())?
         };
+        if self.is_current_damaged() {
+            // The state may share the corrupt file.
+            verify_snapshot(&state)?;
+        }
         manifest.write(&directory)?;
         crash_points::reach("build/described")?;
         let snapshot = self.finish(&directory, manifest)?;
@@ -260,6 +306,7 @@ impl Snapshots {
         let is_newer = |current: &Arc<Snapshot>| current.position() > snapshot.position();
         let replaced = if current.as_ref().is_some_and(is_newer) { Some(snapshot) } else { current.replace(snapshot) };
         self.replaced.lock().extend(replaced);
+        self.is_state_corrupt.store(false, Ordering::Relaxed);
     }
 
     /// Gives up a whole snapshot that is not the current one. Does not block.

@@ -32,13 +32,14 @@ impl Outgoing {
     /// The next chunk; `None` at the end. Blocks.
     ///
     /// # Errors
-    /// [`StorageError::Io`], or [`StorageError::Corrupt`] if a file has changed: then the snapshot counts as damaged.
+    /// [`StorageError::Io`], or [`StorageError::Corrupt`] if a file is corrupt: then the snapshot counts as damaged.
     pub(crate) fn next(&mut self) -> Result<Option<v1::SnapshotChunk>, StorageError> {
         // The receiver would fetch the damaged file again and again, until there is another snapshot.
         if self.snapshot.is_damaged() {
             return Err(corrupt(&self.snapshot.directory, "one of its files is corrupt".into()));
         }
-        self.read().inspect_err(|_| self.snapshot.is_damaged.store(true, Ordering::Relaxed))
+        let read = self.snapshot.verify_once().and_then(|()| self.read());
+        read.inspect_err(|_| self.snapshot.is_damaged.store(true, Ordering::Relaxed))
     }
 
     fn read(&mut self) -> Result<Option<v1::SnapshotChunk>, StorageError> {

@@ -25,6 +25,7 @@ use d_engine_proto::LogIndex;
 use super::manifest::{Manifest, corrupt};
 use super::{INSTALLING, STATE, Snapshot, Snapshots};
 use crate::state_machine::StateMachine;
+use crate::state_machine::kv::verify_snapshot;
 use crate::storage::{Durability, LogPosition, StorageEngine, StorageError, StorageOperation, StorageState, io_error};
 
 /// Brings log and state to the current snapshot if the state is older, and makes a new one if the current one is older
@@ -75,7 +76,7 @@ pub(crate) fn newest_sound(root: &Path, after: Option<LogPosition>) -> Result<Op
             let directory = entry.ok()?.path();
             Some((Manifest::read(&directory).ok()?, directory))
         })
-        .filter(|(manifest, directory)| after < Some(manifest.position()) && manifest.verify(directory).is_ok())
+        .filter(|(manifest, directory)| after < Some(manifest.position()) && verify(manifest, directory).is_ok())
         .max_by_key(|(manifest, _)| manifest.position());
     Ok(newest.map(|(_, directory)| directory.join(STATE)))
 }
@@ -105,7 +106,7 @@ fn install_arrived(
     };
     let state = engine.state()?;
     let is_needed = state.purged.is_some_and(|purged| applied.is_none_or(|applied| applied.index < purged.index));
-    if let Err(error) = snapshot.manifest.verify(&snapshot.directory) {
+    if let Err(error) = verify(&snapshot.manifest, &snapshot.directory) {
         if is_needed {
             return Err(error);
         }
@@ -126,6 +127,11 @@ fn install_arrived(
         }
     })?;
     purge_to(&snapshot, engine)
+}
+
+/// Verifies the files of a snapshot, and the records in them.
+fn verify(manifest: &Manifest, directory: &Path) -> Result<(), StorageError> {
+    manifest.verify(directory).and_then(|()| verify_snapshot(&directory.join(STATE)))
 }
 
 /// The last step of an installation.

@@ -454,6 +454,41 @@ fn a_table_that_was_damaged_before_the_snapshot_was_made_is_not_sent_as_sound() 
     assert!(is_found_damaged(&snapshot));
 }
 
+/// A table that RocksDB has merged has no saved checksum, so the manifest gets that of the corrupt bytes.
+#[test]
+fn corruption_under_a_valid_manifest_is_not_sent_received_or_restored() {
+    let source = Disk::new();
+    let sender = source.open();
+    apply(&sender.kv, 1..=3);
+    sender.kv.flush().unwrap();
+    let files = fs::read_dir(source.directory.path().join("state")).unwrap().map(|file| file.unwrap().path());
+    let (bytes, table) = files.map(|path| (path.metadata().unwrap().len(), path)).max().unwrap();
+    File::options().write(true).open(&table).unwrap().write_all_at(b"damage", bytes * 5 / 12).unwrap();
+    let _ = rustix::fs::removexattr(&table, "user.d-engine.crc32c");
+    let snapshot = sender.snapshots.build(&sender.kv).unwrap().unwrap();
+
+    let disk = Disk::new();
+    disk.append([at(1, 1)]);
+    let receiver = disk.open();
+    apply(&receiver.kv, 1..=1);
+    let before = contents(&receiver.kv);
+    // As an older leader sends it.
+    *snapshot.is_verified.lock() = true;
+    assert!(matches!(send(&snapshot, &receiver.snapshots), Err(ReceiveError::CorruptAtLeader)));
+    assert!(matches!(receiver.snapshots.begin(snapshot.manifest.clone()), Err(ReceiveError::CorruptAtLeader)));
+    assert!(matches!(receiver.kv.restore(&snapshot.state()), Err(StorageError::Corrupt { .. })));
+    assert!(!receiver.kv.corruption().is_found());
+    drop(receiver);
+    assert_eq!(contents(&disk.open().kv), before);
+
+    *snapshot.is_verified.lock() = false;
+    assert!(is_found_damaged(&snapshot));
+    sender.snapshots.build(&sender.kv).unwrap_err();
+    assert!(sender.snapshots.is_state_corrupt());
+    sender.kv.history().changes(b"", None, Revision(1), Revision(6), true, usize::MAX).unwrap_err();
+    assert!(sender.kv.corruption().is_found(), "a watch notes it too");
+}
+
 #[test]
 fn no_flipped_byte_of_a_manifest_goes_unnoticed_and_no_file_lies_outside() {
     let (_disk, _opened, snapshot) = built(2);

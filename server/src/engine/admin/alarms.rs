@@ -40,6 +40,7 @@ const CONDITIONS: &[Condition] = &[
     alarm("watch_limit", watch_limit),
     alarm("connection_limit", connection_limit),
     alarm("divergence", |engine| Some(engine.inner.checks.alarm()).filter(|found| !found.is_empty())),
+    alarm("corruption", corruption),
     alarm("certificate_expired", |engine| engine.inner.certificates.get()?.expired()),
     // All clients may be configured to expect another name.
     Condition {
@@ -52,6 +53,20 @@ const CONDITIONS: &[Condition] = &[
 fn storage_quota(engine: &Engine) -> Option<String> {
     let error = || EngineError::StoreFull { bytes: engine.inner.kv.bytes(), max: engine.store_bytes_max() };
     engine.is_over_quota().then(|| error().to_string())
+}
+
+/// The one reaction to corruption that the node can run with. Stopping could cost the quorum, or the last intact copy of the
+/// store. The message names no record: every user may read the status, but not every key.
+fn corruption(engine: &Engine) -> Option<String> {
+    let Inner { kv, consensus, .. } = &*engine.inner;
+    (kv.corruption().is_found() || consensus.is_state_corrupt()).then(|| {
+        format!(
+            "node {} has corrupt data on disk, and may not start again; its log names the file: if the other voters are \
+             a quorum, remove the member, move its data directory away and add it again; otherwise keep it running, \
+             and save its keys with `d-engine kv export`",
+            consensus.node_id()
+        )
+    })
 }
 
 fn session_limit(engine: &Engine) -> Option<String> {

@@ -160,7 +160,7 @@ type Pieces = mpsc::Sender<Result<v1::SnapshotPiece, EngineError>>;
 fn send(backup: &Backup, format: Format, mut sender: Sender, metrics: &Metrics, now: Duration) {
     // Room for an error, which must not wait for the receiver.
     let Ok(last) = sender.pieces.clone().try_reserve_owned() else { return };
-    match format(backup, &mut sender) {
+    match backup.write_as(format, &mut sender) {
         Ok(()) => metrics.snapshot_saved(now),
         Err(_) if sender.stopped.is_cancelled() => drop(last.send(Err(EngineError::Stopped))),
         // A receiver that is gone is no failure.

@@ -63,6 +63,11 @@ impl AnswerBudget {
         Ok(fits)
     }
 
+    /// The keys and the bytes for which the page still has room.
+    pub(super) fn page_room(&self) -> (u64, u64) {
+        (self.page_keys, self.page_bytes)
+    }
+
     /// Takes bytes of any kind.
     pub(super) fn take(&mut self, bytes: u64) -> Result<(), KvError> {
         self.bytes = self.bytes.checked_sub(bytes).ok_or(KvError::AnswerTooLarge)?;

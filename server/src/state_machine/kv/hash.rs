@@ -15,7 +15,7 @@ use super::error::ReadError;
 use super::interval::Interval;
 use super::past::PastStore;
 use super::store::Store;
-use crate::storage::versions::{KeyVersion, ScanOrder};
+use crate::storage::versions::KeyVersion;
 
 /// The kind of hash that [`Store::hash`] makes. Hashes of different kinds cannot be compared, so every change of it
 /// takes a new number.
@@ -82,7 +82,7 @@ impl PastStore {
     /// As [`select`](Self::select).
     pub fn hash_keys(&self) -> Result<u32, ReadError> {
         self.unless_compacted((|| {
-            let mut cursor = self.scan(&Interval { start: Bytes::new(), end: None }, ScanOrder::Ascending)?;
+            let mut cursor = self.scan(&Interval { start: Bytes::new(), end: None })?;
             let mut hash = 0;
             while let Some(version) = self.advance(&mut cursor)? {
                 hash = with_key(hash, &version);

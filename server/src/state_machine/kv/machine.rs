@@ -33,7 +33,7 @@ use super::recent::Recent;
 use super::store::Store;
 use crate::state_machine::{AppliedState, CommittedEntry, StateMachine, StoreTime, name};
 use crate::storage::memory_limit::{LoadGuard, MemoryLimit};
-use crate::storage::versions::{Change, StoreState, Submission, VersionStore};
+use crate::storage::versions::{Change, Corruption, StoreState, Submission, VersionStore, is_history, verify_copy};
 use crate::storage::{LogPosition, StorageError};
 use crate::trace;
 
@@ -52,6 +52,8 @@ pub struct KvStateMachine {
     versions: ArcSwap<VersionStore>,
     /// Follows the count of `versions`. A reader that loaded those could become their last owner, and close RocksDB.
     replaced_bytes: AtomicU64,
+    /// That of `versions`, for the same reason.
+    corruption: Mutex<Corruption>,
     /// The directory of the history. `versions` may be in another one for the time being, after a snapshot was
     /// installed.
     path: PathBuf,
@@ -127,6 +129,7 @@ impl KvStateMachine {
         let current = Arc::new(RwLock::new(store));
         let (applying, expired) = (Mutex::new(()), AtomicU64::new(0));
         let path = versions.path().to_owned();
+        let corruption = Mutex::new(versions.corruption());
         let versions = ArcSwap::from_pointee(versions);
         let (check, check_asked) = (Mutex::default(), Notify::new());
         Ok(Self {
@@ -134,6 +137,7 @@ impl KvStateMachine {
             applying,
             versions,
             replaced_bytes: AtomicU64::new(0),
+            corruption,
             path,
             recent,
             memory,
@@ -223,6 +227,19 @@ impl KvStateMachine {
             self.versions.load().begin_flush();
             crate::work::spawn_blocking(move || drop(changes));
         }
+    }
+
+    /// Frees most recent changes if hardly any were added or read since the last call. Does not block.
+    pub(crate) fn free_idle_changes(&self) {
+        let idle = self.recent.take_idle();
+        if !idle.is_empty() {
+            crate::work::spawn_blocking(move || drop(idle));
+        }
+    }
+
+    /// Where corruption of the current history is noted.
+    pub(crate) fn corruption(&self) -> Corruption {
+        self.corruption.lock().clone()
     }
 
     /// Whether a watch may read more of a large revision from the history. Measures the memory.
@@ -448,8 +465,9 @@ impl StateMachine for KvStateMachine {
     /// Reads are answered from the old store until the new one is loaded, so memory holds both for a while.
     fn restore(&self, directory: &Path) -> Result<(), StorageError> {
         let _applying = self.applying.lock();
-        let versions = VersionStore::install(&self.path, &directory.join(VERSIONS))?;
-        let store = load_store(&versions, MemoryLimit::OFF)?;
+        let load = |copy: &VersionStore| load_store(copy, MemoryLimit::OFF);
+        let (versions, store) = VersionStore::install_validated(&self.path, &directory.join(VERSIONS), load)?;
+        *self.corruption.lock() = versions.corruption();
         let (revision, due, bytes, access) = (store.revision(), store.due(), store.bytes(), store.access().state());
         let mut current = self.current.write();
         // Replaced together: a reader that looks for the past of a store finds the history that belongs to it.
@@ -467,6 +485,13 @@ impl StateMachine for KvStateMachine {
         self.due.send_replace(due);
         Ok(())
     }
+}
+
+/// Verifies every record that [`KvStateMachine::save`] wrote to `directory`, also as part of an application's state
+/// machine. Accepts the files of any other state machine. Blocks.
+pub(crate) fn verify_snapshot(directory: &Path) -> Result<(), StorageError> {
+    let history = directory.join(VERSIONS);
+    if is_history(&history) { verify_copy(&history, &history) } else { Ok(()) }
 }
 
 fn unshared(mut entries: Vec<Arc<Vec<Change>>>) -> Vec<Arc<Vec<Change>>> {

@@ -28,6 +28,7 @@ mod level;
 mod machine;
 mod page;
 mod past;
+mod past_page;
 mod picker;
 mod read;
 mod recent;
@@ -66,7 +67,7 @@ pub(crate) use level::level_of;
 pub use machine::KvStateMachine;
 #[doc(hidden)]
 pub use machine::ReadPoint;
-pub(crate) use machine::VERSIONS;
+pub(crate) use machine::{VERSIONS, verify_snapshot};
 pub(crate) use page::Page;
 #[doc(hidden)]
 pub use past::{PastRevision, PastStore};

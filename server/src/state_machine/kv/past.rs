@@ -16,11 +16,10 @@ use d_engine_proto::{Revision, v1};
 use parking_lot::RwLock;
 
 use super::budget::AnswerBudget;
-use super::command::{RangePart, RangeQuery};
+use super::command::RangeQuery;
 use super::error::{KvError, ReadError};
 use super::interval::Interval;
-use super::page::{self, Page};
-use super::picker::{Picked, Picker, Room};
+use super::picker::{Picked, Picker};
 use super::read::Source;
 use super::recent::Recent;
 use super::store::Store;
@@ -106,6 +105,11 @@ impl PastStore {
         self.at.revision
     }
 
+    /// The store that reads start from.
+    pub(super) fn later(&self) -> &Store {
+        &self.at.later
+    }
+
     /// The whole version of a key whose value was [deferred](Picked::deferred).
     pub(crate) fn read_deferred(&self, version: &KeyVersion) -> Result<KeyVersion, ReadError> {
         self.unless_compacted(self.load(version.key(), version.mod_revision))
@@ -136,7 +140,7 @@ impl PastStore {
     }
 
     pub(super) fn pick_by_scan(&self, interval: &Interval, mut picker: Picker<'_>) -> Result<Picked, ReadError> {
-        let (mut cursor, mut count) = (self.scan(interval, ScanOrder::Ascending)?, 0);
+        let (mut cursor, mut count) = (self.scan(interval)?, 0);
         while let Some(version) = self.advance(&mut cursor)? {
             count += 1;
             picker.add_past(&version)?;
@@ -225,8 +229,13 @@ impl PastStore {
         Ok(&self.at.versions)
     }
 
-    pub(super) fn scan(&self, interval: &Interval, order: ScanOrder) -> Result<Cursor<'_>, ReadError> {
-        Ok(self.history(self.revision())?.scan(&interval.start, interval.end.as_deref(), self.revision(), order))
+    pub(super) fn scan(&self, interval: &Interval) -> Result<Cursor<'_>, ReadError> {
+        Ok(self.history(self.revision())?.scan(
+            &interval.start,
+            interval.end.as_deref(),
+            self.revision(),
+            ScanOrder::Ascending,
+        ))
     }
 
     /// The next version of a scan.
@@ -249,6 +258,9 @@ impl PastStore {
         if self.revision() < minimum {
             return Err(KvError::Compacted { requested: self.revision(), minimum }.into());
         }
+        if let Err(ReadError::Storage(error)) = &answer {
+            self.at.versions.corruption().note(error);
+        }
         answer
     }
 }
@@ -261,16 +273,7 @@ impl Source for &PastStore {
     }
 
     fn range(&self, query: &RangeQuery, budget: &mut AnswerBudget) -> Result<v1::RangeResponse, ReadError> {
-        if query.part == RangePart::Count {
-            let counting = v1::Selection { count_only: true, ..v1::Selection::default() };
-            let count = self.pick_from(&query.interval, Picker::new(&counting, Room::of(0)))?.count;
-            return Ok(Page::of_count(count).into());
-        }
-        // Such a page has no count, so a scan reads only its own keys, however much has changed.
-        let mut cursor = self.scan(&query.interval, query.order)?;
-        let needed =
-            |version: KeyVersion| if query.part == RangePart::Keys { version.without_value() } else { version };
-        Ok(page::fill::<ReadError>(query, budget, || Ok(self.advance(&mut cursor)?.map(needed)))?.into())
+        Ok(self.page(query, budget)?.into())
     }
 }
 
@@ -282,6 +285,7 @@ mod tests {
     use d_engine_proto::LeaseId;
 
     use super::*;
+    use crate::state_machine::kv::Room;
     use crate::storage::versions::{Change, StoreState, Submission, VersionNumbers};
 
     const KEYS: usize = 200;
@@ -338,14 +342,14 @@ mod tests {
                     current: Arc::clone(&current),
                 };
                 let Ok(past) = past.wait(GENEROUS) else { panic!("revision {revision} was never written") };
-                let range = Some(v1::KeyRange::default());
-                match past.range(&v1::RangeRequest { range, ..Default::default() }) {
+                let (all, selection) = (v1::KeyRange::default().into(), v1::Selection::default());
+                match past.unless_compacted(past.pick_by_scan(&all, Picker::new(&selection, Room::of(usize::MAX)))) {
                     Ok(page) => {
                         whole += 1;
-                        let is_right = |kv: &v1::KeyValue| kv.value[..] == revision.get().to_be_bytes();
-                        let right = page.kvs.len() == KEYS && page.kvs.iter().all(is_right);
+                        let is_right = |version: &KeyVersion| version.value() == revision.get().to_be_bytes();
+                        let right = page.versions.len() == KEYS && page.versions.iter().all(is_right);
                         done.fetch_or(!right, Ordering::Relaxed);
-                        assert!(right, "{} keys at {revision}", page.kvs.len());
+                        assert!(right, "{} keys at {revision}", page.versions.len());
                     }
                     Err(ReadError::Refused(KvError::Compacted { requested, minimum })) => {
                         refused += 1;

@@ -64,6 +64,8 @@ pub(super) struct Picker<'a> {
     selection: &'a v1::Selection,
     room: Room,
     limit: usize,
+    /// The limit is lowered if the entries take much more than this.
+    enough_bytes: usize,
     entries: Vec<Entry>,
     /// The sum of [`Entry::bytes`].
     bytes: usize,
@@ -103,7 +105,12 @@ impl<'a> Picker<'a> {
             limit => usize::try_from(limit).unwrap_or(usize::MAX),
         };
         let is_sorted = selection.order() == SelectionOrder::Key;
-        Self { selection, room, limit, entries: Vec::new(), bytes: 0, is_sorted, more: false }
+        Self { selection, room, limit, enough_bytes: usize::MAX, entries: Vec::new(), bytes: 0, is_sorted, more: false }
+    }
+
+    /// For a caller that can ask again: may pick fewer keys than the limit once they take `enough_bytes`.
+    pub(super) fn partial(selection: &'a v1::Selection, enough_bytes: usize) -> Self {
+        Self { enough_bytes, ..Self::new(selection, Room::of(usize::MAX)) }
     }
 
     /// Adds versions of the current store, given in ascending order, before any other candidate. Calls `visit` for each
@@ -172,7 +179,12 @@ impl<'a> Picker<'a> {
         read: impl Fn(&[u8], Revision) -> Result<KeyVersion, E>,
     ) -> Result<(), E> {
         self.trim();
+        let mut complete_bytes = 0;
         for place in 0..self.entries.len() {
+            if complete_bytes > self.enough_bytes {
+                self.limit = place;
+                break;
+            }
             let entry = &self.entries[place];
             let is_needed = match entry.kind {
                 Kind::Indexed => true,
@@ -186,6 +198,7 @@ impl<'a> Picker<'a> {
                 self.take(grown_bytes)?;
                 self.entries[place] = loaded;
             }
+            complete_bytes += self.entries[place].bytes();
         }
         Ok(())
     }
@@ -241,7 +254,7 @@ impl<'a> Picker<'a> {
         self.take(entry.bytes())?;
         self.entries.push(entry);
         // Some slack, so that many candidates share one sort.
-        if self.entries.len() > self.limit.saturating_add(self.limit / 2) {
+        if self.entries.len() > self.limit.saturating_add(self.limit / 2) || self.bytes / 4 > self.enough_bytes {
             self.trim();
         }
         Ok(())
@@ -259,6 +272,14 @@ impl<'a> Picker<'a> {
             // This sort only merges what is sorted already.
             self.entries.sort_by(|a, b| compare(selection, &a.version, &b.version));
             self.is_sorted = true;
+        }
+        if self.bytes > self.enough_bytes {
+            let mut bytes = 0;
+            let last = self.entries.iter().position(|entry| {
+                bytes += entry.bytes();
+                bytes > self.enough_bytes
+            });
+            self.limit = last.map_or(self.limit, |last| self.limit.min(last + 1));
         }
         if self.entries.len() > self.limit {
             self.more = true;

@@ -1,6 +1,6 @@
 //! The last changes, in memory, for watches and for reads at a past revision.
 //!
-//! Bounded in bytes. A reader that is too slow finds the changes in the history instead.
+//! Bounded in bytes, and by far fewer while the store is idle. A reader that is too slow finds the changes in the history instead.
 //!
 //! An entry that exceeds the bound by itself, such as the deletion of the whole store, displaces no other. It is kept
 //! only until the next one comes, but can be found for as long as the history or a watch holds it: reading it from
@@ -16,6 +16,10 @@ use crate::storage::versions::{Change, KeyVersion};
 
 /// Bytes of keys and values that are kept. Values that are current are in memory anyway.
 const RECENT_BYTES_MAX: usize = 32 << 20;
+/// What an idle store keeps, so that a watch that reconnects to it needs no disk.
+const IDLE_BYTES_MAX: usize = 1 << 20;
+/// A store is idle while fewer bytes are added and read between two calls of [`Recent::take_idle`].
+const BUSY_BYTES_MIN: usize = IDLE_BYTES_MAX / 4;
 /// What a change costs besides its key and values.
 const CHANGE_OVERHEAD_BYTES: usize = 256;
 
@@ -32,6 +36,21 @@ struct State {
     after: Revision,
     /// The last entry if it is oversized, so that a reader that keeps up never needs the history.
     oversized: Option<Arc<Vec<Change>>>,
+    /// Added or read since the last call of [`Recent::take_idle`].
+    busy_bytes: usize,
+}
+
+impl State {
+    fn after(revision: Revision) -> Self {
+        Self { entries: VecDeque::new(), bytes: 0, after: revision, oversized: None, busy_bytes: 0 }
+    }
+
+    fn pop_oldest(&mut self) -> Option<Entry> {
+        let oldest = self.entries.pop_front()?;
+        self.bytes -= oldest.owned_bytes();
+        self.after = oldest.last;
+        Some(oldest)
+    }
 }
 
 struct Entry {
@@ -62,8 +81,7 @@ impl Entry {
 impl Recent {
     /// Begins with nothing, at the store's revision.
     pub(super) fn after(revision: Revision) -> Self {
-        let state = State { entries: VecDeque::new(), bytes: 0, after: revision, oversized: None };
-        Self { state: Mutex::new(state), bytes_max: RECENT_BYTES_MAX }
+        Self { state: Mutex::new(State::after(revision)), bytes_max: RECENT_BYTES_MAX }
     }
 
     /// Adds the changes of a log entry.
@@ -78,16 +96,15 @@ impl Recent {
         let entry = Entry { changes, last: last.revision(), bytes };
         let mut state = self.state.lock();
         state.bytes += entry.owned_bytes();
+        state.busy_bytes = state.busy_bytes.saturating_add(bytes);
         state.entries.push_back(entry);
         if let Some(previous) = std::mem::replace(&mut state.oversized, oversized) {
             MutexGuard::unlocked(&mut state, || drop(previous));
         }
         while state.bytes > self.bytes_max
             && state.entries.len() > 1
-            && let Some(oldest) = state.entries.pop_front()
+            && let Some(oldest) = state.pop_oldest()
         {
-            state.bytes -= oldest.owned_bytes();
-            state.after = oldest.last;
             // Nobody waits for the lock while the memory of very many changes is given back.
             MutexGuard::unlocked(&mut state, || drop(oldest));
         }
@@ -103,9 +120,25 @@ impl Recent {
         self.state.lock().oversized.take()
     }
 
+    /// Stops keeping all but the newest changes if the store was idle since the last call, and returns them. A watch that
+    /// is catching up keeps the store busy, and so does a paginated list.
+    pub(super) fn take_idle(&self) -> Vec<Arc<Vec<Change>>> {
+        let (mut state, mut taken) = (self.state.lock(), Vec::new());
+        if std::mem::take(&mut state.busy_bytes) < BUSY_BYTES_MIN {
+            taken.extend(state.oversized.take());
+            while state.bytes > IDLE_BYTES_MAX
+                && let Some(oldest) = state.pop_oldest()
+            {
+                taken.extend(oldest.changes());
+            }
+            state.entries.shrink_to(2 * IDLE_BYTES_MAX / CHANGE_OVERHEAD_BYTES);
+        }
+        taken
+    }
+
     /// Forgets everything: the store is another one, at this revision.
     pub(super) fn start_over(&self, revision: Revision) {
-        *self.state.lock() = State { entries: VecDeque::new(), bytes: 0, after: revision, oversized: None };
+        *self.state.lock() = State::after(revision);
     }
 
     /// The entries that change something after `revision`; the first may begin before. `None` if some are gone.
@@ -116,7 +149,7 @@ impl Recent {
     /// As [`after_revision`](Self::after_revision), but no more entries than it takes to reach `bytes_max`: a long read
     /// must not keep the writer from the lock.
     pub(super) fn after_revision_within(&self, revision: Revision, bytes_max: usize) -> Option<Vec<Arc<Vec<Change>>>> {
-        let state = self.state.lock();
+        let mut state = self.state.lock();
         if revision < state.after {
             return None;
         }
@@ -127,7 +160,9 @@ impl Recent {
             bytes += entry.bytes;
             more
         };
-        state.entries.range(first..).take_while(enough).map(Entry::changes).collect()
+        let found = state.entries.range(first..).take_while(enough).map(Entry::changes).collect();
+        state.busy_bytes = state.busy_bytes.saturating_add(bytes);
+        found
     }
 
     /// The revision up to which no change is here.
@@ -192,6 +227,19 @@ mod tests {
         recent.push(&entry(10..=10, 9000));
         assert_eq!(revisions(recent.after_revision(Revision(9))), Some(vec![10]), "the newest stays");
         assert!(recent.is_overfull());
+    }
+
+    #[test]
+    fn old_changes_are_freed_once_writers_and_readers_are_idle() {
+        let recent = Recent::after(Revision(0));
+        (1..=10).for_each(|revision| recent.push(&entry(revision..=revision, IDLE_BYTES_MAX / 3)));
+        assert!(recent.take_idle().is_empty(), "a client was writing");
+        recent.after_revision(Revision(0)).unwrap();
+        assert!(recent.take_idle().is_empty(), "a watch was catching up");
+        recent.push(&entry(11..=11, 10));
+        assert_eq!(recent.take_idle().len(), 8);
+        assert_eq!(revisions(recent.after_revision(Revision(7))), None);
+        assert_eq!(revisions(recent.after_revision(Revision(8))), Some(vec![9, 10, 11]));
     }
 
     #[test]

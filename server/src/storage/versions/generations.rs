@@ -16,9 +16,8 @@ use std::path::{Path, PathBuf};
 
 use d_engine_common::text;
 
-use crate::storage::StorageError;
-use crate::storage::crash_points;
 use crate::storage::directory::{DirectoryLock, FORMAT, copy_files, io_error, lock_directory};
+use crate::storage::{StorageError, crash_points, descriptors};
 
 const UNFINISHED: &str = "new";
 /// Holds the number that a directory was installed under, until it has the plain name.
@@ -93,15 +92,25 @@ fn installed_and_others(path: &Path) -> Result<(Generations, Generations), Stora
 /// # Errors
 /// [`StorageError::Io`]; then nothing has changed.
 pub(crate) fn install(path: &Path, from: &Path) -> Result<PathBuf, StorageError> {
+    switch_to(&prepare(path, from)?)
+}
+
+/// The first step of [`install`]: makes the copy, and returns where it is. The next start would remove it.
+pub(super) fn prepare(path: &Path, from: &Path) -> Result<PathBuf, StorageError> {
     remove_unfinished(path)?;
     let number = generations(path)?.last().map_or(1, |(number, _)| number + 1);
-    let whole = with_suffix(path, &number.to_string());
-    let unfinished = with_suffix(&whole, UNFINISHED);
+    let unfinished = with_suffix(path, &format!("{number}.{UNFINISHED}"));
     copy_files(from, &unfinished)?;
     mark(&unfinished, number).map_err(|error| io_error("write to", &unfinished, &error))?;
     crash_points::reach("install/copied")?;
-    let renamed = fs::rename(&unfinished, &whole).and_then(|()| sync_parent(&whole));
-    renamed.map_err(|error| io_error("rename", &unfinished, &error))?;
+    Ok(unfinished)
+}
+
+/// The second step: makes that copy the directory in use, and returns where it is then.
+pub(super) fn switch_to(unfinished: &Path) -> Result<PathBuf, StorageError> {
+    let whole = unfinished.with_extension("");
+    let renamed = fs::rename(unfinished, &whole).and_then(|()| descriptors::retry(|| sync_parent(&whole)));
+    renamed.map_err(|error| io_error("rename", unfinished, &error))?;
     crash_points::reach("install/switched")?;
     Ok(whole)
 }

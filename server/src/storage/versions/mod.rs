@@ -8,6 +8,7 @@
 
 mod batch;
 mod cleaner;
+mod corruption;
 mod cursor;
 mod database;
 mod encoding;
@@ -23,10 +24,11 @@ mod submission;
 mod table;
 #[cfg(test)]
 mod tests;
+mod verification;
 mod write_behind;
 
+pub(crate) use corruption::Corruption;
 pub use cursor::{Cursor, ScanOrder};
-pub(crate) use database::verify_copy;
 pub(crate) use generations::{copy_newest, install, is_installed};
 pub(crate) use history::{ChangesQuery, Found};
 pub use key_version::{Change, KeyVersion, VersionNumbers, prefix};
@@ -35,3 +37,4 @@ pub(crate) use ordered::OrderedCheckpoint;
 pub(crate) use sorter::Sorted;
 pub use store::VersionStore;
 pub use submission::{Record, RecordKey, RecordValue, StoreState, Submission};
+pub(crate) use verification::{is_history, verify_copy};

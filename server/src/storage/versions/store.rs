@@ -15,7 +15,9 @@ use super::database::Database;
 use super::encoding::IndexEntry;
 use super::history::{self, ChangesQuery, Found};
 use super::write_behind::{Bounds, WriteBehind};
-use super::{Change, Cursor, KeyVersion, RecordKey, ScanOrder, StoreState, Submission, generations, loader};
+use super::{
+    Change, Corruption, Cursor, KeyVersion, RecordKey, ScanOrder, StoreState, Submission, generations, loader,
+};
 use crate::storage::space::HistoryUsage;
 use crate::storage::{LogPosition, StorageError, descriptors};
 
@@ -84,8 +86,26 @@ impl VersionStore {
     /// # Errors
     /// As [`open`](Self::open).
     pub fn install(path: &Path, from: &Path) -> Result<Self, StorageError> {
-        let installed = descriptors::retry(|| generations::install(path, from))?;
-        descriptors::retry(|| Self::open(&installed))
+        Self::install_validated(path, from, |_| Ok(())).map(|(installed, ())| installed)
+    }
+
+    /// As [`install`](Self::install), but `path` is replaced only once `validate` has accepted the copy.
+    pub(crate) fn install_validated<T>(
+        path: &Path,
+        from: &Path,
+        validate: impl FnOnce(&Self) -> Result<T, StorageError>,
+    ) -> Result<(Self, T), StorageError> {
+        let copy = descriptors::retry(|| generations::prepare(path, from))?;
+        // Closed again before the rename: RocksDB finds its files by their paths.
+        let validated = validate(&descriptors::retry(|| Self::open(&copy))?)?;
+        let installed = generations::switch_to(&copy)?;
+        Ok((descriptors::retry(|| Self::open(&installed))?, validated))
+    }
+
+    /// Where readers note corruption. A reader of a past revision does so itself: a version may be missing only because a
+    /// compaction has overtaken the read.
+    pub(crate) fn corruption(&self) -> Corruption {
+        self.open.as_ref().map(|open| open.database.corruption.clone()).unwrap_or_default()
     }
 
     /// Removes the directory once this store is dropped: another one has replaced it.
@@ -187,8 +207,8 @@ impl VersionStore {
         // Before the database is read: what is written later must not count as covered.
         query.revisions = *query.revisions.start()..=write_behind.written().min(*query.revisions.end());
         let is_everything = query.start.is_empty() && query.end.is_none();
-        let by_key = if is_everything { None } else { query.run_by_key(database)? };
-        by_key.map_or_else(|| query.run(database), Ok)
+        let by_key = if is_everything { None } else { query.run_by_key(database).transpose() };
+        by_key.unwrap_or_else(|| query.run(database)).inspect_err(|error| database.corruption.note(error))
     }
 
     /// The last log entry whose submission is durable.
@@ -262,7 +282,7 @@ impl VersionStore {
     pub fn checkpoint(&self, into: &Path) -> Result<StoreState, StorageError> {
         // The checkpoint flushes only what is written, not what is still queued.
         self.flush()?;
-        self.parts()?.database.checkpoint(into)
+        self.parts()?.database.checkpoint(into).inspect_err(|error| self.corruption().note(error))
     }
 
     /// The error for records that are sound by themselves but contradict each other.

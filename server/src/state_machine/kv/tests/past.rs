@@ -122,6 +122,11 @@ fn check_read(machine: &KvStateMachine, model: &Model, rng: &mut Rng) -> Result<
     let Some(interval) = interval(selection.range.as_ref()) else { return Ok(()) };
     let count = v1::RangeRequest { range: selection.range.clone(), count_only: true, ..Default::default() };
     assert_eq!(past.range(&count)?.count, Some(expected.count), "{selection:?}");
+    let v1::Selection { range, limit, descending, keys_only, .. } = selection.clone();
+    let order = if descending { v1::RangeOrder::Descending } else { v1::RangeOrder::Ascending }.into();
+    let page = past.range(&v1::RangeRequest { range: range.clone(), limit, order, keys_only, ..Default::default() })?;
+    let plain = select_naively(keys, &v1::Selection { range, limit, descending, keys_only, ..Default::default() });
+    assert_eq!((page.kvs, page.more), (plain.kvs, plain.more), "{selection:?}");
     let room = Room { bytes_max: usize::MAX, defer_after_bytes: rng.usize(..2000) };
     let picker = || Picker::new(&selection, room);
     for picked in [past.pick_by_changes(&interval, picker()), past.pick_by_scan(&interval, picker())] {
@@ -217,7 +222,36 @@ fn unchanged_keys_and_recent_changes_need_no_disk() {
 
     let recent = overwritten(&directories[1], 10, 1 << 20);
     assert_eq!(recent.get(&changed).unwrap().kv.unwrap().version, 1);
+    assert!(recent.range(&v1::RangeRequest { range: everything().range, ..Default::default() }).unwrap().more);
     for past in [recent, old.with_disk(GENEROUS, None)] {
         assert_eq!(past.pick(&everything(), Room::of(usize::MAX)).unwrap().own_bytes / VALUE_BYTES, 10);
+    }
+}
+
+#[test]
+fn a_past_page_is_the_same_after_its_values_have_grown_shrunk_or_were_deleted() {
+    const LARGE: usize = 400_000;
+    for recent_bytes in [0, 64 << 20] {
+        let directory = tempfile::tempdir().unwrap();
+        let machine = KvStateMachine::open(directory.path()).unwrap().with_recent_bytes(recent_bytes);
+        let (mut stores, mut index) = (Vec::new(), 0);
+        for bytes in [Some(1), Some(LARGE), Some(1), None] {
+            for key in (0..24).map(|number| [number * 7 % 24]) {
+                let command =
+                    bytes.map_or(Command::Delete(delete(&key)), |bytes| Command::Put(put(&key, &vec![7; bytes])));
+                index += 1;
+                machine.apply(&entry(index, &[command.into()])).unwrap();
+            }
+            stores.push(machine.current());
+            for then in &stores {
+                let Ok(ReadPoint::Past(past)) = machine.at(then.revision()) else { continue };
+                let past = past.wait(GENEROUS).unwrap();
+                for order in [v1::RangeOrder::Ascending, v1::RangeOrder::Descending] {
+                    let request =
+                        v1::RangeRequest { range: everything().range, order: order.into(), ..Default::default() };
+                    assert!(past.range(&request).unwrap() == then.range(&request).unwrap(), "{past:?} at {index}");
+                }
+            }
+        }
     }
 }

@@ -1,0 +1,61 @@
+//! Finds corruption in a checkpoint before another member or a backup gets it.
+//!
+//! A corrupt file is copied like any other, and a checksum that is computed over it afterwards proves nothing. Only the
+//! checksums that were written with its blocks and records do, and those are verified only when they are read.
+
+use std::path::Path;
+
+use d_engine_proto::Revision;
+use rocksdb::{DB, ReadOptions};
+
+use super::database::{FORMAT, open_error};
+use super::encoding::{self, AFTER_INDEX, RECORD_INTERVALS};
+use crate::storage::{StorageError, descriptors, directory, rocksdb_options, rocksdb_records};
+
+/// Whether `path` is a directory of versions in a format that this version reads. Blocks.
+pub(crate) fn is_history(path: &Path) -> bool {
+    directory::has_format(path, FORMAT)
+}
+
+/// Reads all of `copy`, a checkpoint of the [`VersionStore`](super::VersionStore) in `source`. Changes no file. Blocks.
+///
+/// # Errors
+/// [`StorageError::Corrupt`] or [`StorageError::Io`], of `source`.
+pub(crate) fn verify_copy(copy: &Path, source: &Path) -> Result<(), StorageError> {
+    // Names the file in `source`: the copy is gone by the time an operator looks.
+    let refused = |error: rocksdb::Error| match open_error(source, &error) {
+        StorageError::Corrupt { what, path, message } => {
+            let message = message.replace(&*copy.to_string_lossy(), &source.to_string_lossy());
+            StorageError::Corrupt { what, path, message }
+        }
+        other => other,
+    };
+    let rocks = descriptors::retry(|| {
+        rocksdb_records::check_types(copy)?;
+        DB::open_for_read_only(&rocksdb_options::defaults(), copy, false).map_err(refused)
+    })?;
+    let (index, versions) = (encoding::index_bound(Revision(0)), encoding::version_bounds(&[], None));
+    let mut options = ReadOptions::default();
+    options.fill_cache(false);
+    let mut records = rocks.raw_iterator_opt(options);
+    records.seek_to_first();
+    while let Some((key, record)) = records.item() {
+        let is_in = |start: &[u8], end: &[u8]| start <= key && key < end;
+        let malformed = if is_in(&versions.0, &versions.1) {
+            encoding::decode_version(key, record).err()
+        } else if is_in(&index, AFTER_INDEX) {
+            encoding::decode_index_run(key, record).err()
+        } else if RECORD_INTERVALS.iter().any(|(start, end)| is_in(start, end)) {
+            encoding::decode_record(key, record).err()
+        } else {
+            // The state, which was read when the checkpoint was made.
+            None
+        };
+        if let Some(malformed) = malformed {
+            let what = format!("record {}", key.escape_ascii());
+            return Err(StorageError::Corrupt { what, path: source.into(), message: malformed.to_string() });
+        }
+        records.next();
+    }
+    records.status().map_err(refused)
+}
