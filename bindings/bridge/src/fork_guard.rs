@@ -1,8 +1,7 @@
 //! Values that belong to the process that made them.
 
-use std::process;
-
 use crate::error::BridgeError;
+use crate::process;
 
 /// Keeps a forked child from using a value of its parent.
 ///

@@ -30,6 +30,7 @@ mod notices;
 mod once;
 mod options;
 mod poll;
+mod process;
 mod queue;
 mod ready;
 mod replies;

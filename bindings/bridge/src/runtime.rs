@@ -9,15 +9,17 @@
 )]
 
 use std::io;
-use std::process;
 use std::ptr;
 use std::sync::atomic::{AtomicPtr, Ordering};
 
 use tokio::runtime;
 
 use crate::error::BridgeError;
+use crate::process;
 
-/// Upper limit of its threads. More would not make a client faster, as its calls share one connection.
+/// Upper limit of its threads. More would not make a client faster, as its calls share one connection. A single
+/// thread would wake no sibling for each request, but one client's long step, such as building a large cache, would then
+/// stall all the others.
 const THREADS_MAX: usize = 4;
 
 struct Runtime {

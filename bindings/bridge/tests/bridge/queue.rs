@@ -108,7 +108,11 @@ fn open() -> Queue {
 /// Forks, and runs `work` in the child. Returns true if it returned true there, in time and without a crash.
 fn in_child(work: impl FnOnce() -> bool) -> bool {
     // SAFETY: the child does what a host's child may do, and ends without running the parent's exit handlers.
-    let child = unsafe { libc::fork() };
+    after_fork(unsafe { libc::fork() }, work)
+}
+
+/// The rest of [`in_child`], in both processes. `child` is what the fork returned.
+fn after_fork(child: libc::pid_t, work: impl FnOnce() -> bool) -> bool {
     assert!(child >= 0, "no fork");
     if child == 0 {
         // SAFETY: nothing precedes these calls. The alarm ends a child that hangs.
@@ -321,6 +325,18 @@ fn a_child_gets_an_error_for_what_it_inherited_and_works_on_its_own() {
     }
     submit(of_parent, [(2, cancel())]).expect("room");
     assert_eq!(drain(of_parent)[0].0, 2, "also what was in flight during the forks");
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_fork_that_runs_no_fork_handlers_is_detected() {
+    let guard = ForkGuard::new(());
+    assert!(guard.get().is_ok());
+    let (flags, none) = (libc::c_long::from(libc::SIGCHLD), std::ptr::null_mut::<libc::c_void>());
+    // SAFETY: with these arguments it is a plain fork, and the child neither allocates nor takes a lock.
+    let child = unsafe { libc::syscall(libc::SYS_clone, flags, none, none, none, none) };
+    assert!(after_fork(child.try_into().expect("a process ID"), || guard.get().is_err()));
+    assert!(guard.get().is_ok(), "the parent goes on");
 }
 
 #[test]
