@@ -233,6 +233,9 @@ pub(crate) fn serve(config: &RaftNodeConfig, startup: &Startup, format: OutputFo
             () = &mut told_to_stop => return Ok(()),
         };
         let node = node.map_err(|error| {
+if matches!(error, NodeError::Consensus(StartError::Refused(MembershipRefused::Removed { .. }))) {
+return Failure::Removed(error.to_string());
+}
             let failure = cannot_start(&error, config);
             // The failure is printed on standard error anyway, but not as JSON, and not into the log files.
             if startup.log_format == LogFormat::Json || config.cluster.log_dir.is_some() {

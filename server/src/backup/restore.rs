@@ -17,8 +17,10 @@ use d_engine_proto::{Epoch, NodeId, Revision};
 use super::{Archive, BackupError, io_error};
 use crate::clock::unix_time;
 use crate::consensus::{
-    Member, ReplayError, begin_alone, newest_sound, remember_survivor, replay, replay_onto_snapshot, was_restored,
+    Member, Membership, ReplayError, begin_alone, latest_membership, newest_sound, remember_survivor, replay,
+    replay_onto_snapshot, was_restored,
 };
+use crate::state_machine::StateMachine;
 use crate::state_machine::kv::{KvStateMachine, VERSIONS};
 use crate::storage::layout::{
     FORMER_INCARNATIONS_FILE, LOG_DIRECTORY, SNAPSHOT_DIRECTORY, STATE_DIRECTORY, WorkingCopy, divergence, etcd_marker,
@@ -111,22 +113,26 @@ pub fn force_recover(survivor: &Path, node: &NewNode) -> Result<Restored, Backup
         let unfinished = node.data_directory.join(UNFINISHED);
         let copy = WorkingCopy::of_log(survivor, &unfinished)?.with_state()?;
         let copied_log = unfinished.join(LOG_DIRECTORY);
-        let (kv, identity) =
+        let (kv, identity, membership) =
             catch_up(state, &copied_log, &survivor.join(SNAPSHOT_DIRECTORY)).map_err(|error| match error {
                 ReplayError::Storage(error) => BackupError::Storage(copy.name_original(error)),
                 source @ ReplayError::Entry { .. } => BackupError::Replay { path: log, source },
             })?;
         fs::remove_dir_all(&copied_log).map_err(io_error("remove", &copied_log))?;
-        if let Some(Identity { incarnation, .. }) = identity {
+        if let Some(identity) = identity {
             let root = &node.data_directory;
-            remember_survivor(root, survivor, incarnation).map_err(io_error("write into", root))?;
+            remember_survivor(root, survivor, identity, membership).map_err(io_error("write into", root))?;
         }
         Ok(kv)
     })
 }
 
 /// Opens a survivor's state, or a newer one of its `snapshots`, and replays its log. Also returns who it was.
-fn catch_up(state: &Path, log: &Path, snapshots: &Path) -> Result<(KvStateMachine, Option<Identity>), ReplayError> {
+fn catch_up(
+    state: &Path,
+    log: &Path,
+    snapshots: &Path,
+) -> Result<(KvStateMachine, Option<Identity>, Membership), ReplayError> {
     let engine = open_log(None, log)?;
     let held = VersionStore::open_newest(state)?.recovered().position;
     let newer = newest_sound(snapshots, held)?;
@@ -138,7 +144,8 @@ fn catch_up(state: &Path, log: &Path, snapshots: &Path) -> Result<(KvStateMachin
     let kv = KvStateMachine::open(state)?;
     let is_snapshot = newer.is_some() || was_restored(snapshots, held);
     if is_snapshot { replay_onto_snapshot(&*engine, &kv) } else { replay(&*engine, &kv) }?;
-    Ok((kv, engine.state()?.identity))
+    let membership = latest_membership(&*engine, &kv.applied())?;
+    Ok((kv, engine.state()?.identity, membership))
 }
 
 /// Removes the users and roles from a data directory that was just restored: the way back in without the password of

@@ -12,6 +12,12 @@ use crate::state_machine::StoreTime;
 use crate::storage::LogPosition;
 
 impl Consensus {
+    /// Whether this node takes itself for a copy that is not meant for the cluster in its log.
+    #[must_use]
+    pub fn is_confined(&self) -> bool {
+        self.may_be_copy()
+    }
+
     /// Whether this node is Raft's leader. [`role`](Self::role) follows that with a delay.
     #[must_use]
     pub fn leads(&self) -> bool {

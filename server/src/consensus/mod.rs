@@ -63,16 +63,17 @@ pub(crate) use election::{RESTORED_POSITION, term_of_restore};
 #[doc(hidden)]
 pub use failure::Poison;
 pub use failure::{MembershipRefused, StartError};
+pub(crate) use failure::{StopReason, StopRecord};
 pub(crate) use handle::Unsupported;
 pub use handle::{Consensus, RaftProgress};
 pub use log::SnapshotError;
 #[doc(hidden)]
 pub use log::SnapshotPolicy;
-pub(crate) use membership::remember_survivor;
 pub use membership::{ChangeError, MemberChange};
+pub(crate) use membership::{FormerCluster, remember_survivor};
 #[doc(hidden)]
 pub use offline::{Beginning, ReplayError, begin_alone, replay};
-pub(crate) use offline::{begin_cluster, replay_onto_snapshot};
+pub(crate) use offline::{begin_cluster, latest_membership, replay_onto_snapshot};
 #[doc(hidden)]
 pub use peer_service::Server as PeerServer;
 pub(crate) use peers::{AddressBook, Inquiry};

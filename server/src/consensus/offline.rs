@@ -9,8 +9,8 @@ use d_engine_proto::{LogIndex, NodeId};
 
 use super::election::{RESTORED_POSITION, term_of_restore};
 use super::snapshots::holds;
-use super::types::{Member, RaftMembership, entry};
-use crate::state_machine::{CommittedEntry, StateMachine};
+use super::types::{Member, Membership, Payload, RaftMembership, StoredMembership, entry};
+use crate::state_machine::{AppliedState, CommittedEntry, StateMachine};
 use crate::storage::{Identity, LogPosition, StorageEngine, StorageError, StorageOperation, StorageState, Vote};
 
 /// Payload bytes read at once.
@@ -62,6 +62,28 @@ pub(crate) fn begin_cluster(
             StorageOperation::SaveCommitted(position),
         ],
     }
+}
+
+/// The last membership in the log, or else in the state, which lags behind the log after a crash. An entry that cannot be
+/// decoded is skipped: the node reports it when it starts. Blocks.
+pub(crate) fn latest_membership(
+    engine: &dyn StorageEngine,
+    applied: &AppliedState,
+) -> Result<Membership, StorageError> {
+    let StorageState { last, purged, .. } = engine.state()?;
+    let after = |position: Option<LogPosition>| LogIndex(position.map_or(0, |position| position.index.get() + 1));
+    let mut latest = applied.membership.as_ref().and_then(|(_, stored)| entry::decode_membership(stored).ok());
+    let mut next = after(applied.position).max(after(purged));
+    while next < after(last) {
+        let records = engine.read(next, after(last), READ_BYTES)?;
+        next = after(records.last().map(|record| record.position).or(last));
+        for entry in records.into_iter().flat_map(entry::decode) {
+            if let Payload::Membership(membership) = entry.payload {
+                latest = Some(membership);
+            }
+        }
+    }
+    Ok(latest.map(|latest| Membership::of(&StoredMembership::new(None, latest))).unwrap_or_default())
 }
 
 /// Why a log cannot be replayed.

@@ -29,8 +29,16 @@ pub(crate) struct ReportedMember {
 pub(crate) type ReportedMembers = BTreeMap<NodeId, ReportedMember>;
 
 impl Consensus {
+    /// Whether this node may be a copy, which must not send its clients to the cluster in its log: see `peers::confinement`.
+    pub(crate) fn may_be_copy(&self) -> bool {
+        self.inner.peers.addresses.current().is_confined()
+    }
+
     /// The members, by the changes that this node knows to be complete.
     pub(crate) fn reported_members(&self) -> ReportedMembers {
+        if self.may_be_copy() {
+            return ReportedMembers::new();
+        }
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
         reported(&metrics.membership_config, &metrics.committed_membership_config)

@@ -38,7 +38,6 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 pub(crate) use admin::alarms::QUOTA_ALARM;
-pub(crate) use admin::check::refuse_if_marked;
 pub use admin::status::VERSION;
 pub(crate) use auth::caller::Caller;
 pub(crate) use auth::jwt::Issuer;
@@ -228,6 +227,7 @@ impl Engine {
             tasks.spawn(poison.guard("alarm monitoring", admin::alarms::publish_periodically(engine.clone())));
             let checks = Checks::new(consensus.clone(), metrics.clone());
             let backups = Backups::new(metrics.clone(), config.data_directories.first());
+            tasks.spawn(poison.guard("freeing recent changes", free_idle_changes(Arc::downgrade(&kv))));
             tasks.spawn(watch_writing(Arc::downgrade(&kv), poison.clone()));
             Inner {
                 consensus,
@@ -386,6 +386,17 @@ async fn watch_writing(kv: Weak<KvStateMachine>, poison: Poison) {
             poison.fail(StartError::Storage(Arc::new(failure)));
             return;
         }
+    }
+}
+
+/// Frees the recent changes one or two periods after a load has ended. Ends with the store.
+async fn free_idle_changes(kv: Weak<KvStateMachine>) {
+    /// Longer than an election, after which many watches resume.
+    const PERIOD: Duration = Duration::from_secs(3);
+    loop {
+        tokio::time::sleep(PERIOD).await;
+        let Some(kv) = kv.upgrade() else { return };
+        kv.free_idle_changes();
     }
 }
 

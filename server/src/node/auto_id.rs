@@ -6,8 +6,10 @@
 //! | none | `new` | the configuration | yes |
 //! | none | `existing` | the member that the cluster has at this node's peer address | no |
 //!
-//! A node that has stopped because it lost a member's data counts as `existing` from then on. Otherwise its supervisor
-//! would restart it until the operator has removed that member, and it would then form a second cluster.
+//! If the member at that address has run before, the handshake stops the node. From then on it counts as `existing`.
+//! Otherwise its supervisor would restart it until the operator has removed that member, and it would then form a second
+//! cluster. Only a node that lists other members may start as `new` again, while none of them has a leader: it forms no
+//! cluster unless they are all empty.
 
 use std::fs::File;
 use std::io::Write;
@@ -16,15 +18,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine_common::text;
-use d_engine_proto::v1;
-use prost::Message;
+use d_engine_proto::{NodeId, v1};
 
 use super::NodeError;
 use crate::config::{
     ETCD_PEER_ADDRESS_DEFAULT, InitialClusterState, InitialMember, MemberRole, MemberStatus, Profile, RaftNodeConfig,
 };
-use crate::consensus::{AddressBook, Inquiry, MembershipRefused, StartError};
-use crate::state_machine::AppliedState;
+use crate::consensus::{AddressBook, Inquiry, Membership, MembershipRefused, StartError};
 use crate::storage::layout::FORMER_MEMBER_FILE;
 use crate::storage::{FileAccess, StorageState};
 use crate::tls::Tls;
@@ -35,53 +35,45 @@ const PAUSE: Duration = Duration::from_millis(250);
 const ROUNDS_PER_REPORT: u32 = 20;
 
 /// Sets the IDs in `config`. Waits for as long as the cluster cannot be reached, or has no member at this node's address.
-///
-/// # Errors
-/// If that member has run before, with a data directory that this node does not have.
 pub(super) async fn assign(
     config: &mut RaftNodeConfig,
     log: &StorageState,
-    applied: &AppliedState,
+    recorded: &Membership,
     tls: Option<Arc<Tls>>,
-) -> Result<(), NodeError> {
+) {
     let cluster = &mut config.cluster;
     let (own, others): (Vec<_>, Vec<_>) =
         cluster.initial_cluster.iter().cloned().partition(|member| member.id == cluster.node_id);
-    let Some(own) = own.into_iter().next() else { return Ok(()) };
+    let Some(own) = own.into_iter().next() else { return };
     let stored_id = log.identity.map(|identity| identity.node_id.get());
-    let is_former_member = cluster.db_root_dir.join(FORMER_MEMBER_FILE).exists();
+    let marker = cluster.db_root_dir.join(FORMER_MEMBER_FILE);
+    let is_new = cluster.initial_cluster_state == InitialClusterState::New;
     let mut announces_address = true;
     let (id, others) = match stored_id {
         Some(id) if log.last.or(log.purged).is_some() => {
-            let recorded = recorded_members(applied);
             // etcd needs its peer address only for the first start. The default must not replace the recorded one.
             announces_address = own.address != ETCD_PEER_ADDRESS_DEFAULT
-                || recorded.iter().any(|member| member.id == id && member.peer_address == own.address);
+                || recorded.get(NodeId(id)).is_some_and(|member| member.peer_address == own.address);
             // A listed node whose name no member has gets an unused ID, and is only asked to which cluster it belongs.
             let identify = |(other, unused): (InitialMember, u32)| {
                 let name = config.etcd.mode.as_ref().and_then(|mode| mode.peer_names.get(&other.address));
-                let known = name.and_then(|name| id_by_name(&recorded, name)).filter(|known| *known != id);
+                let known = name.and_then(|name| id_by_name(recorded, name)).filter(|known| *known != id);
                 InitialMember { id: known.unwrap_or(unused), status: MemberStatus::Joining, ..other }
             };
             (id, others.into_iter().zip((0..=u32::MAX).rev()).map(identify).collect())
         }
-        _ if cluster.initial_cluster_state == InitialClusterState::New && !is_former_member => return Ok(()),
+        _ if is_new && !marker.exists() => return,
         _ => {
             let inquiry = Inquiry::new(AddressBook::load(&cluster.db_root_dir).await, tls);
             let addresses: Vec<_> = others.into_iter().map(|other| other.address).collect();
-            let (member, members) = find(&inquiry, &addresses, &own.address).await;
-            if !member.joining && stored_id != Some(member.id) {
-                return Err(NodeError::Access {
-                    key: "cluster.db_root_dir",
-                    path: cluster.db_root_dir.clone(),
-                    problem: format!(
-                        "has no data, but the member at {} (ID {:x}) has run before, and must not vote without its data",
-                        own.address, member.id
-                    ),
-                    remedy: "mount its volume, or replace it: run `etcdctl member remove` and `etcdctl member add`, and \
-                             start this node again",
-                });
-            }
+            let way_out = match is_new {
+                true if !addresses.is_empty() => None,
+                true => Some(format!("delete {} and restart this node", text::path(&marker))),
+                false => {
+                    Some("restart this node with the initial cluster state `new` and all members listed".to_owned())
+                }
+            };
+            let Some((member, members)) = find(&inquiry, &addresses, &own.address, way_out).await else { return };
             let voters = members.into_iter().filter(|other| !other.learner && other.id != member.id);
             let (role, status) = (MemberRole::Voter, MemberStatus::Active);
             let voters = voters.map(|voter| InitialMember { id: voter.id, address: voter.address, role, status });
@@ -92,18 +84,13 @@ pub(super) async fn assign(
     cluster.initial_cluster =
         others.into_iter().chain(announces_address.then_some(InitialMember { id, ..own })).collect();
     cluster.initial_cluster_state = InitialClusterState::Existing;
-    Ok(())
 }
 
-fn recorded_members(applied: &AppliedState) -> Vec<v1::StoredMember> {
-    let stored = applied.membership.as_ref().and_then(|(_, stored)| v1::StoredMembership::decode(stored.clone()).ok());
-    stored.unwrap_or_default().members
-}
-
-fn id_by_name(members: &[v1::StoredMember], name: &str) -> Option<u32> {
-    let has_name =
-        |member: &&v1::StoredMember| Profile::parse(&member.application_address).is_some_and(|it| it.name == name);
-    members.iter().find(has_name).map(|member| member.id)
+fn id_by_name(recorded: &Membership, name: &str) -> Option<u32> {
+    recorded
+        .members
+        .iter()
+        .find_map(|(id, (member, _))| (Profile::parse(&member.application_address)?.name == name).then_some(id.get()))
 }
 
 /// Marks the data directory if the node has stopped because its cluster knows it by another one.
@@ -111,8 +98,7 @@ pub(super) async fn remember(failure: &NodeError, data_directory: PathBuf, acces
     let NodeError::Consensus(StartError::Refused(MembershipRefused::LostDirectory { cluster_id, .. })) = failure else {
         return;
     };
-    let content =
-        format!("This node was a member of cluster {cluster_id:016x}. It forms no cluster while this file exists.\n");
+    let content = format!("This node was a member of cluster {cluster_id:016x}. It forms no cluster alone.\n");
     let mark = move |directory: &Path| {
         let mut file = File::create(directory.join(FORMER_MEMBER_FILE))?;
         file.write_all(content.as_bytes())?;
@@ -125,18 +111,21 @@ pub(super) async fn remember(failure: &NodeError, data_directory: PathBuf, acces
     }
 }
 
-/// Returns the member at `own_address`, and all members.
+/// Returns the member at `own_address`, and all members. `way_out` says how the operator can form a new cluster instead.
+/// Without one, this returns `None` as soon as no cluster responds.
 async fn find(
     inquiry: &Inquiry,
     addresses: &[String],
     own_address: &str,
-) -> (v1::InitialMember, Vec<v1::InitialMember>) {
+    way_out: Option<String>,
+) -> Option<(v1::InitialMember, Vec<v1::InitialMember>)> {
     let mut round = 0;
     loop {
         let members = inquiry.members(addresses).await;
         let own = members.iter().flatten().find(|member| member.address == own_address).cloned();
         match (own, members) {
-            (Some(own), Ok(members)) => return (own, members),
+            (Some(own), Ok(members)) => return Some((own, members)),
+            (_, Err(_)) if way_out.is_none() => return None,
             _ if round != 0 => {}
             (_, Ok(_)) => tracing::warn!(
                 "this node has no data, and the cluster has no member at its peer address, {own_address}: add it with \
@@ -145,7 +134,8 @@ async fn find(
             (_, Err(reasons)) => tracing::warn!(
                 reasons,
                 "this node has no data, and waits for a member of its existing cluster: mount its volume, or list a \
-                 running member in the initial cluster"
+                 running member in the initial cluster; if that cluster is gone and you want a new, empty one, {}",
+                way_out.as_deref().unwrap_or_default()
             ),
         }
         round = (round + 1) % ROUNDS_PER_REPORT;

@@ -10,7 +10,8 @@ use rustix::fs::{Access, AtFlags, CWD};
 use super::{NodeError, etcd_mode};
 use crate::backup::refuse_unfinished;
 use crate::config::RaftNodeConfig;
-use crate::engine::{Issuer, refuse_if_marked};
+use crate::consensus::StopRecord;
+use crate::engine::Issuer;
 use crate::refusal;
 use crate::storage::layout::{QUARANTINE_DIRECTORY, etcd_marker, has_node_data, nesting, node_directory, replacement};
 use crate::storage::quarantine;
@@ -107,7 +108,7 @@ pub(super) fn unwritable_audit_file(path: &Path, error: &io::Error) -> NodeError
 
 /// Checks that a node may start on this data directory, and returns a warning if there is one.
 pub(super) fn data_directory(root: &Path) -> Result<Option<String>, NodeError> {
-    refuse_if_marked(root)?;
+    StopRecord::check_state(root)?;
     refuse_unfinished(root)?;
     if replacement::is_unfinished(root) {
         return Err(NodeError::Access {

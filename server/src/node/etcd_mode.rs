@@ -5,22 +5,22 @@
 //! | `member`, as `etcdutl snapshot restore` has written it | converts it |
 //! | the node's data without the marker, or the marker without the data | rejects the start |
 //! | the node's data beside `member` | moves it [inside](nesting) |
-//! | `--force-new-cluster`, which the previous start did not have | recovers a cluster of one from the node's data |
+//! | `--force-new-cluster`, which the previous start of this data at this address did not have | recovers a cluster of one from the node's data |
 //!
 //! etcd obeys that flag at every start. Left in a unit file, it splits a cluster that has grown since.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::Path;
+use std::sync::Arc;
 
 use d_engine_common::text;
 use d_engine_proto::{NodeId, Term};
 
-use super::{NodeError, check};
+use super::{NodeError, check, recovered};
 use crate::backup::{NewNode, recover, refuse_unfinished};
 use crate::config::{LogEngine, RaftNodeConfig};
-use crate::consensus::{RESTORED_POSITION, term_of_restore};
-use crate::engine::refuse_if_marked;
+use crate::consensus::{RESTORED_POSITION, StopRecord, term_of_restore};
 use crate::migration::{EtcdutlRestore, MigrationError};
 use crate::storage::layout::replacement::{self, REPLACED};
 use crate::storage::layout::{
@@ -30,6 +30,10 @@ use crate::storage::log_engine::open_log;
 use crate::storage::{
     Durability, StorageEngine, StorageError, StorageOperation, StorageState, Vote, create_durably, has_log, io_error,
 };
+use crate::tls::Tls;
+
+/// Precedes the peer address in [`FORCED_FILE`].
+const FORCED_AT: &str = "--force-new-cluster is ignored for this data at ";
 
 /// Whether [`prepare`] would finish or begin a conversion, so that the directory's present contents are no obstacle.
 pub(super) fn will_convert(config: &RaftNodeConfig) -> Result<bool, NodeError> {
@@ -38,7 +42,7 @@ pub(super) fn will_convert(config: &RaftNodeConfig) -> Result<bool, NodeError> {
 }
 
 /// Prepares the data directory of a node in etcd mode. Blocks, for as long as a restore takes.
-pub(super) fn prepare(config: &RaftNodeConfig) -> Result<(), NodeError> {
+pub(super) fn prepare(config: &RaftNodeConfig, tls: Option<Arc<Tls>>) -> Result<(), NodeError> {
     let root = &config.cluster.db_root_dir;
     let log_engine = config.raft.persistence.engine.unwrap_or(LogEngine::Segments);
     replacement::resume(root)?;
@@ -46,19 +50,57 @@ pub(super) fn prepare(config: &RaftNodeConfig) -> Result<(), NodeError> {
     if let Some(restored) = restored_by_etcdutl(config)? {
         convert(root, restored, log_engine)?;
     }
-    let forced = root.join(FORCED_FILE);
-    match (has_force_flag(config), forced.exists()) {
-        (true, false) => force_new_cluster(config, log_engine)?,
-        (true, true) => tracing::warn!(
-            "ignoring --force-new-cluster, because the previous start had it too: remove the flag; if the cluster has lost \
-             its quorum for good, stop all members, run `rm '{}'` and start this member with the flag again",
-            text::path(&forced)
-        ),
-        (false, _) => {}
+    let is_repeated = has_force_flag(config) && was_forced(config);
+    if has_force_flag(config) && !is_repeated {
+        force_new_cluster(config, log_engine, tls)?;
     }
     // Nothing is moved in a directory on which the node will not start.
     check::data_directory(root)?;
-    Ok(nest(root)?)
+    nest(root)?;
+    if is_repeated {
+        tracing::warn!(
+            "ignoring --force-new-cluster, because the previous start had it too: remove the flag; if the cluster has lost \
+             its quorum for good, stop all members, run `rm '{}'` and start this member with the flag again",
+            text::path(&node_directory(root).join(FORCED_FILE))
+        );
+    }
+    Ok(())
+}
+
+/// Whether the previous start of this data, at this address, had `--force-new-cluster`. Releases up to 0.6.0 recorded that
+/// beside `member` and without an address, so their record counts for any data.
+fn was_forced(config: &RaftNodeConfig) -> bool {
+    let root = &config.cluster.db_root_dir;
+    let [inside, beside] = [node_directory(root), root.clone()].map(|directory| {
+        let file = directory.join(FORCED_FILE);
+        file.exists().then(|| fs::read_to_string(file).unwrap_or_default())
+    });
+    inside == Some(force_record(config)) || inside.or(beside).is_some_and(|record| !record.starts_with(FORCED_AT))
+}
+
+fn force_record(config: &RaftNodeConfig) -> String {
+    let own = config.cluster.initial_cluster.iter().find(|member| member.id == config.cluster.node_id);
+    format!("{FORCED_AT}{}\n", own.map_or("", |own| &own.address))
+}
+
+/// Records whether this start has `--force-new-cluster`: also beside `member`, for an earlier release after a downgrade.
+fn note_force_flag(config: &RaftNodeConfig, root: &Path) -> Result<(), StorageError> {
+    let record = force_record(config);
+    for directory in [node_directory(root).as_path(), root] {
+        let file = directory.join(FORCED_FILE);
+        if !has_force_flag(config) {
+            if file.exists() {
+                fs::remove_file(&file).map_err(|error| io_error("remove", &file, &error))?;
+            }
+        } else if !fs::read_to_string(&file).is_ok_and(|found| found == record)
+            && let Err(error) = write(directory, FORCED_FILE, &record)
+        {
+            // A node must start on a full disk, and the record that `prepare` has found or written still counts.
+            tracing::warn!(%error, "cannot record --force-new-cluster: remove the flag before the next start");
+            break;
+        }
+    }
+    Ok(())
 }
 
 /// A node must start even on a full disk, or with its log on another one.
@@ -76,10 +118,7 @@ fn nest(root: &Path) -> Result<(), StorageError> {
 /// Records a start, once the node holds the lock of its data. A second process that fails to get that lock must not make
 /// the running node's `--force-new-cluster` count again.
 pub(super) fn note_start(config: &RaftNodeConfig, root: &Path, log: &dyn StorageEngine) -> Result<(), StorageError> {
-    let forced = root.join(FORCED_FILE);
-    if !has_force_flag(config) && forced.exists() {
-        fs::remove_file(&forced).map_err(|error| io_error("remove", &forced, &error))?;
-    }
+    note_force_flag(config, root)?;
     let node = node_directory(root);
     // The restored cluster's first term must be later than the restores: see `consensus::election::restored`.
     if let Some(vote) = vote_of_restored(&log.state()?).filter(|_| !node.join(RESTORED_AT_FILE).exists()) {
@@ -114,7 +153,7 @@ fn refuse_if_half_emptied(root: &Path) -> Result<(), NodeError> {
         key: "cluster.db_root_dir",
         path: root.to_owned(),
         problem: "still has the member's data, although member/snap/db was deleted".to_owned(),
-        remedy: "to start without that data, empty the whole directory; to keep it, delete the file ETCD_MODE there",
+        remedy: "to start without that data, move the whole directory aside; to keep it, delete the file ETCD_MODE there",
     })
 }
 
@@ -178,22 +217,24 @@ fn convert(root: &Path, restored: EtcdutlRestore, log_engine: LogEngine) -> Resu
     Ok(replacement::remove(&replaced)?)
 }
 
-fn force_new_cluster(config: &RaftNodeConfig, log_engine: LogEngine) -> Result<(), NodeError> {
+fn force_new_cluster(config: &RaftNodeConfig, log_engine: LogEngine, tls: Option<Arc<Tls>>) -> Result<(), NodeError> {
     let (cluster, root) = (&config.cluster, &config.cluster.db_root_dir);
-    let record = |root: &Path| write(root, FORCED_FILE, "--force-new-cluster is ignored while this file exists.\n");
-    refuse_if_marked(root)?;
+    let record = |root: &Path| write(root, FORCED_FILE, &force_record(config));
+    StopRecord::check_state(root)?;
     let own = cluster.initial_cluster.iter().find(|member| member.id == cluster.node_id);
     let (Some(node_id), Some(own)) = (member_id(root)?, own) else {
         tracing::warn!(
             "ignoring --force-new-cluster, because this member is new or was just restored alone: remove the flag"
         );
-        return Ok(record(root)?);
+        return Ok(record(&node_directory(root))?);
     };
     let restored = replacement::replace(root, |new| {
         // The node reports its client address when it starts.
         let (peer_address, client_address) = (own.address.clone(), own.address.clone());
         let node = NewNode { data_directory: new.to_owned(), node_id, peer_address, client_address, log_engine };
         let restored = recover(root, &node)?;
+        let checking = recovered::check_former_cluster(config, new, tls, recovered::Attempt::Force);
+        tokio::runtime::Handle::current().block_on(checking)?;
         record(new)?;
         Ok::<_, NodeError>(restored)
     })?;

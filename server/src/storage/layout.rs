@@ -41,12 +41,12 @@ pub(crate) const NEW_CLUSTER_FILE: &str = "NEW_CLUSTER";
 /// The file that keeps a node with `cluster.auto_node_id` from forming a cluster, after it has learned that it was a
 /// member of one.
 pub(crate) const FORMER_MEMBER_FILE: &str = "FORMER_MEMBER";
-/// The file that says that the last start had etcd's `--force-new-cluster`. It is outside `member`, so that the flag acts
-/// on a copy of that directory.
+/// The file that says that the last start had etcd's `--force-new-cluster`. It has the peer address, so that the
+/// flag acts on a copy elsewhere.
 pub(crate) const FORCED_FILE: &str = "FORCED_NEW_CLUSTER";
 /// The file that says that a node has run in etcd mode with its data beside the [`etcd_marker`]: see [`nesting`].
 pub(crate) const ETCD_MODE_FILE: &str = "ETCD_MODE";
-/// The incarnations of the members from whose data this directory was recovered.
+/// The incarnations of the members from whose data this directory was recovered, and their last cluster.
 pub(crate) const FORMER_INCARNATIONS_FILE: &str = "FORMER_INCARNATIONS";
 /// The file that keeps a member stopped once another member has been forced into a new cluster.
 pub(crate) const CLUSTER_REPLACED_FILE: &str = "CLUSTER_REPLACED";

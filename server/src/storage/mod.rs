@@ -182,8 +182,8 @@ pub enum StorageError {
     },
     /// A checksum or an invariant does not hold.
     #[error(
-        "corrupt {what} in {}: {message}; the node must not serve from it: move the directory away, remove the \
-         member from the cluster and add it again",
+        "corrupt {what} in {}: {message}; if the other voters are a quorum, remove the member, move its data \
+         directory away and add it again; otherwise keep the directory, which may have the only copy of writes",
         text::path(path)
     )]
     Corrupt {
@@ -261,8 +261,8 @@ pub enum StorageError {
         "this node committed entry {} in term {}, but the leader has entry {} of term {}: other members lost \
          committed writes, by a rolled-back disk or by a power failure with MemFirst; keep this data directory, which \
          may have the only copy of those writes: open it as a separate cluster with `d-engine snapshot restore \
-         --from-data-dir`, recover the writes, and only then replace this member; the file {} keeps it from starting, \
-         because the leader would overwrite those writes",
+         --from-data-dir`, at an address that no member has, recover the writes, and only then replace this member; \
+         the file {} keeps it from starting, because the leader would overwrite those writes",
         committed.index,
         committed.term,
         leaders.index,

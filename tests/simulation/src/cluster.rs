@@ -1,6 +1,7 @@
 //! All machines of a run, and what is known about them.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -46,7 +47,7 @@ pub(crate) struct Cluster {
     /// are many more elections.
     pub(crate) no_pre_vote: Until,
     machines: RefCell<Vec<Rc<Machine>>>,
-    /// Machines that are left from before a restore.
+    /// Machines outside the cluster: left from before a restore, or used for staging or a drill.
     leftovers: RefCell<Vec<Rc<Machine>>>,
     /// How many events the marks have caused.
     marks: Cell<u64>,
@@ -228,6 +229,17 @@ impl Cluster {
         let starts = Arc::clone(&self.starts[id as usize - 1]);
         let machine = Machine::new(id, host, self.settings, placement, starts, &self.place);
         self.machines.borrow_mut().push(Rc::clone(&machine));
+        machine
+    }
+
+    /// Adds an empty machine that is not meant to be part of the cluster, and lists only `peers`. Its supervisor never gives up.
+    pub(crate) fn add_outsider(&self, id: u32, peers: BTreeMap<u32, String>) -> Rc<Machine> {
+        let machine = self.add_machine(id);
+        self.leftovers.borrow_mut().extend(self.machines.borrow_mut().pop());
+        machine.placement.borrow_mut().client_address = machine.own_address();
+        machine.placement.borrow_mut().peers = peers;
+        machine.retries.set(Some(u32::MAX));
+        network::assign(&machine.peer_address(), machine.host.number);
         machine
     }
 

@@ -115,6 +115,7 @@ fn tidy_up(cluster: &Cluster, id: u32) {
         cluster.assign_addresses(&holder);
     }
     moves::finish_update(cluster, id);
+    moves::list_running_members(cluster, &cluster.machine(id));
     let machine = cluster.machine(id);
     for other in cluster.machines().iter().filter(|other| other.id == id && **other != machine) {
         let known = other.configuration();

@@ -278,6 +278,7 @@ async fn a_member_without_its_data_neither_votes_nor_forms_a_second_cluster() {
     members.running.remove(&2);
     members.start(1, &alone);
     members.logs(1, "waits for a member of its existing cluster").await;
+    members.logs(1, "FORMER_MEMBER and restart").await;
 }
 
 #[test]

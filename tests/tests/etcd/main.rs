@@ -4,6 +4,7 @@
 mod access;
 mod audit;
 mod binary;
+mod copies;
 mod crowds;
 mod decoding;
 mod denials;

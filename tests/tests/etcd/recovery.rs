@@ -26,7 +26,7 @@ fn run(members: &Members, program: &Path, line: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-fn shell(members: &Members, script: &str) {
+pub(super) fn shell(members: &Members, script: &str) {
     let output = Command::new("sh").current_dir(&members.directory).args(["-ec", script]).output().unwrap();
     assert!(output.status.success(), "{script}: {output:?}");
 }
@@ -55,7 +55,7 @@ async fn single(flags: &str) -> (Members, Client) {
     (members, client)
 }
 
-async fn member_list(members: &Members, n: u16) -> (u64, usize) {
+pub(super) async fn member_list(members: &Members, n: u16) -> (u64, usize) {
     let list =
         || async { members.client(n).cluster.member_list(etcd::MemberListRequest { linearizable: true }).await.ok() };
     let list = wait::until("the member list", PATIENCE, list).await.into_inner();

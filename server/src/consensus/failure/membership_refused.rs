@@ -25,8 +25,8 @@ pub enum MembershipRefused {
     #[error(
         "node {node_id} is at {there}, and a copy of its data directory is in use at {here}: a member must not run \
          twice; run only the one at the address that `d-engine member list` shows, or replace the member if that data \
-         is lost; wipe the other one, or turn it into a separate cluster with `d-engine snapshot restore \
-         --from-data-dir`; if there is only one data directory, keep it, and finish its move to that address"
+         is lost; leave the other one stopped, or turn it into a separate cluster with `d-engine snapshot \
+         restore --from-data-dir`; if there is only one data directory, keep it, and finish its move to that address"
     )]
     InUse {
         /// The member.
@@ -40,7 +40,8 @@ pub enum MembershipRefused {
     /// from one member removes all others.
     #[error(
         "node {node_id} was removed from the cluster {cluster_id:016x}: if another node has replaced it under that \
-         ID, leave this one stopped; otherwise, to bring it back, empty its data directory, start it and add it again"
+         ID, leave this one stopped; otherwise, to bring it back, move its data directory aside, start it and add it \
+         again; keep that directory if the cluster was recovered from another member, which may lack writes"
     )]
     Removed {
         /// This node.

@@ -3,8 +3,10 @@
 mod membership_refused;
 mod poison;
 mod start_error;
+mod stop_record;
 
 pub use membership_refused::MembershipRefused;
 pub use poison::Poison;
 pub(crate) use poison::ThreadGuard;
 pub use start_error::StartError;
+pub(crate) use stop_record::{StopReason, StopRecord};

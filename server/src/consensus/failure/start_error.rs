@@ -17,8 +17,8 @@ pub enum StartError {
     /// The directory belongs to another node.
     #[error(
         "the data directory belongs to node {found}, but the configuration says node {expected}: correct \
-         cluster.node_id or cluster.db_root_dir; if this is node {expected}, and its data is not needed, empty the \
-         directory"
+         cluster.node_id or cluster.db_root_dir; if this is node {expected}, move the directory aside, because \
+         node {found} may need it"
     )]
     OtherNodesDirectory {
         /// The configured node.
@@ -30,8 +30,8 @@ pub enum StartError {
     #[error(
         "the state machine has applied entry {applied}, but the log ends at {last}: if the machine lost power while \
          raft.persistence.strategy was MemFirst, start the node with MemFirst once, then with DiskFirst; otherwise the \
-         log directory was lost or replaced: restore it, or remove the member from the cluster, empty the whole data \
-         directory and add it again"
+         log directory was lost or replaced: restore it, or remove the member from the cluster, move the whole data \
+         directory aside and add it again"
     )]
     StateWithoutLog {
         /// The last entry applied.

@@ -14,37 +14,8 @@
 //! snapshot that contradicts nothing, and that would replace the only copy of the lost entries.
 
 use std::cmp::Ordering;
-use std::path::Path;
 
-use d_engine_common::without;
-
-use crate::storage::layout::LOG_CONFLICT_FILE;
-use crate::storage::position_file::PositionFile;
-use crate::storage::{FileAccess, LogPosition, StorageError};
-use crate::work::spawn_blocking;
-
-/// Where a conflict is recorded for later starts.
-pub(crate) struct ConflictFile(PositionFile<2>);
-
-impl ConflictFile {
-    /// Fails with the conflict that an earlier run has recorded. Blocks.
-    pub(crate) fn open(data_directory: &Path, incarnation: u64) -> Result<Self, StorageError> {
-        let file = PositionFile::open(data_directory.join(LOG_CONFLICT_FILE), incarnation)?;
-        match file.positions().filter(|_| !without!("conflict-record")) {
-            Some([committed, leaders]) => Err(StorageError::LostByOthers { committed, leaders }),
-            None => Ok(Self(file)),
-        }
-    }
-
-    /// Records the error that stops this node, if it is a conflict.
-    pub(crate) async fn record(mut self, error: &StorageError, access: &FileAccess) {
-        let StorageError::LostByOthers { committed, leaders } = *error else { return };
-        let saved = spawn_blocking(access.guard(move || self.0.save(Some([committed, leaders])))).await;
-        if let Ok(Err(error)) = saved.map(Result::flatten) {
-            tracing::error!(%error, "cannot record the log conflict: copy the data directory before this node restarts");
-        }
-    }
-}
+use crate::storage::{LogPosition, StorageError};
 
 /// Whether `entry` cannot be in the same log as `committed`.
 pub(crate) fn conflicts(committed: LogPosition, entry: LogPosition) -> bool {

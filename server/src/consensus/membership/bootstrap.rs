@@ -24,18 +24,17 @@ use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::forced::Recoveries;
 use super::handshake::{
-    GRACE_ROUNDS, Hellos, LocalMembership, Probe, Round, Stage, Standing, Step, Verdict, are_all_empty, next_step,
+    Hellos, LocalMembership, Probe, Round, Stage, Standing, Step, Verdict, are_all_empty, check_directory, next_step,
 };
 use super::replacement::SelfReplacement;
 use crate::config::Profile;
 use crate::config::consensus::Timings;
 use crate::consensus::election::{Leadership, Role};
-use crate::consensus::failure::MembershipRefused;
+use crate::consensus::failure::{MembershipRefused, StopReason, StopRecord};
 use crate::consensus::log::{Log, Raft};
 use crate::consensus::peers::wire::log_id_to_wire;
-use crate::consensus::peers::{LocalIdentity, Peers};
+use crate::consensus::peers::{LocalIdentity, Peers, RepeatedWarning};
 use crate::consensus::types::{Member, StoredMembership};
 use crate::feature_level::FeatureLevel;
 use crate::state_machine::are_compatible;
@@ -50,6 +49,13 @@ const ROUNDS_PER_REPORT: u32 = 50;
 /// Rounds in which a founder waits for joining members that do not respond: three seconds if they refuse connections,
 /// and much longer if the hellos time out.
 const JOINING_ROUNDS: u32 = 30;
+/// Rounds, about a second, after which a node that is still confined says so.
+const CONFINED_ROUNDS: u32 = 3;
+
+const CONFINED: &str = "this node may be a copy, and stays out of the cluster in its data: its configuration has the \
+    peer address of no member; if it has moved, list a running member in cluster.initial_cluster (--initial-cluster), \
+    or start the other members if all have moved; to use a copy, stop it and make it a separate cluster with `d-engine \
+    snapshot restore --from-data-dir` or `d-engine etcd --force-new-cluster`";
 
 /// What this node says about itself, and the list it was started with.
 pub(crate) struct Bootstrap {
@@ -66,7 +72,12 @@ pub(crate) struct Bootstrap {
     pub(crate) is_only_process: watch::Sender<bool>,
     /// The first message from a cluster that has another data directory as its member at this node's address.
     pub(crate) misdirected: OnceLock<v1::Route>,
-    pub(crate) recoveries: Recoveries,
+    /// The incarnations from which this data directory was recovered: see `forced`.
+    pub(crate) former_incarnations: Vec<u64>,
+    pub(crate) stop_record: StopRecord,
+    /// The recorded peer address, while this process responds there and not at its configured one.
+    pub(crate) kept_address: Mutex<Option<String>>,
+    pub(crate) address_warning: RepeatedWarning,
     pub(crate) self_replacement: Arc<SelfReplacement>,
     /// Why this node was not a member after the last round of hellos in which it had to wait.
     pub(crate) waiting: Mutex<Option<String>>,
@@ -147,7 +158,7 @@ impl Bootstrap {
                     of_sender(member) && member.moved_from().is_none() && !may_abort_move(committed, route.from)
                 })
                 .map_or_else(String::new, |member| member.peer_address.clone()),
-            former_incarnations: self.recoveries.former_incarnations.clone(),
+            former_incarnations: self.former_incarnations.clone(),
             connected: Vec::new(),
         }
     }
@@ -156,7 +167,7 @@ impl Bootstrap {
     pub(crate) fn addresses(&self) -> Option<v1::Addresses> {
         let own = self.initial_cluster.iter().find(|member| member.id == self.local.node_id)?;
         Some(v1::Addresses {
-            peer: own.address.clone(),
+            peer: self.kept_address.lock().clone().unwrap_or_else(|| own.address.clone()),
             client: self.client_address.clone(),
             application: self.application_address.clone(),
         })
@@ -164,7 +175,11 @@ impl Bootstrap {
 
     /// Says hello to the node at `address`, which is expected to be `to`; 0: any node.
     pub(super) async fn hello(&self, peers: &Peers, to: u32, address: &str) -> Result<v1::HelloResponse, String> {
-        peers.hello(to, address, self.initial_cluster.clone(), self.addresses()).await
+        let hello = peers.hello(to, address, self.initial_cluster.clone(), self.addresses()).await?;
+        if Some(hello.cluster_id) == self.local.cluster_id() {
+            peers.addresses.current().note_response(address, &hello);
+        }
+        Ok(hello)
     }
 
     /// Forms the cluster, or waits until it is formed and has this node. A member says hello until all others have
@@ -177,9 +192,6 @@ impl Bootstrap {
         peers: Peers,
         leadership: Arc<Leadership>,
     ) -> Result<(), MembershipRefused> {
-        if self.recoveries.is_replaced {
-            return Err(self.leave_replaced_cluster().await);
-        }
         let mut hellos = Hellos::new();
         let mut rounds = 0;
         let mut period = HELLO_PERIOD;
@@ -192,7 +204,7 @@ impl Bootstrap {
                 hellos.clear();
             }
             let cluster_id = self.local.cluster_id();
-            let asked = self.ask(&peers, &local_membership, &mut hellos, stage, rounds).await;
+            let asked = self.ask(&peers, &local_membership, &mut hellos, stage).await;
             if asked.is_err()
                 && !guard!("outdated-hellos", local_membership.is_member)
                 && (self.local.cluster_id() != cluster_id
@@ -206,7 +218,11 @@ impl Bootstrap {
             let missing = asked?;
             self.self_replacement.update_request(self.local.incarnation, local_membership.may_be_successor, &hellos);
             if local_membership.is_member {
-                self.refuse_double(&peers, &local_membership, &hellos).await?;
+                self.look_for_itself(&peers, &local_membership, &hellos).await?;
+                if rounds % ROUNDS_PER_REPORT == CONFINED_ROUNDS && peers.addresses.current().is_confined() {
+                    reached!("clone/confined");
+                    tracing::warn!("{CONFINED}");
+                }
             }
             has_met_cluster |=
                 local_membership.is_member || !are_all_empty(&hellos) || self.misdirected.get().is_some();
@@ -251,11 +267,6 @@ impl Bootstrap {
         }
     }
 
-    async fn leave_replaced_cluster(&self) -> MembershipRefused {
-        self.recoveries.mark_replaced(&self.file_access).await;
-        MembershipRefused::Removed { node_id: self.local.node_id, cluster_id: self.local.cluster_id().unwrap_or(0) }
-    }
-
     /// Only the leader records a new address, and it may have joined or moved since this node's last entry. So may every
     /// member that knows the leader.
     async fn announce_to_leader(&self, peers: &Peers, local_membership: &LocalMembership, hellos: &Hellos) {
@@ -290,12 +301,7 @@ impl Bootstrap {
             tokio::time::sleep(HELLO_PERIOD).await;
         }
         self.misdirected.get().map_or(Ok(()), |route| {
-            Err(MembershipRefused::LostDirectory {
-                node_id: route.to,
-                cluster_id: route.cluster_id,
-                known: route.to_incarnation,
-                ours: self.local.incarnation,
-            })
+            check_directory(route.to, self.local.incarnation, route.cluster_id, route.to_incarnation)
         })
     }
 
@@ -342,30 +348,52 @@ impl Bootstrap {
         *self.waiting.lock() = Some(reason);
     }
 
-    /// Looks for another process that has this node's data directory: see `identity`.
-    async fn refuse_double(
+    /// Looks for another process that has this node's data directory: see `identity`. Also finds out whether the
+    /// configured address is outdated, as it may be for years in etcd, which reads it only at the first start.
+    async fn look_for_itself(
         &self,
         peers: &Peers,
         local_membership: &LocalMembership,
         hellos: &Hellos,
     ) -> Result<(), MembershipRefused> {
         // A node without a port is nowhere.
-        if let Some(own) = self.addresses().filter(|_| !self.client_address.is_empty()) {
+        let own = self.initial_cluster.iter().find(|member| member.id == self.local.node_id);
+        if let Some(configured) = own.map(|own| &own.address).filter(|_| !self.client_address.is_empty()) {
             let recorded = local_membership.members.get(&self.local.node_id).map(|member| &member.peer_address);
             let known = hellos.values().filter_map(|hello| local_membership.reported_address(hello));
-            let addresses: BTreeSet<&String> = known.chain(recorded).chain([&own.peer]).collect();
-            let calls = addresses.into_iter().map(async |address| {
-                let hello = self.hello(peers, self.local.node_id, address).await.ok()?;
-                self.local.is_double(hello.node_id, hello.incarnation, hello.process).then_some(address)
-            });
-            if let Some(there) = join_all(calls).await.into_iter().flatten().next() {
+            let addresses: BTreeSet<&String> = known.chain(recorded).chain([configured]).collect();
+            let calls = addresses
+                .into_iter()
+                .map(async |address| Some((address, self.hello(peers, self.local.node_id, address).await.ok()?)));
+            let mut found: BTreeMap<_, _> = join_all(calls).await.into_iter().flatten().collect();
+            let is_here =
+                |address: &String| found.get(address).is_some_and(|hello| hello.process == self.local.process);
+            if is_here(configured) {
+                self.kept_address.lock().take();
+            } else if let Some(recorded) = recorded.filter(|recorded| is_here(recorded)) {
+                self.keep_address(recorded, configured);
+                // A copy there is no reason for the member to stop.
+                found.remove(configured);
+            }
+            found.retain(|_, hello| self.local.is_double(hello.node_id, hello.incarnation, hello.process));
+            if let Some(there) = found.into_keys().next() {
                 reached!("clone/stops");
-                let (here, there) = (own.peer.clone(), there.clone());
+                let (here, there) = (configured.clone(), there.clone());
                 return Err(MembershipRefused::InUse { node_id: self.local.node_id, here, there });
             }
         }
         self.is_only_process.send_replace(true);
         Ok(())
+    }
+
+    fn keep_address(&self, recorded: &str, configured: &str) {
+        if self.kept_address.lock().replace(recorded.to_owned()).is_none() {
+            tracing::warn!(
+                "this node keeps its peer address {recorded}, because it does not respond at the configured one, \
+                 {configured}: correct cluster.initial_cluster (--initial-cluster and --initial-advertise-peer-urls); \
+                 to move the node, make it reachable at the new address and restart it"
+            );
+        }
     }
 
     /// Asks openraft's core, since its metrics are still empty right after the start. `None`: it has stopped.
@@ -412,7 +440,7 @@ impl Bootstrap {
         let is_here = |membership: &StoredMembership| {
             let own =
                 membership.get_node(&self.local.node_id).filter(|own| own.incarnation == self.local.incarnation)?;
-            Some(self.is_configured(self.local.node_id, own.moved_from().unwrap_or(&own.peer_address)))
+            Some(self.addresses().is_some_and(|here| here.peer == own.moved_from().unwrap_or(&own.peer_address)))
         };
         is_here(latest) == Some(true) && is_here(committed) != Some(false)
     }
@@ -450,7 +478,6 @@ impl Bootstrap {
         local_membership: &LocalMembership,
         hellos: &mut Hellos,
         stage: Stage,
-        number: u32,
     ) -> Result<Missing, MembershipRefused> {
         let addresses = self.addresses_to_ask(peers, local_membership, hellos);
         if !local_membership.is_member {
@@ -468,22 +495,22 @@ impl Bootstrap {
             node_id: self.local.node_id,
             incarnation: self.local.incarnation,
             cluster_id: self.local.cluster_id(),
+            own_address: self.addresses().map(|own| own.peer),
             state_machine: self.local.state_machine,
             initial_cluster: &self.initial_cluster,
             local_membership,
             known_addresses: members.map(|(id, member)| (*id, peers.address_of(*id, member))).collect(),
             stage,
-            number,
-            earlier: &hellos.clone(),
             probes: &probes,
         };
         if round.finds_forced_member() {
-            return Err(self.leave_replaced_cluster().await);
+            self.stop_record.save(StopReason::ClusterReplaced).await;
+            return Err(self.stop_record.report_replaced(self.local.cluster_id()));
         }
         let mut missing = Missing::new();
         for Probe { id, address, response } in &probes {
             let problem = match response {
-                Ok(hello) => act_on(&round, peers, *id, address, hello)?,
+                Ok(hello) => act_on(&round, peers, &self.address_warning, *id, address, hello)?,
                 Err(reason) => Some(reason.as_str()),
             };
             if let Some(problem) = problem {
@@ -548,8 +575,8 @@ impl Bootstrap {
                     address = other.address,
                     cluster = format_args!("{:016x}", hello.cluster_id),
                     "a node in cluster.initial_cluster belongs to another cluster, and this node is a single-node \
-                     cluster; to make them one cluster, keep the data of one node, empty the data directories of the \
-                     other nodes, and start those nodes with status = \"joining\""
+                     cluster; to make them one cluster, keep the data of one node, move the data directories of the \
+                     other nodes aside, and start those nodes with status = \"joining\""
                 );
             }
         }
@@ -621,11 +648,11 @@ impl Bootstrap {
 fn act_on(
     round: &Round<'_>,
     peers: &Peers,
+    address_warning: &RepeatedWarning,
     id: u32,
     address: &str,
     hello: &v1::HelloResponse,
 ) -> Result<Option<&'static str>, MembershipRefused> {
-    const OTHER_NODE: &str = "another node responds at this address";
     if hello.node_id == id && peers.addresses.current().is_left_behind(address, hello) {
         return Ok(Some("the member has moved, and left a copy behind"));
     }
@@ -642,34 +669,15 @@ fn act_on(
             tracing::warn!(member = id, at = original, copy = address, "{COPY_FOUND}");
             return Ok(Some("a copy of the member responds at this address"));
         }
-        Verdict::StaleAddress(refused) => {
-            reached!("handshake/stale-address");
-            tracing::debug!(%refused, "the peer is not the expected member");
-            return Ok(Some(OTHER_NODE));
-        }
-        Verdict::OutdatedList => {
-            if round.number.is_multiple_of(ROUNDS_PER_REPORT) {
+        Verdict::Stranger(mismatch) => {
+            reached!("handshake/stranger");
+            if round.cluster_id.is_some() && address_warning.is_due() {
                 tracing::warn!(
-                    member = id,
-                    address,
-                    "another node responds at an outdated address of a member: correct cluster.initial_cluster"
+                    "another node responds at the address of member {id}: {mismatch}; if that member is permanently \
+                     gone, remove it with `d-engine member remove`"
                 );
             }
-            return Ok(Some(OTHER_NODE));
-        }
-        Verdict::AddressConflict => {
-            reached!("handshake/address-conflict");
-            if round.number % ROUNDS_PER_REPORT == GRACE_ROUNDS {
-                tracing::warn!(
-                    member = id,
-                    address,
-                    found = hello.node_id,
-                    cluster = format_args!("{:016x}", hello.cluster_id),
-                    "another node responds at the address of a member: correct cluster.initial_cluster, and if the \
-                     member is permanently gone, remove it with `d-engine member remove`"
-                );
-            }
-            return Ok(Some(OTHER_NODE));
+            return Ok(Some("another node responds at this address"));
         }
     }
     // Releases up to 0.4.0 have admitted such members. Neither side can tell which of them is wrong.

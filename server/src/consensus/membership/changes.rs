@@ -109,8 +109,8 @@ impl MembershipTask {
             }
             Some(ours) if hello.cluster_id == 0 || hello.cluster_id == ours => return Ok(()),
             _ => format!(
-                "its data belongs to cluster {:016x}: empty its data directory, and list a member of this cluster in \
-                 its cluster.initial_cluster so that it does not form its own cluster again",
+                "its data belongs to cluster {:016x}: move its data directory aside, and list a member of this cluster \
+                 in its cluster.initial_cluster so that it does not form its own cluster again",
                 hello.cluster_id
             ),
         };

@@ -4,68 +4,67 @@
 //! serve beside it. It therefore remembers the survivor's incarnation, and reports that in its hellos. A member that finds
 //! it at the survivor's address stops, and stays stopped: its supervisor may start it while the recovered node is down.
 //!
-//! A copy that is recovered for a drill must not stop the cluster. So the recovered node calls nobody, no other address
-//! counts, and a member looks only after its start or after it has lost its leader (`bootstrap`).
+//! A copy that is recovered for a drill must not stop the cluster. So no other address counts, and the recovered node does
+//! not start at that address while a quorum of the old members runs (`node::recovered`).
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use d_engine_common::text;
-
-use crate::storage::layout::{CLUSTER_REPLACED_FILE, FORMER_INCARNATIONS_FILE};
-use crate::storage::position_file::PositionFile;
-use crate::storage::{FileAccess, StorageError};
-use crate::work::spawn_blocking;
+use crate::consensus::types::Membership;
+use crate::storage::Identity;
+use crate::storage::layout::FORMER_INCARNATIONS_FILE;
 
 /// How many successive recoveries a node remembers.
 const FORMER_INCARNATIONS_MAX: usize = 16;
 
-/// What a data directory records about recoveries.
-pub(crate) struct Recoveries {
-    /// The incarnations from which this directory was recovered, latest first.
-    pub(crate) former_incarnations: Vec<u64>,
-    /// Whether an earlier run has found this node's cluster replaced.
-    pub(super) is_replaced: bool,
-    marker: PathBuf,
-    incarnation: u64,
+/// The cluster from which a data directory was last recovered. Its line in the file is `cluster ID SURVIVOR PEER...`, which
+/// 0.6.0 ignores.
+pub(crate) struct FormerCluster {
+    pub(crate) id: u64,
+    pub(crate) survivor_address: String,
+    pub(crate) peer_addresses: Vec<String>,
 }
 
-impl Recoveries {
-    /// Blocks.
-    pub(crate) fn load(directory: &Path, incarnation: u64) -> Result<Self, StorageError> {
-        let marker = directory.join(CLUSTER_REPLACED_FILE);
-        let is_replaced = PositionFile::<0>::open(marker.clone(), incarnation)?.positions().is_some();
-        Ok(Self { former_incarnations: read_incarnations(directory), is_replaced, marker, incarnation })
-    }
-
-    /// Keeps this node from running again, and logs why.
-    pub(super) async fn mark_replaced(&self, access: &FileAccess) {
-        tracing::error!(
-            "another member was forced into a new cluster, which replaces this one; this node keeps its data, and stays \
-             stopped; to run the old cluster instead, stop the new one, and delete {}",
-            text::path(&self.marker)
-        );
-        let (marker, incarnation) = (self.marker.clone(), self.incarnation);
-        let saved = spawn_blocking(access.guard(move || PositionFile::open(marker, incarnation)?.save(Some([])))).await;
-        if let Ok(Err(error)) = saved.map(Result::flatten) {
-            tracing::error!(%error, "cannot mark the data directory: keep this node from restarting");
-        }
+impl FormerCluster {
+    pub(crate) fn read(directory: &Path) -> Option<Self> {
+        let lines = read(directory);
+        let mut words = lines.lines().find_map(|line| line.strip_prefix("cluster "))?.split(' ').map(str::to_owned);
+        let id = u64::from_str_radix(&words.next()?, 16).ok()?;
+        Some(Self { id, survivor_address: words.next()?, peer_addresses: words.collect() })
     }
 }
 
-/// Records in the directory `recovered` that it continues `survivor`, which has this incarnation. The caller syncs the
-/// directory. Blocks.
-pub(crate) fn remember_survivor(recovered: &Path, survivor: &Path, incarnation: u64) -> io::Result<()> {
+/// Records in the directory `recovered` that it continues `survivor`, which had this identity and membership. The caller
+/// syncs the directory. Blocks.
+pub(crate) fn remember_survivor(
+    recovered: &Path,
+    survivor: &Path,
+    identity: Identity,
+    mut membership: Membership,
+) -> io::Result<()> {
     let mut file = File::create(recovered.join(FORMER_INCARNATIONS_FILE))?;
-    for incarnation in [incarnation].into_iter().chain(read_incarnations(survivor)) {
+    for incarnation in [identity.incarnation].into_iter().chain(former_incarnations(survivor)) {
         writeln!(file, "{incarnation:016x}")?;
+    }
+    if let Some((cluster_id, own)) = identity.cluster_id.zip(membership.members.remove(&identity.node_id)) {
+        let members = [own].into_iter().chain(membership.members.into_values());
+        let addresses: Vec<_> = members.map(|(member, _)| member.peer_address).collect();
+        writeln!(file, "cluster {cluster_id:016x} {}", addresses.join(" "))?;
     }
     file.sync_all()
 }
 
+/// The incarnations from which this directory was recovered, latest first.
+pub(crate) fn former_incarnations(directory: &Path) -> Vec<u64> {
+    read(directory)
+        .lines()
+        .filter_map(|line| u64::from_str_radix(line, 16).ok())
+        .take(FORMER_INCARNATIONS_MAX)
+        .collect()
+}
+
 /// The node runs without the file too, so whatever cannot be read is ignored.
-fn read_incarnations(directory: &Path) -> Vec<u64> {
-    let lines = fs::read_to_string(directory.join(FORMER_INCARNATIONS_FILE)).unwrap_or_default();
-    lines.lines().filter_map(|line| u64::from_str_radix(line, 16).ok()).take(FORMER_INCARNATIONS_MAX).collect()
+fn read(directory: &Path) -> String {
+    fs::read_to_string(directory.join(FORMER_INCARNATIONS_FILE)).unwrap_or_default()
 }

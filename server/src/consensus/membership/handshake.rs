@@ -11,10 +11,6 @@ use crate::consensus::peers::wire::log_id_from_wire;
 use crate::consensus::types::{LogId, Member};
 use crate::state_machine::are_compatible;
 
-/// Rounds, six seconds, in which a member that finds another node at a member's address still waits for silent members:
-/// after a power failure, members start one after the other.
-pub(super) const GRACE_ROUNDS: u32 = 5;
-
 /// The responses that count, by node ID.
 pub(super) type Hellos = BTreeMap<u32, v1::HelloResponse>;
 
@@ -44,7 +40,7 @@ impl LocalMembership {
 /// How far this process has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// An unexpected node at a configured address is a configuration error.
+    /// An incompatible node at a configured address is a configuration error.
     Starting,
     /// All other members have confirmed this node once. Since then, an address may have passed to another node.
     Confirmed,
@@ -64,16 +60,14 @@ pub(super) struct Round<'a> {
     pub(super) node_id: u32,
     pub(super) incarnation: u64,
     pub(super) cluster_id: Option<u64>,
+    /// The peer address that this node announces.
+    pub(super) own_address: Option<String>,
     pub(super) state_machine: &'a str,
     pub(super) initial_cluster: &'a [v1::InitialMember],
     pub(super) local_membership: &'a LocalMembership,
     /// Where each member of `local_membership` was last known to be.
     pub(super) known_addresses: BTreeMap<u32, String>,
     pub(super) stage: Stage,
-    /// Counted from 0.
-    pub(super) number: u32,
-    /// The responses that counted in earlier rounds.
-    pub(super) earlier: &'a Hellos,
     pub(super) probes: &'a [Probe],
 }
 
@@ -88,12 +82,8 @@ pub(super) enum Verdict {
     OtherIncarnation,
     /// The node has a copy of the data directory of a member that responds at its known address.
     Duplicate { original: String },
-    /// Another node responds at an address that may be stale.
-    StaleAddress(MembershipRefused),
-    /// Another node responds at a member's address, which an operator has to correct.
-    AddressConflict,
-    /// Another node responds at an address that only this node's `initial_cluster` still has.
-    OutdatedList,
+    /// Another node responds at this address.
+    Stranger(MembershipRefused),
 }
 
 /// What a node does after a round.
@@ -144,6 +134,15 @@ pub(super) fn are_all_empty(hellos: &Hellos) -> bool {
     hellos.values().all(|hello| hello.cluster_id == 0)
 }
 
+/// Checks that this node has not lost the data directory by which a cluster knows it.
+pub(super) fn check_directory(node_id: u32, ours: u64, cluster_id: u64, known: u64) -> Result<(), MembershipRefused> {
+    if guard!("wiped-member", known == ours) {
+        return Ok(());
+    }
+    reached!("handshake/lost-directory");
+    Err(MembershipRefused::LostDirectory { node_id, cluster_id, known, ours })
+}
+
 impl Round<'_> {
     /// Evaluates the response of the node at `address`, which is expected to be `id`. An error means that this node must
     /// not run.
@@ -185,6 +184,8 @@ impl Round<'_> {
             self.known_addresses.get(id) == Some(address)
                 && self.cluster_id.is_some_and(|ours| ![0, ours].contains(&hello.cluster_id))
                 && hello.former_incarnations.contains(&member.incarnation)
+// Otherwise it has not checked that this cluster is down.
+&& hello.initial_cluster.iter().any(|own| own.id == hello.node_id && own.address == *address)
         })
     }
 
@@ -209,22 +210,14 @@ impl Round<'_> {
         let is_binding = |listed: &v1::InitialMember| !(listed.joining && self.local_membership.is_member);
         let is_configured =
             self.initial_cluster.iter().any(|it| it.id == id && it.address == address && is_binding(it));
-        if self.stage == Stage::Confirmed || !is_configured {
-            return Ok(Verdict::StaleAddress(mismatch));
+        // Addresses are reused, and the node's own peers may start at any time.
+        let has_data = self.cluster_id.is_some() && !matches!(mismatch, MembershipRefused::OtherProtocol { .. });
+        let is_outdated =
+            self.local_membership.is_in_place && self.known_addresses.get(&id).is_none_or(|known| known != address);
+        if has_data || is_outdated || self.stage == Stage::Confirmed || !is_configured {
+            return Ok(Verdict::Stranger(mismatch));
         }
-        let is_known_address = self.known_addresses.get(&id).is_some_and(|known| known == address);
-        match mismatch {
-            MembershipRefused::OtherNode { .. } | MembershipRefused::OtherCluster { .. }
-                if is_known_address && self.may_reach_own_cluster() =>
-            {
-                Ok(Verdict::AddressConflict)
-            }
-            // Only in place: a copy of this directory that is configured for another cluster must not join the old one.
-            _ if !is_known_address && self.local_membership.is_in_place && self.may_reach_own_cluster() => {
-                Ok(Verdict::OutdatedList)
-            }
-            mismatch => Err(mismatch),
-        }
+        Err(mismatch)
     }
 
     /// Checks that this node neither forms nor joins a cluster with a different state machine. A peer that only asks to
@@ -255,10 +248,8 @@ impl Round<'_> {
         // If a leader has added this node, but its log does not show that yet, all peers that respond may lag.
         let catches_up = self.cluster_id.is_some() && !self.local_membership.is_member;
         let is_current = position >= self.newest_membership() && (!catches_up || hello.leader_id == hello.node_id);
-        if knows_other_incarnation && is_current && !without!("wiped-member") {
-            reached!("handshake/lost-directory");
-            let (known, ours) = (hello.known_incarnation, self.incarnation);
-            return Err(MembershipRefused::LostDirectory { node_id, cluster_id, known, ours });
+        if is_current && hello.known_incarnation != 0 {
+            check_directory(node_id, self.incarnation, cluster_id, hello.known_incarnation)?;
         }
         Ok(())
     }
@@ -266,19 +257,15 @@ impl Round<'_> {
     /// Checks that a move has not left this process behind: see `identity`.
     fn check_own_address(&self, hello: &v1::HelloResponse) -> Result<(), MembershipRefused> {
         let (local, there) = (self.local_membership, &hello.committed_address);
-        if let Some(own) = self.initial_cluster.iter().find(|member| member.id == self.node_id)
+        if let Some(own) = &self.own_address
             && local.is_in_place
             && hello.membership.map(log_id_from_wire) > local.position
             && !there.is_empty()
-            && ![there, &hello.known_address].contains(&&own.address)
+            && ![there, &hello.known_address].contains(&own)
             && !without!("left-behind")
         {
             reached!("handshake/left-behind");
-            return Err(MembershipRefused::InUse {
-                node_id: self.node_id,
-                here: own.address.clone(),
-                there: there.clone(),
-            });
+            return Err(MembershipRefused::InUse { node_id: self.node_id, here: own.clone(), there: there.clone() });
         }
         Ok(())
     }
@@ -311,17 +298,6 @@ impl Round<'_> {
         reported.max().max(self.local_membership.position)
     }
 
-    /// Whether other nodes of this node's cluster respond, or may still be starting. If so, the data directory is in the
-    /// right environment.
-    fn may_reach_own_cluster(&self) -> bool {
-        let is_of_own_cluster = |hello: &v1::HelloResponse| {
-            hello.protocol_version == PEER_PROTOCOL_VERSION && Some(hello.cluster_id) == self.cluster_id
-        };
-        let may_be_starting = self.number < GRACE_ROUNDS && self.probes.iter().any(|probe| probe.response.is_err());
-        self.earlier.values().chain(self.responses()).any(is_of_own_cluster)
-            || (self.local_membership.is_member && may_be_starting)
-    }
-
     /// The process that responds as member `id` at that member's known address, with the address.
     fn process_at_known_address(&self, id: u32) -> Option<(u64, &str)> {
         let (member, address) = (self.local_membership.members.get(&id)?, self.known_addresses.get(&id)?);
@@ -333,8 +309,7 @@ impl Round<'_> {
     /// Whether this node is configured with another peer address than its log records.
     fn has_moved(&self) -> bool {
         let recorded = self.local_membership.members.get(&self.node_id);
-        let configured = self.initial_cluster.iter().find(|member| member.id == self.node_id);
-        recorded.zip(configured).is_some_and(|(recorded, configured)| recorded.peer_address != configured.address)
+        recorded.zip(self.own_address.as_ref()).is_some_and(|(recorded, own)| recorded.peer_address != *own)
     }
 }
 

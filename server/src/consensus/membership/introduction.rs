@@ -82,7 +82,8 @@ impl MembershipTask {
             tracing::warn!(
                 member = news.id,
                 address,
-                "rejected a process that a member's move has left behind: wipe it once the member runs at its new address"
+                "rejected a process that a member's move has left behind: stop it, and keep its data until the \
+                 member votes at its new address"
             );
             return None;
         }

@@ -305,6 +305,9 @@ impl MembershipTask {
                 tracing::info!("finishing the membership change that an earlier leader began");
                 ("finish", self.commit(ChangeMembers::AddVoterIds(BTreeSet::new())).await)
             }
+            Action::UpdateAddresses(id, member) if !self.may_record(&view, id, &member.peer_address).await => {
+                return false;
+            }
             Action::UpdateAddresses(id, member) => {
                 tracing::info!(
                     node = id,

@@ -14,7 +14,7 @@ mod request;
 mod view;
 
 pub(crate) use bootstrap::Bootstrap;
-pub(crate) use forced::{Recoveries, remember_survivor};
+pub(crate) use forced::{FormerCluster, former_incarnations, remember_survivor};
 pub(crate) use introduction::{Introduction, MOVE_WITHOUT_QUORUM};
 pub(crate) use manager::{MembershipManager, MembershipTask};
 pub(crate) use publication::publish;

@@ -58,6 +58,24 @@ impl MembershipTask {
             && (hello.in_place_at.is_some() || !reports_place)
     }
 
+    /// Whether this leader may record `address` for a member. That of another member was verified when it was announced.
+    /// Not every node can reach itself, so the leader also trusts a configuration by which it has found a moved member.
+    pub(super) async fn may_record(&self, view: &View, id: u32, address: &str) -> bool {
+        let local = &self.bootstrap.local;
+        let is_new = view.members.get(&id).is_some_and(|member| member.peer_address != address);
+        if id != local.node_id || !is_new || view.members.len() == 1 || self.peers.addresses.current().has_moves() {
+            return true;
+        }
+        let is_here = self.peers.hello(id, address, Vec::new(), None).await.is_ok_and(|it| it.process == local.process);
+        if !is_here && self.bootstrap.address_warning.is_due() {
+            tracing::warn!(
+                "the leader does not record its new peer address, {address}, because it cannot reach itself there: \
+                 correct that address, or let another member check it with `d-engine member transfer`"
+            );
+        }
+        is_here
+    }
+
     async fn relocate(&self, view: &View, id: u32, member: &Member, address: &str) -> Result<(), ChangeError> {
         let set = |member: &Member| ChangeMembers::SetNodes(BTreeMap::from([(id, member.clone())]));
         let mut member = member.clone();

@@ -14,6 +14,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
 use parking_lot::{Mutex, MutexGuard};
 
+use super::confinement::Confinement;
 use super::wire::log_id_from_wire;
 use crate::consensus::log::Raft;
 use crate::consensus::types::{LogId, Member, StoredMembership, Types, server_state};
@@ -28,7 +29,8 @@ pub(crate) struct Addresses {
 impl Addresses {
     pub(crate) fn new(node_id: u32, initial_cluster: &[v1::InitialMember]) -> Self {
         let configured = initial_cluster.iter().map(|member| (member.id, member.address.clone())).collect();
-        let known = KnownAddresses { node_id, configured, ..KnownAddresses::default() };
+        let confinement = Confinement::new(node_id, initial_cluster);
+        let known = KnownAddresses { node_id, configured, confinement, ..KnownAddresses::default() };
         Self { source: OnceLock::new(), known: Mutex::new(known) }
     }
 
@@ -39,7 +41,9 @@ impl Addresses {
         });
         // If openraft has stopped, the node fails with its error.
         if let Ok((latest, committed)) = memberships.await {
-            self.known.lock().update(&latest, &committed);
+            let mut known = self.known.lock();
+            known.update(&latest, &committed);
+            known.review_confinement();
         }
         // With a source that is not late, streams rarely lead to a former address, which would hide the missing guard.
         #[expect(clippy::disallowed_methods, reason = "`server_state` lags behind by a task")]
@@ -68,6 +72,8 @@ pub(crate) struct KnownAddresses {
     configured: BTreeMap<u32, String>,
     /// The new address of each member whose move this node has accepted.
     moves: BTreeMap<u32, String>,
+    /// `None` once it has ended.
+    confinement: Option<Confinement>,
 }
 
 impl KnownAddresses {
@@ -75,6 +81,35 @@ impl KnownAddresses {
     pub(crate) fn of<'a>(&'a self, id: u32, member: &'a Member) -> &'a str {
         let latest = self.record(id).filter(|latest| latest.incarnation == member.incarnation);
         latest.map_or(&member.peer_address, |latest| self.moves.get(&id).unwrap_or(&latest.peer_address))
+    }
+
+    /// Whether this node may be a copy that is not meant for the cluster in its log: see `confinement`.
+    pub(crate) fn is_confined(&self) -> bool {
+        self.confinement.is_some()
+    }
+
+    /// Whether this node may do more at `address` than ask who is there.
+    pub(crate) fn may_contact(&self, address: &str) -> bool {
+        self.confinement.as_ref().is_none_or(|it| it.lists(address) || self.moves.values().any(|to| to == address))
+    }
+
+    /// Takes note of a response from a node of this node's cluster.
+    pub(crate) fn note_response(&mut self, address: &str, hello: &v1::HelloResponse) {
+        self.confinement.take_if(|it| it.ends_with(address, hello));
+    }
+
+    /// Takes note of a hello from another node.
+    pub(crate) fn note_call(&mut self) {
+        self.confinement.take_if(|it| it.ends_when_called());
+    }
+
+    /// Whether this node reaches any member at an address that the log does not record.
+    pub(crate) fn has_moves(&self) -> bool {
+        !self.moves.is_empty()
+    }
+
+    fn review_confinement(&mut self) {
+        self.confinement.take_if(|it| !it.applies_under(self.node_id, &self.membership));
     }
 
     /// The member with this ID in the latest membership.
@@ -147,6 +182,10 @@ impl KnownAddresses {
                 && self.may_decide_move(latest.get_joint_config(), *id, address)
         });
         (self.membership, self.moves) = (Arc::clone(latest), moves);
+        // openraft's metrics are still empty right after the start.
+        if latest.log_id().is_some() {
+            self.review_confinement();
+        }
     }
 }
 

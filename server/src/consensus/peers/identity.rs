@@ -25,6 +25,7 @@
 //! - A process looks for another one with its directory: where its log and its configuration say that it is itself, and
 //!   where the other members know it (`bootstrap`). If it finds one, it stops. Until it has looked, it does not
 //!   campaign unless it is where its log says.
+//! - A process that is not where its log says stays out of a cluster that its configuration does not name (`confinement`).
 //!
 //! Copies of all members that reach none of the originals cannot be told from a cluster that has moved.
 

@@ -1,8 +1,10 @@
 //! Asks a cluster for its members, before this node has an id or can open its data.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use d_engine_common::quorum::Quorum;
 use d_engine_proto::{PEER_PROTOCOL_VERSION, v1};
 use futures_util::future::join_all;
 
@@ -40,14 +42,40 @@ impl Inquiry {
         Ok(join_all(members.iter().map(|member| self.ask(&member.address))).await.into_iter().flatten().collect())
     }
 
+    /// The addresses of the running voters of this cluster, if they are a quorum and have a member at `own_address`. They
+    /// need not have a leader yet: that member may have led until a moment ago.
+    pub(crate) async fn running_quorum(
+        &self,
+        cluster_id: u64,
+        own_address: &str,
+        addresses: &[String],
+    ) -> Option<Vec<String>> {
+        let hellos = join_all(addresses.iter().map(|address| self.hello(address))).await;
+        let hellos = hellos.into_iter().flatten().filter(|hello| hello.cluster_id == cluster_id);
+        let members = hellos.max_by_key(|hello| hello.membership.map(log_id_from_wire))?.members;
+        let own = members.iter().find(|member| member.address == own_address)?.id;
+        let mut voters: Vec<_> = members.into_iter().filter(|member| !member.learner).collect();
+        let quorum = Quorum::of(voters.len());
+        voters.retain(|voter| voter.id != own);
+        let hellos = join_all(voters.iter().map(|voter| self.hello(&voter.address))).await;
+        let running: BTreeSet<u32> =
+            hellos.iter().flatten().filter(|hello| hello.cluster_id == cluster_id).map(|hello| hello.node_id).collect();
+        voters.retain(|voter| running.contains(&voter.id));
+        quorum.is_reached_by(voters.len()).then(|| voters.into_iter().map(|voter| voter.address).collect())
+    }
+
     async fn ask(&self, address: &str) -> Result<v1::HelloResponse, String> {
-        let link = self.0.get(address, ConnectionClass::Control).map_err(|status| reason(&status))?;
-        let route = Some(v1::Route::default());
-        let request = v1::HelloRequest { protocol_version: PEER_PROTOCOL_VERSION, route, ..Default::default() };
-        match self.0.hello(address, &link, request).await? {
+        match self.hello(address).await? {
             hello if hello.leader_id == 0 => Err("it knows no leader".to_owned()),
             hello if hello.members.is_empty() => Err("it does not report the members".to_owned()),
             hello => Ok(hello),
         }
+    }
+
+    async fn hello(&self, address: &str) -> Result<v1::HelloResponse, String> {
+        let link = self.0.get(address, ConnectionClass::Control).map_err(|status| reason(&status))?;
+        let route = Some(v1::Route::default());
+        let request = v1::HelloRequest { protocol_version: PEER_PROTOCOL_VERSION, route, ..Default::default() };
+        self.0.hello(address, &link, request).await
     }
 }

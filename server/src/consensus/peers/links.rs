@@ -26,6 +26,7 @@ use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
 use super::address_book::{AddressBook, Reached};
+use super::addresses::Addresses;
 use super::timeouts::{GROWTH_MAX, LinkTimeout};
 use crate::clock::Moment;
 use crate::limits::{CONNECTION_WINDOW_BYTES, PEER_MESSAGE_BYTES_MAX, STREAM_WINDOW_BYTES, slowest_transfer};
@@ -143,11 +144,24 @@ pub(crate) struct Links {
     pub(super) stall: Duration,
     /// How many other members share this node's uplink.
     peer_count: AtomicUsize,
+    /// Decides where this node may connect to. `None`: anywhere.
+    addresses: Option<Arc<Addresses>>,
 }
 
 impl Links {
     pub(crate) fn new(address_book: Arc<AddressBook>, tls: Option<Arc<Tls>>, stall: Duration) -> Self {
-        Self { destinations: Mutex::default(), address_book, tls, stall, peer_count: AtomicUsize::new(0) }
+        Self {
+            destinations: Mutex::default(),
+            address_book,
+            tls,
+            stall,
+            peer_count: AtomicUsize::new(0),
+            addresses: None,
+        }
+    }
+
+    pub(super) fn confined_by(self, addresses: Arc<Addresses>) -> Self {
+        Self { addresses: Some(addresses), ..self }
     }
 
     pub(super) fn set_peer_count(&self, count: usize) {
@@ -160,6 +174,16 @@ impl Links {
 
     /// The shared connection of this class to `address`.
     pub(super) fn get(&self, address: &str, class: ConnectionClass) -> Result<Link, Status> {
+        if self.addresses.as_ref().is_some_and(|addresses| !addresses.current().may_contact(address)) {
+            return Err(Status::unavailable(
+                "this node may be a copy, and its configuration does not list that address",
+            ));
+        }
+        self.get_unconfined(address, class)
+    }
+
+    /// As [`get`](Self::get), also where a confined node may only ask who is there: see `confinement`.
+    pub(super) fn get_unconfined(&self, address: &str, class: ConnectionClass) -> Result<Link, Status> {
         let mut destinations = self.destinations.lock();
         if let Some(destination) = destinations.get(address)
             && let Some(link) = destination.links.get(&class)

@@ -5,6 +5,7 @@ mod acknowledged;
 mod address_book;
 mod addresses;
 mod appends;
+mod confinement;
 mod connectivity;
 mod exited;
 mod forwarder;

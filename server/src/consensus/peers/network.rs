@@ -124,15 +124,16 @@ impl Peers {
         metrics: Arc<Metrics>,
         file_access: FileAccess,
     ) -> Self {
+        let addresses = Arc::new(addresses);
         Self {
             connectivity: Arc::new(Connectivity::new(local.node_id, local.process)),
             local,
             latency,
             extensions: Arc::default(),
             election_backoff: Arc::default(),
-            links: Arc::new(links),
+            links: Arc::new(links.confined_by(Arc::clone(&addresses))),
             leadership,
-            addresses: Arc::new(addresses),
+            addresses,
             processes: Arc::default(),
             last_hellos: Arc::default(),
             levels: Arc::default(),
@@ -308,8 +309,9 @@ impl Peers {
         initial_cluster: Vec<v1::InitialMember>,
         addresses: Option<v1::Addresses>,
     ) -> Result<v1::HelloResponse, String> {
+        let addresses = addresses.filter(|_| self.addresses.current().may_contact(address));
         let request = v1::HelloRequest { initial_cluster, addresses, ..self.hello_request(to) };
-        let link = self.links.get(address, ConnectionClass::Control).map_err(|status| reason(&status))?;
+        let link = self.links.get_unconfined(address, ConnectionClass::Control).map_err(|status| reason(&status))?;
         let answer = self.links.hello(address, &link, request).await;
         // Callers take a stranger for a configuration error, but a last known address may simply be stale.
         let is_stale = link.is_unconfirmed() && answer.as_ref().is_ok_and(|hello| self.is_stranger(to, hello));

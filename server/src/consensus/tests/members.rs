@@ -337,9 +337,9 @@ async fn a_member_is_found_at_its_recorded_address_after_a_move_that_was_never_r
 async fn a_member_that_moved_gets_the_snapshot_that_it_needs() {
     let mut cluster = Cluster::start(3).await.formed().await;
     let leader = cluster.leader().await.consensus.node_id();
-    // It finds the others by what its log says of them.
     cluster.write(&Bytes::from_static(b"all are there")).await;
     cluster.settled(1).await;
+    let listed = cluster.members();
     let index = cluster.nodes.iter().position(|node| node.consensus.node_id() != leader).unwrap();
     let away = cluster.nodes.remove(index);
     let guest = Guest { id: away.consensus.node_id().get(), engine: cluster.engines.remove(index) };
@@ -353,7 +353,7 @@ async fn a_member_that_moved_gets_the_snapshot_that_it_needs() {
     }
     let is_purged = |engine: &Arc<MemoryStorageEngine>| engine.state().unwrap().purged.is_some();
     until("the others lack what it needs", || cluster.engines.iter().all(is_purged)).await;
-    cluster.nodes.push(guest.start(&[], false).await);
+    cluster.nodes.push(guest.start(&listed, false).await);
     cluster.settled(10).await;
     until("it has installed the snapshot", || is_purged(&guest.engine)).await;
     cluster.write(&Bytes::from_static(b"after")).await;
@@ -609,15 +609,17 @@ async fn members_that_restart_go_on_though_a_stranger_answers_for_a_dead_one() {
 }
 
 /// Otherwise there would be two nodes that vote as member 2.
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_copied_directory_that_is_configured_for_another_cluster_does_not_join_its_old_one() {
+    let (mut logged, _logging) = read_log();
     let (_other, initial) = founder().await;
     let (first, second) = (listen().await, listen().await);
     let members = [member(1, &first), member(2, &second)];
-    let _one = Node::start(1, &members, disk_of(1, &members), first).await;
-    let copy = Guest { id: 2, engine: disk_of(2, &members) }.start(&initial, false).await;
-    let failure = within(copy.consensus.failure().wait_for(Option::is_some)).await.unwrap().clone().unwrap();
-    assert!(matches!(failure, StartError::Refused(MembershipRefused::OtherCluster { peer: 1, .. })), "{failure}");
+    let one = Node::start(1, &members, disk_of(1, &members), first).await;
+    let _copy = Guest { id: 2, engine: disk_of(2, &members) }.start(&initial, false).await;
+    within(logged.wait_for(|log| log.contains("may be a copy, and stays out"))).await.unwrap();
+    let recorded = one.consensus.membership().get(NodeId(2)).cloned().unwrap();
+    assert_eq!(one.consensus.inner.peers.address_of(2, &recorded), members[1].address);
 }
 
 /// Each was started alone, before one was told of the other.
@@ -630,7 +632,7 @@ async fn nodes_that_first_ran_alone_stay_apart_and_say_how_they_become_one_clust
     within(node.consensus.leader_changes().wait_for(Option::is_some)).await.unwrap();
     node.stop().await;
     let node = guest.start(&initial, false).await;
-    let remedy = "empty the data directories of the other nodes";
+    let remedy = "move the data directories of the other nodes aside";
     within(logged.wait_for(|log| log.contains("belongs to another cluster") && log.contains(remedy))).await.unwrap();
     within(node.consensus.leader_changes().wait_for(Option::is_some)).await.unwrap();
     let add = MemberChange::Add { peer_address: peer_address(&node), promotable: true };

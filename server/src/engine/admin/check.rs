@@ -16,22 +16,21 @@
 //! knows of it.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use d_engine_common::{guard, text};
+use d_engine_common::guard;
 use d_engine_proto::v1::{self, CheckFinding, command::Command};
 use d_engine_proto::{LogIndex, NodeId, Term};
 use parking_lot::Mutex;
 
-use crate::consensus::{Consensus, StartError, StateHash};
+use crate::consensus::{Consensus, StartError, StateHash, StopReason, StopRecord};
 use crate::engine::write::OnFollower;
 use crate::engine::{Deadline, Engine, EngineError, Inner, deadline_exceeded};
 use crate::limits::{CHECK_PATIENCE, CHECK_TIMEOUT};
 use crate::metrics::{CheckOutcome, Metrics};
 use crate::state_machine::kv::{KvStateMachine, STATE_HASH_KIND, Store};
-use crate::storage::layout::{DIVERGED_FILE, divergence};
 use crate::work::cooperate;
 
 /// What checks share.
@@ -230,35 +229,11 @@ pub(in crate::engine) async fn stop_if_wrong(consensus: Consensus, directory: Op
     let (Some(right), Some(own)) = (right, consensus.state_hash()) else { return };
     let failure = StartError::Diverged { index: own.index, ours: own.hash, right: right.hash };
     if let Some(directory) = directory {
-        let (to_mark, found) = (directory.clone(), failure.to_string());
-        let marked = crate::work::spawn_blocking(consensus.file_access().guard(move || mark(&to_mark, &found))).await;
-        if !matches!(marked, Ok(Ok(Ok(())))) {
-            tracing::error!(
-                data = %text::path(&directory),
-                "this node's state has diverged, and its data directory could not be marked as diverged: empty the \
-                 directory before the next start"
-            );
-        }
+        StopRecord { directory, ..consensus.stop_record().clone() }
+            .save(StopReason::Diverged(failure.to_string()))
+            .await;
     }
     consensus.poison().fail(failure);
-}
-
-fn mark(directory: &Path, text: &str) -> std::io::Result<()> {
-    let path = directory.join(DIVERGED_FILE);
-    std::fs::write(&path, format!("{text}\n"))?;
-    std::fs::File::open(&path)?.sync_all()?;
-    std::fs::File::open(directory)?.sync_all()
-}
-
-/// Refuses a data directory that was found to hold a wrong state.
-///
-/// # Errors
-/// [`StartError::MarkedDiverged`].
-pub(crate) fn refuse_if_marked(directory: &Path) -> Result<(), StartError> {
-    match divergence(directory) {
-        Some(found) => Err(StartError::MarkedDiverged { found }),
-        None => Ok(()),
-    }
 }
 
 #[cfg(test)]
@@ -344,14 +319,5 @@ mod tests {
         ] {
             assert_eq!(judge(states, voters), (false, findings.to_owned()), "{states} with {voters} voters");
         }
-    }
-
-    #[test]
-    fn a_marked_directory_is_refused_with_what_was_found() {
-        let directory = tempfile::tempdir().unwrap();
-        refuse_if_marked(directory.path()).unwrap();
-        mark(directory.path(), "found wrong").unwrap();
-        let refused = refuse_if_marked(directory.path()).unwrap_err();
-        assert!(refused.to_string().contains("found wrong"), "{refused}");
     }
 }

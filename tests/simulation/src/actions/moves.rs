@@ -105,6 +105,16 @@ pub(crate) fn finish_update(cluster: &Cluster, id: u32) {
     }
 }
 
+/// Does what a moved node asks for if its configuration is so outdated that it could be that of a staging clone.
+pub(crate) fn list_running_members(cluster: &Cluster, machine: &Machine) {
+    let has_waited = machine.started_at.get() + Duration::from_secs(15) < clock::elapsed();
+    if has_waited && machine.node().is_some_and(|node| node.is_confined()) {
+        let peers = cluster.ids().map(|id| (id, cluster.machine(id).peer_address())).collect();
+        machine.placement.borrow_mut().peers = peers;
+        machine.kill(clock::elapsed());
+    }
+}
+
 fn new_address() -> String {
     format!("{}:{PORT}", unique("moved"))
 }

@@ -3,6 +3,7 @@
 
 mod catching_up;
 mod clients;
+mod copies;
 mod leadership;
 mod links;
 mod logins;
@@ -66,6 +67,8 @@ pub(crate) const SCENARIOS: &[Scenario] = scenarios! {
     clients::leases_are_kept_over_slow_links,            FIVE_NODES, ["renewal-timeout"];
     clients::status_waits_for_a_slow_handshake,          DEFAULT,    ["slow-handshake"];
     clients::short_timeout_is_enough_for_one_response,   DEFAULT,    [];
+    copies::staging_clones_stay_out_during_reboots,      DEFAULT,    ["confinement"];
+    copies::drills_stop_no_member,                       DEFAULT,    ["former-quorum"];
     outages::only_the_cluster_ends_a_lease,              DEFAULT,    ["lapsed-lease"];
     outages::runs_expire_only_where_a_rival_may_start,   DEFAULT,    ["lapsed-lease"];
     outages::results_and_releases_outlast_an_outage,     DEFAULT,    ["late-cleanup"];

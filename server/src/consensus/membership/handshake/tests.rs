@@ -7,7 +7,6 @@ struct Situation {
     initial_cluster: Vec<v1::InitialMember>,
     local_membership: LocalMembership,
     stage: Stage,
-    number: u32,
     /// The first one is evaluated.
     probes: Vec<Probe>,
 }
@@ -47,7 +46,7 @@ impl Situation {
         let (members, position) = ((1..=3).map(member).collect(), position(5).map(log_id_from_wire));
         let local_membership =
             LocalMembership { members, position, is_member: true, is_in_place: true, may_be_successor: false };
-        Self { cluster_id: Some(7), initial_cluster, local_membership, stage: Stage::Starting, number: 0, probes }
+        Self { cluster_id: Some(7), initial_cluster, local_membership, stage: Stage::Starting, probes }
     }
 
     fn hello(&mut self) -> &mut v1::HelloResponse {
@@ -74,10 +73,9 @@ impl Situation {
     }
 
     /// Node 2 belongs to another cluster, and node 3 does not respond in this round.
-    fn stranger_and_silence(&mut self, number: u32) {
+    fn stranger_and_silence(&mut self) {
         self.hello().cluster_id = 8;
         self.probes[1].response = Err("down".to_owned());
-        self.number = number;
     }
 
     /// This process responds as node 2 at another address, which is now the configured one.
@@ -105,13 +103,12 @@ impl Situation {
             node_id: 1,
             incarnation: incarnation(1),
             cluster_id: self.cluster_id,
+            own_address: Some(self.initial_cluster[0].address.clone()),
             state_machine: "queue",
             initial_cluster: &self.initial_cluster,
             local_membership: &self.local_membership,
             known_addresses: members.map(|(id, member)| (*id, member.peer_address.clone())).collect(),
             stage: self.stage,
-            number: self.number,
-            earlier: &Hellos::new(),
             probes: &self.probes,
         };
         let Probe { id, address, response } = &self.probes[0];
@@ -146,16 +143,15 @@ fn a_member_is_the_process_at_its_known_address() {
 #[test]
 fn an_unexpected_node_stops_only_a_node_that_may_be_misconfigured() {
     check(&[
-        ("another ID, and node 3 responds", |s| s.hello().node_id = 4, "Ok(AddressConflict"),
-        ("another cluster, and node 3 responds", |s| s.hello().cluster_id = 8, "Ok(AddressConflict"),
-        ("node 3 may be starting", |s| s.stranger_and_silence(GRACE_ROUNDS - 1), "Ok(AddressConflict"),
-        ("node 3 stays silent", |s| s.stranger_and_silence(GRACE_ROUNDS), "Err(OtherCluster"),
-        ("an outdated list", |s| s.second_address(9).hello().cluster_id = 8, "Ok(OutdatedList"),
-        ("configured for another cluster", |s| s.moved().second_address(9).hello().cluster_id = 8, "Err(OtherCluster"),
+        ("another ID, and node 3 responds", |s| s.hello().node_id = 4, "Ok(Stranger"),
+        ("another cluster, and node 3 responds", |s| s.hello().cluster_id = 8, "Ok(Stranger"),
+        ("node 3 is silent", Situation::stranger_and_silence, "Ok(Stranger"),
+        ("an outdated list", |s| s.second_address(9).hello().cluster_id = 8, "Ok(Stranger"),
+        ("configured for another cluster", |s| s.moved().second_address(9).hello().cluster_id = 8, "Ok(Stranger"),
         ("this node is empty", |s| s.empty(0, 5).hello().node_id = 4, "Err(OtherNode"),
         ("an older protocol", |s| s.hello().protocol_version -= 1, "Err(OtherProtocol"),
-        ("once confirmed", |s| (s.stage, s.hello().protocol_version) = (Stage::Confirmed, 0), "Ok(StaleAddress"),
-        ("not configured", |s| (s.initial_cluster[1].address, s.hello().node_id) = (address(9), 4), "Ok(StaleAddress"),
+        ("once confirmed", |s| (s.stage, s.hello().protocol_version) = (Stage::Confirmed, 0), "Ok(Stranger"),
+        ("not configured", |s| (s.initial_cluster[1].address, s.hello().node_id) = (address(9), 4), "Ok(Stranger"),
     ]);
 }
 

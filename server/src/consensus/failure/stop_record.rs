@@ -1,0 +1,121 @@
+//! Keeps a member stopped, with the reason, although its supervisor starts it again.
+//!
+//! The record is a file that is named after the reason, because that is what earlier releases read after a downgrade. Under
+//! one name for all reasons, they would either start, or take sound data for corrupt and replace it.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use d_engine_common::{text, without};
+
+use super::{MembershipRefused, StartError};
+use crate::storage::layout::{CLUSTER_REPLACED_FILE, DIVERGED_FILE, LOG_CONFLICT_FILE, divergence};
+use crate::storage::position_file::PositionFile;
+use crate::storage::{FileAccess, LogPosition, StorageError, io_error};
+use crate::work::spawn_blocking;
+
+/// Why a member must not run again.
+pub(crate) enum StopReason {
+    /// Its state is wrong; with what was found.
+    Diverged(String),
+    /// The other members have lost committed entries: see `log::conflict`.
+    LogConflict { committed: LogPosition, leaders: LogPosition },
+    /// Another member was forced into a new cluster: see `membership::forced`.
+    ClusterReplaced,
+}
+
+/// The stop record of one data directory, whether or not it exists.
+#[derive(Clone)]
+pub(crate) struct StopRecord {
+    pub(crate) directory: PathBuf,
+    pub(crate) node_id: u32,
+    pub(crate) incarnation: u64,
+    pub(crate) access: FileAccess,
+}
+
+impl StopRecord {
+    /// Fails with the reason that an earlier run has recorded. Blocks.
+    pub(crate) fn check(&self, cluster_id: Option<u64>) -> Result<(), StartError> {
+        Self::check_state(&self.directory)?;
+        let conflict = self.file(LOG_CONFLICT_FILE).map_err(Arc::new)?.positions();
+        if let Some([committed, leaders]) = conflict.filter(|_| !without!("conflict-record")) {
+            return Err(Arc::new(StorageError::LostByOthers { committed, leaders }).into());
+        }
+        match self.file::<0>(CLUSTER_REPLACED_FILE).map_err(Arc::new)?.positions() {
+            Some([]) => Err(self.report_replaced(cluster_id).into()),
+            None => Ok(()),
+        }
+    }
+
+    /// The part of [`check`](Self::check) that needs no open log, and that also rules out a recovery from the data.
+    pub(crate) fn check_state(directory: &Path) -> Result<(), StartError> {
+        divergence(directory).map_or(Ok(()), |found| Err(StartError::MarkedDiverged { found }))
+    }
+
+    /// Records the reason durably, or logs that it cannot.
+    pub(crate) async fn save(&self, reason: StopReason) {
+        let record = self.clone();
+        if let Ok(Err(error)) =
+            spawn_blocking(self.access.guard(move || record.write(reason))).await.map(Result::flatten)
+        {
+            tracing::error!(%error, "cannot record why this node stops: keep it from restarting, and keep its data");
+        }
+    }
+
+    /// Logs the remedy for a replaced cluster, for which the released errors have no variant.
+    pub(crate) fn report_replaced(&self, cluster_id: Option<u64>) -> MembershipRefused {
+        tracing::error!(
+            "another member was forced into a new cluster, which replaces this one; this node stays stopped; keep its \
+             data, which may have writes that the new cluster lacks; to run the old cluster instead, stop the new one, \
+             and delete {}",
+            text::path(&self.directory.join(CLUSTER_REPLACED_FILE))
+        );
+        MembershipRefused::Removed { node_id: self.node_id, cluster_id: cluster_id.unwrap_or(0) }
+    }
+
+    fn write(&self, reason: StopReason) -> Result<(), StorageError> {
+        match reason {
+            StopReason::LogConflict { committed, leaders } => {
+                self.file(LOG_CONFLICT_FILE)?.save(Some([committed, leaders]))
+            }
+            StopReason::ClusterReplaced => self.file(CLUSTER_REPLACED_FILE)?.save(Some([])),
+            StopReason::Diverged(found) => {
+                let path = self.directory.join(DIVERGED_FILE);
+                let sync = |()| [&path, &self.directory].into_iter().try_for_each(|it| File::open(it)?.sync_all());
+                fs::write(&path, found + "\n").and_then(sync).map_err(|error| io_error("write", &path, &error))
+            }
+        }
+    }
+
+    fn file<const N: usize>(&self, name: &str) -> Result<PositionFile<N>, StorageError> {
+        PositionFile::open(self.directory.join(name), self.incarnation)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_reason_stops_the_next_start_and_is_stored_as_released() {
+        let [committed, leaders] = [3, 5].map(|term: u64| LogPosition { term: term.into(), index: 9.into() });
+        for (reason, name, content, error) in [
+            (StopReason::Diverged("found wrong".into()), "DIVERGED", "found wrong\n", "found wrong"),
+            (StopReason::LogConflict { committed, leaders }, "LOG_CONFLICT", "00000000000000ab 3 9 5 9\n", "term 5"),
+            (StopReason::ClusterReplaced, "CLUSTER_REPLACED", "00000000000000ab \n", "was removed"),
+        ] {
+            let root = tempfile::tempdir().unwrap();
+            let record = StopRecord {
+                directory: root.path().into(),
+                node_id: 1,
+                incarnation: 0xab,
+                access: FileAccess::default(),
+            };
+            record.check(None).unwrap();
+            record.write(reason).unwrap();
+            assert_eq!(fs::read_to_string(root.path().join(name)).unwrap(), content);
+            assert!(record.check(None).unwrap_err().to_string().contains(error), "{name}");
+        }
+    }
+}

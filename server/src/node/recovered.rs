@@ -1,0 +1,71 @@
+//! Keeps a node that was recovered from a member's data from taking that member's address while its cluster runs. The
+//! other members would keep acknowledging writes, and stop at their next restart: see `consensus::membership::forced`.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use d_engine_common::{reached, without};
+
+use super::NodeError;
+use crate::config::RaftNodeConfig;
+use crate::consensus::{AddressBook, FormerCluster, Inquiry};
+use crate::storage::layout::node_directory;
+use crate::tls::Tls;
+
+/// What a node is about to do.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Attempt {
+    /// Replace its data, for `--force-new-cluster`.
+    Force,
+    /// Start on data that is already recovered.
+    Start,
+}
+
+impl Attempt {
+    fn remedy(self) -> &'static str {
+        match self {
+            Self::Force => {
+                "the data is unchanged: to run as that member, remove --force-new-cluster; for a drill, force a copy \
+                 with a peer URL that no member has; to replace that cluster, stop all of its members first"
+            }
+            Self::Start => {
+                "to use this data beside that cluster, start it at a peer address that no member has; to replace that \
+                 cluster, stop all of its members first, and keep their data, which may have later writes"
+            }
+        }
+    }
+}
+
+/// Checks the recovered data in `directory`, with which a node is about to start.
+pub(super) async fn check_former_cluster(
+    config: &RaftNodeConfig,
+    directory: &Path,
+    tls: Option<Arc<Tls>>,
+    attempt: Attempt,
+) -> Result<(), NodeError> {
+    let cluster = &config.cluster;
+    let own = cluster.initial_cluster.iter().find(|member| member.id == cluster.node_id);
+    let Some((own, former)) = own.zip(FormerCluster::read(directory)) else { return Ok(()) };
+    // The flag may be left on a member whose log lacks the address that `etcdctl member update` has given it.
+    if (attempt == Attempt::Start && own.address != former.survivor_address) || without!("former-quorum") {
+        return Ok(());
+    }
+    let inquiry = Inquiry::new(AddressBook::load(&node_directory(&cluster.db_root_dir)).await, tls);
+    let Some(running) = inquiry.running_quorum(former.id, &own.address, &former.peer_addresses).await else {
+        return Ok(());
+    };
+    reached!("restore/beside-quorum");
+    let problem = format!(
+        "must not run as a new cluster at {}: that is the address of a member of cluster {:016x}, which still has its \
+         quorum, at {}",
+        own.address,
+        former.id,
+        running.join(", ")
+    );
+    Err(NodeError::Access {
+        key: "cluster.db_root_dir",
+        path: cluster.db_root_dir.clone(),
+        problem,
+        remedy: attempt.remedy(),
+    })
+}

@@ -1,0 +1,104 @@
+//! Drills, staging clones, outdated flags and resets with `d-engine etcd`: none of them takes a cluster down.
+
+use d_engine_proto::etcd;
+use d_engine_tests::cluster::process::d_engine;
+use d_engine_tests::wait::{self, PATIENCE};
+
+use super::binary::{Members, put};
+use super::recovery::{member_list, shell};
+
+/// A cluster in which every member has a key, and its `--initial-cluster`.
+async fn formed(all: &[u16]) -> (Members, String) {
+    let mut members = Members::new("http");
+    let list = members.initial_cluster(all);
+    for n in all {
+        members.start(*n, &list);
+    }
+    members.put(1, put("key", "v")).await;
+    for n in all {
+        members.get(*n, "key").await;
+    }
+    (members, list)
+}
+
+async fn peer_urls(members: &Members) -> Vec<String> {
+    let list =
+        || async { members.client(1).cluster.member_list(etcd::MemberListRequest { linearizable: true }).await.ok() };
+    let listed = wait::until("the members", PATIENCE, list).await.into_inner().members;
+    listed.into_iter().flat_map(|member| member.peer_ur_ls).collect()
+}
+
+#[tokio::test]
+async fn copies_of_a_stopped_member_leave_its_cluster_alone() {
+    let (mut members, list) = formed(&[1, 2, 3]).await;
+    let before = peer_urls(&members).await;
+    members.running.remove(&3);
+    let copy = "rm -rf m9.etcd/member; mkdir -p m9.etcd; cp -a m3.etcd/member m9.etcd";
+    let elsewhere = format!("--name m3 --data-dir m9.etcd --initial-cluster m3={}", members.url(2389));
+    shell(&members, copy);
+    members.start(9, &elsewhere);
+    members.logs(9, "may be a copy, and stays out").await;
+    // Clients would follow the list to the originals.
+    let listed = members.client(9).cluster.member_list(etcd::MemberListRequest { linearizable: false }).await;
+    assert_eq!(listed.map_or(0, |listed| listed.get_ref().members.len()), 0);
+    for _drill in 0..2 {
+        members.running.remove(&9);
+        shell(&members, copy);
+        members.start(9, &format!("{elsewhere} --force-new-cluster"));
+        assert_eq!(member_list(&members, 9).await.1, 1);
+    }
+
+    let restore = "snapshot restore --from-data-dir m3.etcd --data-dir recovered --name m3";
+    shell(&members, &format!("'{}' {restore} {}", d_engine().display(), members.initial_cluster(&[3])));
+    for flags in ["--force-new-cluster", "--data-dir recovered"] {
+        members.start(3, &format!("{list} {flags}"));
+        members.logs(3, "which still has its quorum").await;
+    }
+    members.start(3, &list);
+    assert_eq!(member_list(&members, 3).await.1, 3);
+    assert_eq!(peer_urls(&members).await, before);
+}
+
+#[tokio::test]
+async fn force_flag_stays_spent_across_an_upgrade_and_a_downgrade() {
+    let (mut members, list) = formed(&[1]).await;
+    let before = member_list(&members, 1).await;
+    shell(&members, "echo '--force-new-cluster is ignored while this file exists.' >m1.etcd/FORCED_NEW_CLUSTER");
+    for _start in 0..2 {
+        members.start(1, &format!("{list} --force-new-cluster"));
+        assert_eq!(member_list(&members, 1).await, before);
+    }
+    shell(&members, "cmp m1.etcd/FORCED_NEW_CLUSTER m1.etcd/member/d-engine/FORCED_NEW_CLUSTER");
+}
+
+#[tokio::test]
+async fn members_move_after_a_crash_but_not_to_outdated_addresses() {
+    let (mut members, list) = formed(&[1, 2]).await;
+    let moved = [members.url(2391), members.url(2392)];
+    for list in [list.replace(":238", ":239"), list] {
+        members.running.clear();
+        for (n, url) in (1..).zip(&moved) {
+            members.start(n, &format!("{list} --listen-peer-urls={url}"));
+        }
+        wait::until("the new addresses", PATIENCE, || async { (peer_urls(&members).await == moved).then_some(()) })
+            .await;
+    }
+    for n in [1, 2] {
+        members.logs(n, "keeps its peer address").await;
+        members.put(n, put("key", "after")).await;
+    }
+    assert_eq!(peer_urls(&members).await, moved);
+}
+
+#[tokio::test]
+async fn members_that_are_wiped_one_by_one_form_a_new_cluster() {
+    let (mut members, list) = formed(&[1, 2]).await;
+    members.wipe(1);
+    members.start(1, &list);
+    members.logs(1, "must not vote without its data").await;
+    members.wipe(2);
+    for n in [1, 2] {
+        members.start(n, &list);
+    }
+    assert!(members.get(1, "key").await.is_empty());
+}
