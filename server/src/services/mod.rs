@@ -9,6 +9,7 @@ mod calls;
 mod clients;
 mod compression;
 mod control;
+mod corked;
 mod deadline;
 mod decoding;
 mod error;

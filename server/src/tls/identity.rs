@@ -45,6 +45,8 @@ pub(crate) struct Traffic {
     pub(crate) starts: Semaphore,
     /// Whether `d-engine top` knows the connection.
     pub(crate) is_registered: AtomicBool,
+    /// Whether small writes are held, to be sent together.
+    pub(crate) is_corked: AtomicBool,
     /// The sender of the latest request that had credentials, in the engine's type.
     pub(crate) sender: parking_lot::Mutex<Option<Arc<dyn Any + Send + Sync>>>,
     requests: AtomicU64,
@@ -59,6 +61,7 @@ impl Default for Traffic {
             in_progress: AtomicUsize::new(0),
             arriving_bytes: AtomicUsize::new(0),
             starts: Semaphore::new(STARTS_PER_PASS),
+            is_corked: AtomicBool::new(false),
             is_registered: AtomicBool::new(false),
             sender: parking_lot::Mutex::default(),
             requests,

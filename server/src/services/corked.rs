@@ -1,0 +1,113 @@
+//! Sends the frames of a small unary response in one write.
+//!
+//! h2 flushes after it has acknowledged a ping, and after each data frame of 256 bytes or more. So a response to etcd's
+//! client, which pings all the time, would take three writes. Here, a flush first yields to the other tasks. When h2 is
+//! polled again, it adds the frames that are ready by then. A flush still ends only once everything is written.
+
+use std::io::{self, IoSlice};
+use std::mem;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use tokio::io::AsyncWrite;
+
+/// Bytes that are held at most. Larger writes are not copied.
+const HELD_BYTES_MAX: usize = 8 << 10;
+
+/// A stream that can hold small writes until they are flushed.
+pub(super) struct Corked<S> {
+    pub(super) inner: S,
+    held: Vec<u8>,
+    /// Whether the next flush yields first.
+    expects_more: bool,
+}
+
+impl<S: AsyncWrite + Unpin> Corked<S> {
+    pub(super) fn new(inner: S) -> Self {
+        Self { inner, held: Vec::new(), expects_more: false }
+    }
+
+    pub(super) fn poll_write(
+        &mut self,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+        may_hold: bool,
+    ) -> Poll<io::Result<usize>> {
+        let bytes: usize = slices.iter().map(|slice| slice.len()).sum();
+        if !may_hold || self.held.len() + bytes > HELD_BYTES_MAX {
+            ready!(self.poll_release(cx))?;
+            return Pin::new(&mut self.inner).poll_write_vectored(cx, slices);
+        }
+        // A second slice is the payload of a data frame, which trailers follow.
+        self.expects_more |= self.held.is_empty() || slices.len() > 1;
+        self.held.reserve(bytes);
+        for slice in slices {
+            self.held.extend_from_slice(slice);
+        }
+        Poll::Ready(Ok(bytes))
+    }
+
+    pub(super) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if mem::take(&mut self.expects_more) {
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        ready!(self.poll_release(cx))?;
+        Pin::new(&mut self.inner).poll_flush(cx)
+    }
+
+    pub(super) fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_release(cx))?;
+        Pin::new(&mut self.inner).poll_shutdown(cx)
+    }
+
+    /// Writes what is held, and frees the buffer, so that an idle connection has none.
+    fn poll_release(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.held.is_empty() {
+            match ready!(Pin::new(&mut self.inner).poll_write(cx, &self.held))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written => self.held = self.held.split_off(written),
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+    use std::task::Waker;
+
+    use tokio::io::AsyncReadExt;
+
+    use super::*;
+
+    #[test]
+    fn the_frames_of_a_response_leave_together() {
+        let (mut corked, cx) = (Corked::new(Vec::new()), &mut Context::from_waker(Waker::noop()));
+        for frames in [&["pong "][..], &["headers ", "data "], &["trailers"]] {
+            assert_eq!(corked.inner, b"");
+            let slices: Vec<_> = frames.iter().map(|frame| IoSlice::new(frame.as_bytes())).collect();
+            assert!(corked.poll_write(cx, &slices, true).is_ready());
+            assert_eq!(corked.poll_flush(cx).is_ready(), frames == ["trailers"]);
+        }
+        assert_eq!(corked.inner, b"pong headers data trailers");
+    }
+
+    #[tokio::test]
+    async fn a_slow_reader_gets_small_and_large_writes_in_order() {
+        let (writer, mut reader) = tokio::io::duplex(7);
+        let writes = [vec![1; 100], vec![2; 2 * HELD_BYTES_MAX], vec![3; 100]];
+        let (mut corked, mut received) = (Corked::new(writer), Vec::new());
+        let writing = async {
+            for mut rest in writes.iter().map(Vec::as_slice) {
+                while !rest.is_empty() {
+                    rest = &rest[poll_fn(|cx| corked.poll_write(cx, &[IoSlice::new(rest)], true)).await?..];
+                }
+            }
+            poll_fn(|cx| corked.poll_shutdown(cx)).await
+        };
+        tokio::try_join!(writing, reader.read_to_end(&mut received)).unwrap();
+        assert_eq!(received, writes.concat());
+    }
+}
