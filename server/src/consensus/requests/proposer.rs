@@ -228,6 +228,11 @@ impl Batcher {
                 () = self.shared.changed.notified() => {}
                 changed = self.leader.changed(), if has_queued => changed.ok()?,
             }
+            // Tokio runs a woken task next, ahead of the other connections whose commands could share the entry.
+            let is_busy = !self.shared.state.lock().unapplied.is_empty();
+            if is_busy {
+                tokio::task::yield_now().await;
+            }
         }
     }
 
