@@ -5834,6 +5834,10 @@ pub struct AppendRequest {
     /// On a heartbeat over a slow link: asks the receiver to keep its promise for this many milliseconds longer.
     #[prost(uint64, tag = "7")]
     pub extension_ms: u64,
+    /// On the first request of an `Append` stream: the sender needs no response that only repeats the previous match.
+    /// Releases up to 0.6.0 respond to every request.
+    #[prost(bool, tag = "8")]
+    pub omit_repeated_matches: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendResponse {

@@ -64,7 +64,6 @@ struct Shared {
     /// Written with the next group. If it is lost, a restarted node only has to wait a little longer.
     committed: Mutex<Option<LogPosition>>,
     jobs: mpsc::Sender<Job>,
-    appended: watch::Sender<Option<LogPosition>>,
     durable: watch::Receiver<Option<LogPosition>>,
     fault: FaultSender,
     /// `None` once it was joined.
@@ -108,7 +107,6 @@ impl Log {
             vote: Mutex::new(vote),
             committed: Mutex::new(None),
             jobs,
-            appended: watch::Sender::new(state.last),
             durable,
             fault: fault.clone(),
             writer: Mutex::new(None),
@@ -145,11 +143,6 @@ impl Log {
     /// system. An entry of the log is durable once this has reached it.
     pub(crate) fn durable(&self) -> watch::Receiver<Option<LogPosition>> {
         self.shared.durable.clone()
-    }
-
-    /// The last entry that was appended, written or not.
-    pub(crate) fn appended(&self) -> watch::Receiver<Option<LogPosition>> {
-        self.shared.appended.subscribe()
     }
 
     /// The last entry that was purged, and the last one of all.
@@ -323,7 +316,7 @@ impl RaftLogStorage<Types> for Log {
     {
         let mut records = Vec::new();
         let mut has_membership = false;
-        let last = {
+        {
             let mut window = self.shared.window.write();
             for entry in entries {
                 let record = entry::encode(&entry);
@@ -332,11 +325,8 @@ impl RaftLogStorage<Types> for Log {
                 records.push(record);
             }
             window.trim(*self.shared.durable.borrow());
-            window.last
-        };
-        self.submit(Job::Append { records, has_membership, callback }).await?;
-        self.shared.appended.send_replace(last);
-        Ok(())
+        }
+        self.submit(Job::Append { records, has_membership, callback }).await
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {

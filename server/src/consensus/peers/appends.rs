@@ -1,12 +1,9 @@
 //! One stream of appends to one peer: requests out, answers in, in the same order.
 //!
-//! openraft produces a request for every new commit position. A request without entries costs as much as one with
-//! entries, and under load the next entries carry the position anyway. So while appends are in flight, openraft is
-//! polled only when there are new entries; a bare commit position is sent once nothing has moved for a moment. The
-//! exception is a peer that recently forwarded calls or reads to this node: its clients wait for the position, so it is
-//! sent as soon as nothing is in flight.
+//! openraft produces a request for every new commit position, and watches and reads on the peer wait for it. The response
+//! to such a request would only repeat the previous match, so the peer is asked to omit it. Older peers still send it.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,23 +14,14 @@ use d_engine_proto::{LogIndex, v1};
 use futures_util::{Stream, StreamExt, ready};
 use openraft::errors::RPCError;
 use openraft::raft::{AppendEntriesRequest, AppendResult};
-use parking_lot::Mutex;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, Sleep};
-use tokio_stream::wrappers::WatchStream;
 use tokio_util::sync::PollSender;
 use tonic::Status;
 
 use super::links::shared_transfer;
 use super::wire::{append_result_from_wire, append_to_wire, unreachable};
-use crate::consensus::types::{LogId, Payload, Types, to_position};
-use crate::storage::LogPosition;
-
-/// How long appends must have been idle before a bare commit position is sent.
-const IDLE: Duration = Duration::from_millis(2);
-
-/// How long a peer counts as a recent requester after it has asked for something.
-const RECENT: Duration = Duration::from_secs(1);
+use crate::consensus::types::{LogId, Payload, Types};
 
 /// Bytes in flight that extend a stream's timeout although its oldest request is smaller. On a congested link a lost
 /// packet delays even a small request, and giving up would send everything behind it again.
@@ -63,18 +51,13 @@ impl AnnouncedCommit {
     }
 }
 
-/// Peers that have forwarded calls or reads to this node, and when they last did.
-#[derive(Debug, Default)]
-pub(crate) struct RecentRequesters(Mutex<HashMap<u32, Instant>>);
-
-impl RecentRequesters {
-    pub(crate) fn note(&self, peer: u32) {
-        self.0.lock().insert(peer, Instant::now());
+/// Lets the other tasks that are ready run before a bare commit position is sent, so that the writers whose entries it
+/// commits get their responses first.
+pub(super) async fn after_writers(request: v1::AppendRequest) -> v1::AppendRequest {
+    if request.entries.is_empty() {
+        tokio::task::yield_now().await;
     }
-
-    fn has_asked(&self, peer: u32) -> bool {
-        self.0.lock().get(&peer).is_some_and(|asked| asked.elapsed() < RECENT)
-    }
+    request
 }
 
 type Answer = Result<AppendResult<Types>, RPCError<Types>>;
@@ -103,20 +86,12 @@ pub(super) struct Appends<S, R> {
     input: Option<(S, PollSender<v1::AppendRequest>)>,
     leader: u32,
     peer: u32,
-    recent_requesters: Arc<RecentRequesters>,
     /// Sent with the first request.
     route: Option<v1::Route>,
     announced_commit: Arc<AnnouncedCommit>,
-    /// Follows the end of the log here; `last` is its latest value.
-    appended: WatchStream<Option<LogPosition>>,
-    last: Option<LogPosition>,
-    /// Where the last request ends.
-    sent: Option<LogPosition>,
-    /// Ends once appends have been idle for [`IDLE`].
-    idle_timer: Pin<Box<Sleep>>,
     responses: R,
-    /// The bytes of each unanswered request.
-    unanswered: VecDeque<usize>,
+    /// Where each request that awaits a response ends, and its bytes.
+    unanswered: VecDeque<(Option<LogId>, usize)>,
     /// When the peer last responded, or was sent a request while none was unanswered.
     silent_since: Instant,
     /// Ends no later than the timeout of the oldest unanswered request, and is extended only then.
@@ -140,8 +115,6 @@ where
         input: S,
         route: Option<v1::Route>,
         announced_commit: Arc<AnnouncedCommit>,
-        recent_requesters: Arc<RecentRequesters>,
-        appended: watch::Receiver<Option<LogPosition>>,
         peer_stream: PeerStream<R>,
     ) -> Self {
         let PeerStream { peer, requests, responses, stall, peer_count, snapshot_below } = peer_stream;
@@ -149,14 +122,9 @@ where
             leader: first.vote.leader_id().voted_for,
             first: Some(first),
             peer,
-            recent_requesters,
             input: Some((input, PollSender::new(requests))),
             route,
             announced_commit,
-            appended: WatchStream::new(appended),
-            last: None,
-            sent: None,
-            idle_timer: Box::pin(tokio::time::sleep(IDLE)),
             responses,
             unanswered: VecDeque::new(),
             silent_since: Instant::now(),
@@ -169,25 +137,9 @@ where
         }
     }
 
-    /// Whether to poll openraft for a request. If not, a waker is registered.
-    fn is_due(&mut self, context: &mut Context<'_>) -> bool {
-        // Until it is pending, so that the next change wakes this task.
-        while let Poll::Ready(Some(last)) = self.appended.poll_next_unpin(context) {
-            self.last = last;
-        }
-        self.sent < self.last
-            || (self.unanswered.is_empty() && self.recent_requesters.has_asked(self.peer))
-            || self.idle_timer.as_mut().poll(context).is_ready()
-    }
-
-    fn restart_idle_timer(&mut self) {
-        self.idle_timer.as_mut().reset(Instant::now() + IDLE);
-    }
-
     /// Sends requests as long as openraft has any and the connection takes them. Always registers a waker.
     fn send(&mut self, context: &mut Context<'_>) {
-        while self.first.is_some() || self.is_due(context) {
-            let Some((input, sender)) = &mut self.input else { return };
+        while let Some((input, sender)) = &mut self.input {
             match sender.poll_reserve(context) {
                 Poll::Pending => return,
                 // The peer's end is gone; the responses tell why.
@@ -197,6 +149,7 @@ where
                 }
                 Poll::Ready(Ok(())) => {}
             }
+            let is_first = self.first.is_some();
             let request = match self.first.take() {
                 Some(first) => Some(first),
                 None => match input.poll_next_unpin(context) {
@@ -208,16 +161,17 @@ where
                 self.input = None;
                 return;
             };
-            if self.unanswered.is_empty() {
-                self.silent_since = Instant::now();
-                self.patience.as_mut().reset(self.silent_since + self.stall);
+            if is_first || !request.entries.is_empty() {
+                if self.unanswered.is_empty() {
+                    self.silent_since = Instant::now();
+                    self.patience.as_mut().reset(self.silent_since + self.stall);
+                }
+                self.unanswered.push_back((request.last_log_id(), entry_bytes(&request)));
             }
-            self.sent = request.last_log_id().as_ref().map(to_position);
-            self.unanswered.push_back(entry_bytes(&request));
             self.announced_commit.announce(request.leader_commit.as_ref());
+            let request = append_to_wire(self.route.take(), request);
             // Cannot fail: the place was reserved, and the responses tell of a peer that is gone.
-            let _ = sender.send_item(append_to_wire(self.route.take(), request));
-            self.restart_idle_timer();
+            let _ = sender.send_item(v1::AppendRequest { omit_repeated_matches: is_first, ..request });
         }
     }
 
@@ -230,8 +184,8 @@ where
     /// Ready once the peer has been silent for too long.
     fn poll_timeout(&mut self, context: &mut Context<'_>) -> Poll<()> {
         ready!(self.patience.as_mut().poll(context));
-        let oldest = self.unanswered.front().copied().unwrap_or(0);
-        let all: usize = self.unanswered.iter().sum();
+        let oldest = self.unanswered.front().map_or(0, |(_, bytes)| *bytes);
+        let all: usize = self.unanswered.iter().map(|(_, bytes)| bytes).sum();
         let transfer = shared_transfer(oldest.max(all.min(CONGESTED_BYTES)), self.peer_count);
         let deadline = self.silent_since + self.stall + transfer;
         self.patience.as_mut().reset(deadline);
@@ -242,10 +196,10 @@ where
         let Some(response) = ready!(self.responses.poll_next_unpin(context)) else { return Poll::Ready(None) };
         self.silent_since = Instant::now();
         self.patience.as_mut().reset(self.silent_since + self.stall);
-        self.restart_idle_timer();
-        self.unanswered.pop_front();
         let answer = response.map_err(unreachable).and_then(|answer| append_result_from_wire(answer, self.leader));
-        if matches!(&answer, Ok(Ok(matched)) if self.needs_snapshot(matched.as_ref())) {
+        let Ok(Ok(matched)) = answer else { return Poll::Ready(Some(answer)) };
+        self.unanswered.drain(..self.unanswered.partition_point(|(last, _)| *last <= matched));
+        if self.needs_snapshot(matched.as_ref()) {
             tracing::warn!(
                 peer = self.peer,
                 "a member accepts log entries more slowly than they are written; sending it a snapshot instead"
@@ -316,16 +270,9 @@ mod tests {
         }
     }
 
-    /// The end of a log at `index`.
-    fn end(index: u64) -> Option<LogPosition> {
-        Some(to_position(&id(index)))
-    }
-
     const PEER: u32 = 2;
 
     struct Peer {
-        recent_requesters: Arc<RecentRequesters>,
-        appended: watch::Sender<Option<LogPosition>>,
         requests: mpsc::Sender<AppendEntriesRequest<Types>>,
         sent: mpsc::Receiver<v1::AppendRequest>,
         answers: mpsc::Sender<Result<v1::AppendResponse, Status>>,
@@ -339,7 +286,6 @@ mod tests {
         }
     }
 
-    /// Opens a stream over a log that never ends.
     fn open(first: AppendEntriesRequest<Types>) -> (impl Stream<Item = Answer> + Unpin, Peer) {
         open_after(0, first)
     }
@@ -349,7 +295,6 @@ mod tests {
         snapshot_below: u64,
         first: AppendEntriesRequest<Types>,
     ) -> (impl Stream<Item = Answer> + Unpin, Peer) {
-        let (appended, followed) = watch::channel(end(u64::MAX));
         let (requests, input) = mpsc::channel(16);
         let (outgoing, sent) = mpsc::channel(16);
         let (answers, responses) = mpsc::channel(16);
@@ -364,10 +309,8 @@ mod tests {
             peer_count: 4,
             snapshot_below: snapshot_below.clone(),
         };
-        let recent_requesters = Arc::<RecentRequesters>::default();
-        let appends =
-            Appends::new(first, input, None, Arc::default(), recent_requesters.clone(), followed, peer_stream);
-        (appends, Peer { appended, recent_requesters, requests, sent, answers, snapshot_below })
+        let appends = Appends::new(first, input, None, Arc::default(), peer_stream);
+        (appends, Peer { requests, sent, answers, snapshot_below })
     }
 
     #[tokio::test]
@@ -382,50 +325,29 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_commit_position_alone_goes_once_appends_rest() {
+    async fn a_commit_position_is_sent_at_once_and_needs_no_response() {
         let (mut appends, mut peer) = open(request(0, 3));
-        peer.appended.send_replace(end(3));
+        peer.requests.send(request(3, 3)).await.unwrap();
         assert!(poll!(appends.next()).is_pending());
-        assert_eq!(peer.sent.try_recv().unwrap().entries.len(), 3);
-        tokio::time::advance(IDLE / 2).await;
+        assert!(peer.sent.try_recv().unwrap().omit_repeated_matches);
+        assert_eq!(peer.sent.try_recv().unwrap().entries, []);
         peer.matches(3).await;
         assert_eq!(appends.next().await.unwrap().unwrap(), Ok(Some(id(3))));
-        // What the answer committed.
-        peer.requests.send(request(3, 3)).await.unwrap();
-        tokio::time::advance(IDLE / 2).await;
+        tokio::time::advance(Duration::from_secs(60)).await;
         assert!(poll!(appends.next()).is_pending());
-        assert!(peer.sent.try_recv().is_err(), "the answer was the last that moved");
-        tokio::time::advance(IDLE).await;
-        assert!(poll!(appends.next()).is_pending());
-        assert_eq!(peer.sent.try_recv().unwrap().entries.len(), 0);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_peer_that_asks_is_told_a_commit_position_once_it_has_answered() {
-        let (mut appends, mut peer) = open(request(0, 3));
-        peer.appended.send_replace(end(3));
-        peer.recent_requesters.note(PEER);
-        assert!(poll!(appends.next()).is_pending());
-        assert_eq!(peer.sent.try_recv().unwrap().entries.len(), 3);
+    async fn an_older_peers_response_to_a_commit_position_does_not_count_for_later_entries() {
+        let (mut appends, peer) = open(request(0, 3));
         peer.requests.send(request(3, 3)).await.unwrap();
-        assert!(poll!(appends.next()).is_pending());
-        assert!(peer.sent.try_recv().is_err(), "something is on its way");
-        peer.matches(3).await;
-        assert_eq!(appends.next().await.unwrap().unwrap(), Ok(Some(id(3))));
-        assert!(poll!(appends.next()).is_pending());
-        assert_eq!(peer.sent.try_recv().unwrap().entries.len(), 0);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn entries_never_wait_for_a_rest() {
-        let (mut appends, mut peer) = open(request(0, 3));
-        peer.appended.send_replace(end(3));
-        assert!(poll!(appends.next()).is_pending());
-        assert_eq!(peer.sent.try_recv().unwrap().entries.len(), 3);
-        peer.appended.send_replace(end(4));
         peer.requests.send(request(3, 4)).await.unwrap();
-        assert!(poll!(appends.next()).is_pending());
-        assert_eq!(peer.sent.try_recv().unwrap().entries.len(), 1);
+        for _ in 0..2 {
+            peer.matches(3).await;
+            assert_eq!(appends.next().await.unwrap().unwrap(), Ok(Some(id(3))));
+        }
+        tokio::time::advance(Duration::from_secs(60)).await;
+        assert!(matches!(poll!(appends.next()), Poll::Ready(Some(Err(RPCError::Unreachable(_))))));
     }
 
     #[tokio::test]

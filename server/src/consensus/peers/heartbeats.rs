@@ -3,13 +3,18 @@
 //! openraft sends a member its next heartbeat only when the last one has been answered, so under load a read would wait
 //! for two round trips. These heartbeats are pipelined instead, on one stream per voter. They do not renew the leader
 //! lease, because openraft does not see the responses.
+//!
+//! While a quorum responds quickly, the other voters are not asked. Across zones none does, so all are always asked.
 
 use std::collections::VecDeque;
 use std::pin::pin;
+use std::time::Duration;
 
 use futures_util::{StreamExt, TryFutureExt};
 use openraft::raft::AppendError;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout};
 
 use super::network::Peers;
 use super::wire::append_result_from_wire;
@@ -17,11 +22,21 @@ use crate::consensus::failure::Poison;
 use crate::consensus::types::{Member, RaftVote};
 use crate::limits::READ_ROUNDS_MAX;
 
+/// A quorum that responds within this time is quick. If it then fails to, the other voters are asked too.
+const HEDGE_DELAY: Duration = Duration::from_millis(1);
+
+/// How long a quick quorum is preferred. Then all voters are asked again, in case others have become quicker.
+const PREFERENCE_TIME: Duration = Duration::from_millis(100);
+
 /// Receives the ids of the voters that acknowledge one round of heartbeats.
 type Round = mpsc::Sender<u32>;
 
 /// The streams to the other voters, for one term and one membership. Dropping this closes them.
-pub(crate) struct Heartbeats(Vec<mpsc::Sender<Round>>);
+pub(crate) struct Heartbeats {
+    voters: Vec<(u32, mpsc::Sender<Round>)>,
+    /// The voters to ask first, and until when.
+    preferred: Mutex<Option<(Vec<u32>, Instant)>>,
+}
 
 impl Heartbeats {
     pub(crate) fn start(
@@ -34,19 +49,45 @@ impl Heartbeats {
             let (rounds, queued) = mpsc::channel(READ_ROUNDS_MAX);
             let voter = Voter { peers: peers.clone(), id, member, vote };
             tokio::spawn(poison.guard("read confirmation", voter.serve(queued)));
-            rounds
+            (id, rounds)
         };
-        Self(voters.map(start).collect())
+        Self { voters: voters.map(start).collect(), preferred: Mutex::default() }
     }
 
-    /// Sends each voter a heartbeat. The result yields those that acknowledge it, and ends when no other can. A voter
-    /// that has left many heartbeats unanswered is skipped.
-    pub(crate) fn send(&self) -> mpsc::Receiver<u32> {
-        let (round, acknowledged) = mpsc::channel(self.0.len().max(1));
-        for voter in &self.0 {
+    /// Whether a quorum acknowledges heartbeats that are sent from now on. Waits for as long as one still can.
+    pub(crate) async fn confirm(&self, is_quorum: impl Fn(&[u32]) -> bool) -> bool {
+        let began = Instant::now();
+        let (round, mut acknowledgements) = mpsc::channel(self.voters.len().max(1));
+        let mut quorum = pin!(async {
+            let mut voters = Vec::new();
+            while !is_quorum(&voters) {
+                voters.push(acknowledgements.recv().await?);
+            }
+            Some(voters)
+        });
+        let preferred = self.preferred.lock().clone().filter(|(_, until)| began < *until);
+        let preferred = preferred.map(|(voters, _)| voters).unwrap_or_default();
+        if !preferred.is_empty() {
+            self.send(&round, |id| preferred.contains(&id));
+            if let Ok(voters) = timeout(HEDGE_DELAY, &mut quorum).await {
+                return voters.is_some();
+            }
+            *self.preferred.lock() = None;
+        }
+        self.send(&round, |id| !preferred.contains(&id));
+        drop(round);
+        let Some(voters) = quorum.await else { return false };
+        if began.elapsed() < HEDGE_DELAY {
+            *self.preferred.lock() = Some((voters, began + PREFERENCE_TIME));
+        }
+        true
+    }
+
+    /// Skips a voter that has left many heartbeats unanswered.
+    fn send(&self, round: &Round, is_asked: impl Fn(u32) -> bool) {
+        for (_, voter) in self.voters.iter().filter(|(id, _)| is_asked(*id)) {
             let _ = voter.try_send(round.clone());
         }
-        acknowledged
     }
 }
 
@@ -93,5 +134,70 @@ impl Voter {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::poll;
+    use tokio::time::advance;
+
+    use super::*;
+
+    /// The leader of three voters, and what it sends to voters 2 and 3.
+    struct Leader(Heartbeats, Vec<mpsc::Receiver<Round>>);
+
+    impl Leader {
+        fn new() -> Self {
+            let (senders, queues): (Vec<_>, _) = (0..2).map(|_| mpsc::channel(1)).unzip();
+            Self(Heartbeats { voters: (2..).zip(senders).collect(), preferred: Mutex::default() }, queues)
+        }
+
+        /// Confirms a read that only `voter` acknowledges, after `delay`. Returns the voters that were asked at once.
+        async fn read(&mut self, voter: u32, delay: Duration) -> Vec<u32> {
+            let mut read = pin!(self.0.confirm(|voters| !voters.is_empty()));
+            assert!(poll!(&mut read).is_pending());
+            let asked = (2..).zip(&self.1).filter(|(_, queue)| !queue.is_empty()).map(|(id, _)| id).collect();
+            advance(delay).await;
+            assert!(poll!(&mut read).is_pending(), "nobody has acknowledged this read");
+            let rounds: Vec<_> = self.1.iter_mut().map(mpsc::Receiver::try_recv).collect();
+            rounds[voter as usize - 2].as_ref().expect("the voter was asked").try_send(voter).unwrap();
+            assert!(read.await);
+            asked
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_quickest_follower_is_asked_for_a_while() {
+        let mut leader = Leader::new();
+        assert_eq!(leader.read(3, Duration::ZERO).await, [2, 3]);
+        assert_eq!(leader.read(3, Duration::ZERO).await, [3]);
+        advance(PREFERENCE_TIME).await;
+        assert_eq!(leader.read(2, Duration::ZERO).await, [2, 3]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_follower_that_hangs_delays_only_one_read() {
+        let mut leader = Leader::new();
+        leader.read(3, Duration::ZERO).await;
+        assert_eq!(leader.read(2, 2 * HEDGE_DELAY).await, [3]);
+        assert_eq!(leader.read(2, Duration::ZERO).await, [2, 3]);
+        assert_eq!(leader.read(2, Duration::ZERO).await, [2]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn distant_followers_are_all_asked_at_once() {
+        let mut leader = Leader::new();
+        for _ in 0..2 {
+            assert_eq!(leader.read(3, 2 * HEDGE_DELAY).await, [2, 3]);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn broken_streams_confirm_nothing() {
+        let mut leader = Leader::new();
+        leader.read(3, Duration::ZERO).await;
+        leader.1.clear();
+        assert!(!leader.0.confirm(|voters| !voters.is_empty()).await);
     }
 }

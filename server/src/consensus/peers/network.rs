@@ -31,7 +31,7 @@ use tonic::{Code, Response, Status, Streaming};
 
 use super::acknowledged::{Acknowledged, Follower};
 use super::addresses::Addresses;
-use super::appends::{AnnouncedCommit, Appends, PeerStream, RecentRequesters, entry_bytes};
+use super::appends::{AnnouncedCommit, Appends, PeerStream, after_writers, entry_bytes};
 use super::connectivity::Connectivity;
 use super::forwarder::{ForwardError, Forwarder};
 use super::identity::LocalIdentity;
@@ -57,7 +57,7 @@ use crate::consensus::types::{LogId, Member, RaftVote, Types, to_position};
 use crate::limits::{APPENDS_IN_FLIGHT_MAX, FORWARDED_ANSWER_BYTES_MAX};
 use crate::metrics::Metrics;
 use crate::state_machine::StoreTime;
-use crate::storage::{FileAccess, LogPosition};
+use crate::storage::FileAccess;
 
 /// Bytes of entries from which it pays to ask a member first whether it needs them.
 const ASK_FIRST_BYTES: usize = 64 << 10;
@@ -95,15 +95,12 @@ pub(crate) struct Peers {
     pub(crate) catch_ups: Arc<CatchUps>,
     pub(crate) connectivity: Arc<Connectivity>,
     pub(crate) announced_commit: Arc<AnnouncedCommit>,
-    pub(crate) recent_requesters: Arc<RecentRequesters>,
     pub(crate) promises: Arc<Promises>,
     pub(crate) priorities: Arc<Priorities>,
     pub(crate) latency: Arc<Latency>,
     pub(crate) extensions: Arc<Extensions>,
     election_backoff: Arc<Mutex<ElectionBackoff>>,
     pub(super) acknowledged: Arc<Acknowledged>,
-    /// The end of the log here.
-    appended: watch::Receiver<Option<LogPosition>>,
     /// Up to this index the log is purged even if a peer still needs it: a peer that matches less gets a snapshot
     /// instead.
     pub(crate) snapshot_below: Arc<AtomicU64>,
@@ -113,10 +110,8 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    #[expect(clippy::too_many_arguments, reason = "the parts of a node, each of another type")]
     pub(crate) fn new(
         local: Arc<LocalIdentity>,
-        appended: watch::Receiver<Option<LogPosition>>,
         addresses: Addresses,
         links: Links,
         latency: Arc<Latency>,
@@ -140,11 +135,9 @@ impl Peers {
             catch_ups: Arc::default(),
             failures: Arc::default(),
             announced_commit: Arc::default(),
-            recent_requesters: Arc::default(),
             promises: Arc::default(),
             priorities: Arc::default(),
             acknowledged: Arc::default(),
-            appended,
             snapshot_below: Arc::default(),
             replication: Arc::default(),
             metrics,
@@ -563,21 +556,12 @@ impl NetStreamAppend<Types> for Connection {
             let (requests, outgoing) = mpsc::channel(APPENDS_IN_FLIGHT_MAX);
             let (mut client, outgoing) = self
                 .peers
-                .stream_to(peer, &self.member, self.class, ReceiverStream::new(outgoing))
+                .stream_to(peer, &self.member, self.class, ReceiverStream::new(outgoing).then(after_writers))
                 .map_err(unreachable)?;
             // Opened by whoever asks for the first answer, so that the first request travels along: a new leader opens
             // one stream after the other until it has found where its log and the peer's part.
             let opened = async move { client.append(outgoing).await.map(Response::into_inner) };
-            let Peers {
-                announced_commit,
-                recent_requesters,
-                promises,
-                acknowledged,
-                appended,
-                snapshot_below,
-                failures,
-                ..
-            } = self.peers.clone();
+            let Peers { announced_commit, promises, acknowledged, snapshot_below, failures, .. } = self.peers.clone();
             let follower = self.follower(first.vote);
             let responses = opened
                 .try_flatten_stream()
@@ -589,17 +573,9 @@ impl NetStreamAppend<Types> for Connection {
                 .boxed();
             let peer_count = self.peers.links.peer_count();
             let peer_stream = PeerStream { peer, requests, responses, stall, peer_count, snapshot_below };
-            Ok(Appends::new(
-                first,
-                input,
-                Some(self.route()),
-                announced_commit,
-                recent_requesters,
-                appended,
-                peer_stream,
-            )
-            .inspect_err(note_failure)
-            .boxed())
+            Ok(Appends::new(first, input, Some(self.route()), announced_commit, peer_stream)
+                .inspect_err(note_failure)
+                .boxed())
         })
     }
 }

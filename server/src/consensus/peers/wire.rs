@@ -49,6 +49,7 @@ pub(crate) fn append_to_wire(route: Option<v1::Route>, request: AppendEntriesReq
         entries,
         committed: request.leader_commit.as_ref().map(log_id_to_wire),
         has_lost_quorum: false,
+        omit_repeated_matches: false,
         extension_ms: 0,
     }
 }

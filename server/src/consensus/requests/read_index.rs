@@ -36,7 +36,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::{ReadPolicy, ServerState};
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
 use super::rounds::{NotJoined, Rounds};
 use crate::clock::Moment;
@@ -121,15 +121,12 @@ impl ReadIndex {
 
     /// Confirms that this node leads, for another member. Version 0.3.0 sends no vote, and so is no [`Asker`].
     pub(crate) async fn for_member(&self, asker: Option<Asker>) -> Confirmed {
-        let confirmation = if let Some(asker) = asker
+        if let Some(asker) = asker
             && let Some(index) = self.local.confirmed_by(&asker).await?
         {
-            self.local.with_store_time(index).await?
-        } else {
-            self.as_leader().await?
-        };
-        self.local.announce(confirmation.index).await?;
-        Ok(confirmation)
+            return self.local.with_store_time(index).await;
+        }
+        self.as_leader().await
     }
 
     /// Confirms that this node leads.
@@ -180,7 +177,7 @@ struct Local {
     leadership: Arc<Leadership>,
     timings: Timings,
     poison: Poison,
-    heartbeats: Mutex<Option<(OpenedFor, Heartbeats)>>,
+    heartbeats: Mutex<Option<(OpenedFor, Arc<Heartbeats>)>>,
     /// The vote at the previous read, which a follower must not rely on.
     #[cfg(simulation)]
     previous_vote: Mutex<Option<RaftVote>>,
@@ -264,13 +261,6 @@ impl Local {
         Ok(counts.then_some(index))
     }
 
-    /// Tells the members that `index` is committed, since one of them waits for it. Appends do that at once only if no
-    /// later entry is in flight.
-    async fn announce(&self, index: LogIndex) -> Result<(), ReadIndexError> {
-        let has_later_entries = self.raft.metrics().borrow_watched().last_log_index > Some(index.get());
-        if has_later_entries { self.raft.trigger().heartbeat().await.map_err(|_| stopped()) } else { Ok(()) }
-    }
-
     /// Whether a quorum acknowledges heartbeats that are sent now: within `timeout`, or later over slow links.
     async fn is_acknowledged(&self, state: &State, timeout: Duration) -> bool {
         if state.is_quorum_with(&[]) {
@@ -281,28 +271,23 @@ impl Local {
         if !self.leadership.lease_is_valid() {
             return false;
         }
-        let (mut acknowledgements, mut voters) = (self.send_heartbeats(state), Vec::new());
-        let quorum = async {
-            while !state.is_quorum_with(&voters) {
-                voters.push(acknowledgements.recv().await?);
-            }
-            Some(())
-        };
+        let heartbeats = self.heartbeats(state);
+        let quorum = heartbeats.confirm(|voters| state.is_quorum_with(voters));
         // One round trip may open the stream, and one is for jitter.
         let timeout = timeout + 3 * self.peers.latency.quorum_round_trip();
-        tokio::time::timeout(timeout, quorum).await == Ok(Some(()))
+        tokio::time::timeout(timeout, quorum).await == Ok(true)
     }
 
-    fn send_heartbeats(&self, state: &State) -> mpsc::Receiver<u32> {
+    fn heartbeats(&self, state: &State) -> Arc<Heartbeats> {
         let needed = (state.vote, *state.membership.log_id());
         let mut open = self.heartbeats.lock();
         open.take_if(|(opened_for, _)| *opened_for != needed);
         let (_, heartbeats) = open.get_or_insert_with(|| {
             let others = state.membership.voter_ids().filter(|id| *id != state.id);
             let others = others.filter_map(|id| Some((id, state.membership.get_node(&id)?.clone())));
-            (needed, Heartbeats::start(&self.peers, state.vote, others, &self.poison))
+            (needed, Arc::new(Heartbeats::start(&self.peers, state.vote, others, &self.poison)))
         });
-        heartbeats.send()
+        Arc::clone(heartbeats)
     }
 
     /// The slower way, for a leader that is new or hears no quorum. It waits longer, and its errors name the cause.
