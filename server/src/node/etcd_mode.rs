@@ -5,7 +5,7 @@
 //! | `member`, as `etcdutl snapshot restore` has written it | converts it |
 //! | the node's data without the marker, or the marker without the data | rejects the start |
 //! | the node's data beside `member` | moves it [inside](nesting) |
-//! | `--force-new-cluster`, which the previous start of this data at this address did not have | recovers a cluster of one from the node's data |
+//! | `--force-new-cluster`, which the previous start of this member did not have | recovers a cluster of one from the node's data |
 //!
 //! etcd obeys that flag at every start. Left in a unit file, it splits a cluster that has grown since.
 
@@ -67,15 +67,19 @@ pub(super) fn prepare(config: &RaftNodeConfig, tls: Option<Arc<Tls>>) -> Result<
     Ok(())
 }
 
-/// Whether the previous start of this data, at this address, had `--force-new-cluster`. Releases up to 0.6.0 recorded that
-/// beside `member` and without an address, so their record counts for any data.
+/// Whether the previous start of this data, at this address or in this data directory, had `--force-new-cluster`. Releases
+/// up to 0.6.0 recorded that beside `member` and without an address, so their record counts for any data.
 fn was_forced(config: &RaftNodeConfig) -> bool {
     let root = &config.cluster.db_root_dir;
     let [inside, beside] = [node_directory(root), root.clone()].map(|directory| {
         let file = directory.join(FORCED_FILE);
         file.exists().then(|| fs::read_to_string(file).unwrap_or_default())
     });
-    inside == Some(force_record(config)) || inside.or(beside).is_some_and(|record| !record.starts_with(FORCED_AT))
+    // A member that changes its address keeps both records. A copy of `member` has only the inner one.
+    let is_same_directory = inside.is_some() && inside == beside;
+    is_same_directory
+        || inside == Some(force_record(config))
+        || inside.or(beside).is_some_and(|record| !record.starts_with(FORCED_AT))
 }
 
 fn force_record(config: &RaftNodeConfig) -> String {
@@ -83,7 +87,7 @@ fn force_record(config: &RaftNodeConfig) -> String {
     format!("{FORCED_AT}{}\n", own.map_or("", |own| &own.address))
 }
 
-/// Records whether this start has `--force-new-cluster`: also beside `member`, for an earlier release after a downgrade.
+/// Records whether this start has `--force-new-cluster`: also beside `member`, for a move or a downgrade.
 fn note_force_flag(config: &RaftNodeConfig, root: &Path) -> Result<(), StorageError> {
     let record = force_record(config);
     for directory in [node_directory(root).as_path(), root] {

@@ -102,3 +102,21 @@ async fn members_that_are_wiped_one_by_one_form_a_new_cluster() {
     }
     assert!(members.get(1, "key").await.is_empty());
 }
+
+#[tokio::test]
+async fn force_flag_stays_spent_when_the_member_moves_but_acts_on_a_copy() {
+    let (mut members, list) = formed(&[1]).await;
+    members.start(1, &format!("{list} --force-new-cluster"));
+    let before = member_list(&members, 1).await;
+    let moved = members.url(2391);
+    members.start(1, &format!("--initial-cluster=m1={moved} --listen-peer-urls={moved} --force-new-cluster"));
+    assert_eq!(member_list(&members, 1).await, before);
+
+    let drill = format!("{} --force-new-cluster", members.initial_cluster(&[9]));
+    for _drill in 0..2 {
+        members.running.clear();
+        shell(&members, "rm -rf m9.etcd/member; mkdir -p m9.etcd; cp -a m1.etcd/member m9.etcd");
+        members.start(9, &drill);
+        assert_ne!(member_list(&members, 9).await, before);
+    }
+}
