@@ -54,8 +54,8 @@ const CONFINED_ROUNDS: u32 = 3;
 
 const CONFINED: &str = "this node may be a copy, and stays out of the cluster in its data: its configuration has the \
     peer address of no member; if it has moved, list a running member in cluster.initial_cluster (--initial-cluster), \
-    or start the other members if all have moved; to use a copy, stop it and make it a separate cluster with `d-engine \
-    snapshot restore --from-data-dir` or `d-engine etcd --force-new-cluster`";
+    or all new addresses on every member if all have moved; to use a copy, stop it and make it a separate cluster \
+    with `d-engine snapshot restore --from-data-dir` or `d-engine etcd --force-new-cluster`";
 
 /// What this node says about itself, and the list it was started with.
 pub(crate) struct Bootstrap {
