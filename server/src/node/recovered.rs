@@ -45,20 +45,33 @@ pub(super) async fn check_former_cluster(
 ) -> Result<(), NodeError> {
     let cluster = &config.cluster;
     let own = cluster.initial_cluster.iter().find(|member| member.id == cluster.node_id);
-    let Some((own, former)) = own.zip(FormerCluster::read(directory)) else { return Ok(()) };
-    // The flag may be left on a member whose log lacks the address that `etcdctl member update` has given it.
-    if (attempt == Attempt::Start && own.address != former.survivor_address) || without!("former-quorum") {
-        return Ok(());
+    let Some(own) = own.filter(|_| !without!("former-quorum")) else { return Ok(()) };
+    for former in FormerCluster::read_all(directory) {
+        // The flag may be left on a member whose log lacks the address that `etcdctl member update` has given it.
+        if attempt == Attempt::Force || own.address == former.survivor_address {
+            check_address(config, &former, &own.address, tls.clone(), attempt).await?;
+        }
     }
+    Ok(())
+}
+
+/// Fails if `former` has a member at `address`, and a quorum without that member.
+async fn check_address(
+    config: &RaftNodeConfig,
+    former: &FormerCluster,
+    address: &str,
+    tls: Option<Arc<Tls>>,
+    attempt: Attempt,
+) -> Result<(), NodeError> {
+    let cluster = &config.cluster;
     let inquiry = Inquiry::new(AddressBook::load(&node_directory(&cluster.db_root_dir)).await, tls);
-    let Some(running) = inquiry.running_quorum(former.id, &own.address, &former.peer_addresses).await else {
+    let Some(running) = inquiry.running_quorum(former.id, address, &former.peer_addresses).await else {
         return Ok(());
     };
     reached!("restore/beside-quorum");
     let problem = format!(
-        "must not run as a new cluster at {}: that is the address of a member of cluster {:016x}, which still has its \
-         quorum, at {}",
-        own.address,
+        "must not run as a new cluster at {address}: that is the address of a member of cluster {:016x}, which still \
+         has its quorum, at {}",
         former.id,
         running.join(", ")
     );

@@ -46,7 +46,7 @@ pub(crate) const FORMER_MEMBER_FILE: &str = "FORMER_MEMBER";
 pub(crate) const FORCED_FILE: &str = "FORCED_NEW_CLUSTER";
 /// The file that says that a node has run in etcd mode with its data beside the [`etcd_marker`]: see [`nesting`].
 pub(crate) const ETCD_MODE_FILE: &str = "ETCD_MODE";
-/// The incarnations of the members from whose data this directory was recovered, and their last cluster.
+/// The incarnations of the members from whose data this directory was recovered, and their clusters.
 pub(crate) const FORMER_INCARNATIONS_FILE: &str = "FORMER_INCARNATIONS";
 /// The file that keeps a member stopped once another member has been forced into a new cluster.
 pub(crate) const CLUSTER_REPLACED_FILE: &str = "CLUSTER_REPLACED";

@@ -48,6 +48,12 @@ async fn copies_of_a_stopped_member_leave_its_cluster_alone() {
         assert_eq!(member_list(&members, 9).await.1, 1);
     }
 
+    // The drill's data is recovered a second time, at the member's address.
+    members.running.remove(&9);
+    shell(&members, "mkdir twice; cp -a m9.etcd/member twice");
+    members.start(3, &format!("{list} --data-dir twice --force-new-cluster"));
+    members.logs(3, "which still has its quorum").await;
+
     let restore = "snapshot restore --from-data-dir m3.etcd --data-dir recovered --name m3";
     shell(&members, &format!("'{}' {restore} {}", d_engine().display(), members.initial_cluster(&[3])));
     for flags in ["--force-new-cluster", "--data-dir recovered"] {

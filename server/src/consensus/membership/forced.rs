@@ -18,7 +18,7 @@ use crate::storage::layout::FORMER_INCARNATIONS_FILE;
 /// How many successive recoveries a node remembers.
 const FORMER_INCARNATIONS_MAX: usize = 16;
 
-/// The cluster from which a data directory was last recovered. Its line in the file is `cluster ID SURVIVOR PEER...`, which
+/// A cluster from which a data directory was recovered. Its line in the file is `cluster ID SURVIVOR PEER...`, which
 /// 0.6.0 ignores.
 pub(crate) struct FormerCluster {
     pub(crate) id: u64,
@@ -27,9 +27,13 @@ pub(crate) struct FormerCluster {
 }
 
 impl FormerCluster {
-    pub(crate) fn read(directory: &Path) -> Option<Self> {
-        let lines = read(directory);
-        let mut words = lines.lines().find_map(|line| line.strip_prefix("cluster "))?.split(' ').map(str::to_owned);
+    /// Latest first. The members of each of them stop if they find this node.
+    pub(crate) fn read_all(directory: &Path) -> Vec<Self> {
+        read(directory).lines().filter_map(Self::parse).take(FORMER_INCARNATIONS_MAX).collect()
+    }
+
+    fn parse(line: &str) -> Option<Self> {
+        let mut words = line.strip_prefix("cluster ")?.split(' ').map(str::to_owned);
         let id = u64::from_str_radix(&words.next()?, 16).ok()?;
         Some(Self { id, survivor_address: words.next()?, peer_addresses: words.collect() })
     }
@@ -51,6 +55,9 @@ pub(crate) fn remember_survivor(
         let members = [own].into_iter().chain(membership.members.into_values());
         let addresses: Vec<_> = members.map(|(member, _)| member.peer_address).collect();
         writeln!(file, "cluster {cluster_id:016x} {}", addresses.join(" "))?;
+    }
+    for line in read(survivor).lines().filter(|line| line.starts_with("cluster ")).take(FORMER_INCARNATIONS_MAX) {
+        writeln!(file, "{line}")?;
     }
     file.sync_all()
 }
