@@ -26,11 +26,12 @@ impl Attempt {
         match self {
             Self::Force => {
                 "the data is unchanged: to run as that member, remove --force-new-cluster; for a drill, force a copy \
-                 with a peer URL that no member has; to replace that cluster, stop all of its members first"
+                 that neither advertises nor listens at a member's peer URL; to replace that cluster, stop all of its \
+                 members first"
             }
             Self::Start => {
-                "to use this data beside that cluster, start it at a peer address that no member has; to replace that \
-                 cluster, stop all of its members first, and keep their data, which may have later writes"
+                "to use this data beside that cluster, advertise and listen at a peer address that no member has; to \
+                 replace that cluster, stop all of its members first, and keep their data, which may have later writes"
             }
         }
     }
@@ -51,8 +52,21 @@ pub(super) async fn check_former_cluster(
         if attempt == Attempt::Force || own.address == former.survivor_address {
             check_address(config, &former, &own.address, tls.clone(), attempt).await?;
         }
+        // etcd's flags may have no peer URL, or an outdated one. The old members find this node wherever it listens.
+        if own.address != former.survivor_address && listens_at(config, &former.survivor_address).await {
+            check_address(config, &former, &former.survivor_address, tls.clone(), attempt).await?;
+        }
     }
     Ok(())
+}
+
+/// Whether a port that serves peers receives the connections to `address`.
+async fn listens_at(config: &RaftNodeConfig, address: &str) -> bool {
+    let listeners: Vec<String> = match config.peer.is_separate() {
+        true => config.peer.listen_addresses.clone(),
+        false => config.cluster.listen_address.iter().chain(&config.extra_addresses.client).cloned().collect(),
+    };
+    AddressBook::leads_to(address, &listeners).await
 }
 
 /// Fails if `former` has a member at `address`, and a quorum without that member.

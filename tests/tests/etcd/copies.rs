@@ -126,3 +126,16 @@ async fn force_flag_stays_spent_when_the_member_moves_but_acts_on_a_copy() {
         assert_ne!(member_list(&members, 9).await, before);
     }
 }
+
+#[tokio::test]
+async fn member_without_a_peer_url_is_forced_only_without_a_quorum_and_stops_the_old_members() {
+    let (mut members, list) = formed(&[1, 2, 3]).await;
+    members.start(1, "--force-new-cluster");
+    members.logs(1, "which still has its quorum").await;
+
+    members.running.clear();
+    members.start(1, "--force-new-cluster");
+    assert_eq!(member_list(&members, 1).await.1, 1);
+    members.start(2, &list);
+    members.logs(2, "permanently removed from the cluster").await;
+}

@@ -184,8 +184,6 @@ impl Round<'_> {
             self.known_addresses.get(id) == Some(address)
                 && self.cluster_id.is_some_and(|ours| ![0, ours].contains(&hello.cluster_id))
                 && hello.former_incarnations.contains(&member.incarnation)
-// Otherwise it has not checked that this cluster is down.
-&& hello.initial_cluster.iter().any(|own| own.id == hello.node_id && own.address == *address)
         })
     }
 

@@ -70,6 +70,19 @@ impl AddressBook {
         last.to_string()
     }
 
+    /// Whether connections to `address` arrive at one of these listen addresses of this machine. Does not see through NAT.
+    pub(crate) async fn leads_to(address: &str, listeners: &[String]) -> bool {
+        let mut bound: Vec<SocketAddr> = Vec::new();
+        for listener in listeners {
+            bound.extend(resolve(listener).await);
+        }
+        resolve(address).await.into_iter().any(|target| {
+            let is_local = target.ip().is_loopback() || source_address(target).is_ok_and(|ip| ip == target.ip());
+            let has_wildcard = bound.iter().any(|it| it.ip().is_unspecified() && it.port() == target.port());
+            bound.contains(&target) || (is_local && has_wildcard)
+        })
+    }
+
     pub(super) fn get(&self, address: &str) -> Option<SocketAddr> {
         self.entries.lock().get(address).map(|reached| reached.remote)
     }
@@ -112,6 +125,17 @@ impl AddressBook {
             let file = text::path(&self.path);
             tracing::warn!(%file, %error, "cannot save the members' IP addresses; a restart will depend on DNS");
         }
+    }
+}
+
+/// Empty if the lookup fails, and in a simulation, which has no DNS.
+async fn resolve(address: &str) -> Vec<SocketAddr> {
+    if cfg!(simulation) {
+        return Vec::new();
+    }
+    match tokio::time::timeout(OWN_LOOKUP_TIMEOUT, tokio::net::lookup_host(address.to_owned())).await {
+        Ok(Ok(found)) => found.collect(),
+        _ => Vec::new(),
     }
 }
 
