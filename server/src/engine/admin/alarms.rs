@@ -63,7 +63,7 @@ fn corruption(engine: &Engine) -> Option<String> {
         format!(
             "node {} has corrupt data on disk, and may not start again; its log names the file: if the other voters are \
              a quorum, remove the member, move its data directory away and add it again; otherwise keep it running, \
-             and save its keys with `d-engine kv export`",
+             and save its keys at once with `d-engine kv export`, because further writes can stop it",
             consensus.node_id()
         )
     })

@@ -149,7 +149,11 @@ impl Shared {
         progress.merging.has_old_garbage = false;
         progress.merging.counted = None;
         progress.merging.is_running = true;
-        let merged = MutexGuard::unlocked(progress, || self.database.merge());
+        let merged = MutexGuard::unlocked(progress, || {
+            // A merge that meets a corrupt block stops the node, whose memory may have the only intact copy. A read
+            // only raises the alarm.
+            self.database.live_bytes(|_| !self.progress.lock().stopping).and_then(|_| self.database.merge())
+        });
         progress.merging.is_running = false;
         merged
     }
@@ -180,6 +184,8 @@ impl Shared {
 
 #[cfg(test)]
 mod tests {
+    use std::fs::{self, File};
+    use std::os::unix::fs::FileExt;
     use std::sync::Arc;
 
     use rocksdb::WriteBatch;
@@ -214,6 +220,23 @@ mod tests {
         // RocksDB's own merges have freed this long ago.
         progress.merging.garbage_bytes = 4 * MIB;
         assert!(history.shared.check_room(&mut progress, MIB / 2).is_err());
+    }
+
+    #[test]
+    fn reclaiming_a_corrupt_table_notes_the_corruption_and_writes_go_on() {
+        let directory = tempfile::tempdir().unwrap();
+        let history = with_garbage(&directory);
+        let files = fs::read_dir(directory.path()).unwrap().map(|file| file.unwrap().path());
+        let tables = files.filter(|path| path.extension().is_some_and(|extension| extension == "sst"));
+        let table = tables.max_by_key(|path| path.metadata().unwrap().len()).unwrap();
+        File::options().write(true).open(table).unwrap().write_all_at(b"bit rot", MIB).unwrap();
+
+        assert!(matches!(history.reclaim(0).blocking_recv().unwrap(), Err(StorageError::Corrupt { .. })));
+        let (database, mut batch) = (&history.shared.database, WriteBatch::default());
+        assert!(database.corruption.is_found());
+        batch.put(b"\xfflater", b"");
+        database.write(batch).unwrap();
+        database.flush().unwrap();
     }
 
     #[test]
