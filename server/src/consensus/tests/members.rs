@@ -300,12 +300,12 @@ async fn an_open_stream_is_not_used_after_the_member_has_moved() {
     let (id, vote) = (3 - leader.local.node_id, leader.raft.metrics().borrow_watched().vote);
     let follower = leader.membership.borrow().get(NodeId(id)).cloned().unwrap();
     let heartbeats = Heartbeats::start(&leader.peers, vote, [(id, follower.clone())].into_iter(), &leader.poison);
-    assert_eq!(within(heartbeats.send().recv()).await, Some(id));
+    assert!(within(heartbeats.confirm(|voters| voters == [id])).await);
 
     // The leader rejects requests that are meant for the follower.
     let elsewhere = &cluster.leader().await.address;
     assert!(leader.peers.accept_move(id, &follower, elsewhere));
-    assert_eq!(within(heartbeats.send().recv()).await, None);
+    assert!(!within(heartbeats.confirm(|voters| voters == [id])).await);
 }
 
 /// The founder's configuration does not name the guest, so only the guest's hello can correct the address.
