@@ -21,9 +21,9 @@ async fn formed(all: &[u16]) -> (Members, String) {
     (members, list)
 }
 
-async fn peer_urls(members: &Members) -> Vec<String> {
+async fn peer_urls(members: &Members, n: u16) -> Vec<String> {
     let list =
-        || async { members.client(1).cluster.member_list(etcd::MemberListRequest { linearizable: true }).await.ok() };
+        || async { members.client(n).cluster.member_list(etcd::MemberListRequest { linearizable: true }).await.ok() };
     let listed = wait::until("the members", PATIENCE, list).await.into_inner().members;
     listed.into_iter().flat_map(|member| member.peer_ur_ls).collect()
 }
@@ -31,7 +31,7 @@ async fn peer_urls(members: &Members) -> Vec<String> {
 #[tokio::test]
 async fn copies_of_a_stopped_member_leave_its_cluster_alone() {
     let (mut members, list) = formed(&[1, 2, 3]).await;
-    let before = peer_urls(&members).await;
+    let before = peer_urls(&members, 1).await;
     members.running.remove(&3);
     let copy = "rm -rf m9.etcd/member; mkdir -p m9.etcd; cp -a m3.etcd/member m9.etcd";
     let elsewhere = format!("--name m3 --data-dir m9.etcd --initial-cluster m3={}", members.url(2389));
@@ -62,7 +62,44 @@ async fn copies_of_a_stopped_member_leave_its_cluster_alone() {
     }
     members.start(3, &list);
     assert_eq!(member_list(&members, 3).await.1, 3);
-    assert_eq!(peer_urls(&members).await, before);
+    assert_eq!(peer_urls(&members, 1).await, before);
+}
+
+/// Stops a cluster of three, and starts copies of its first two members as 4 and 5. Returns their `--initial-cluster`.
+async fn start_two_copies(members: &mut Members, listed: &[u16]) -> String {
+    members.running.clear();
+    let list = members.initial_cluster(listed).replace("m4=", "m1=").replace("m5=", "m2=").replace("m6=", "m3=");
+    for (original, copy) in [(1, 4), (2, 5)] {
+        shell(members, &format!("cp -a m{original}.etcd m{copy}.etcd"));
+        members.start(copy, &format!("{list} --name m{original} --data-dir m{copy}.etcd"));
+    }
+    let has_moved = || async { (!peer_urls(members, 4).await.contains(&members.url(2381))).then_some(()) };
+    wait::until("the new addresses", PATIENCE, has_moved).await;
+    members.put(4, put("key", "copy")).await;
+    list
+}
+
+#[tokio::test]
+async fn quorum_of_copies_leaves_the_returning_originals_alone() {
+    let (mut members, list) = formed(&[1, 2, 3]).await;
+    let before = peer_urls(&members, 1).await;
+    start_two_copies(&mut members, &[4, 5, 6]).await;
+    assert!(peer_urls(&members, 4).await.iter().all(|url| !before.contains(url)));
+    for n in [3, 1] {
+        members.start(n, &list);
+    }
+    assert_eq!(members.get(3, "key").await[0].value, "v");
+    assert_eq!(peer_urls(&members, 3).await, before);
+}
+
+#[tokio::test]
+async fn member_that_missed_the_move_of_its_cluster_rejoins_from_where_it_is() {
+    let (mut members, _) = formed(&[1, 2, 3]).await;
+    let list = start_two_copies(&mut members, &[4, 5]).await;
+    let third = members.url(2383);
+    assert!(!peer_urls(&members, 4).await.contains(&third));
+    members.start(3, &format!("{list} --initial-cluster m1={},m3={third}", members.url(2384)));
+    assert_eq!(members.get(3, "key").await[0].value, "copy");
 }
 
 #[tokio::test]
@@ -86,14 +123,14 @@ async fn members_move_after_a_crash_but_not_to_outdated_addresses() {
         for (n, url) in (1..).zip(&moved) {
             members.start(n, &format!("{list} --listen-peer-urls={url}"));
         }
-        wait::until("the new addresses", PATIENCE, || async { (peer_urls(&members).await == moved).then_some(()) })
+        wait::until("the new addresses", PATIENCE, || async { (peer_urls(&members, 1).await == moved).then_some(()) })
             .await;
     }
     for n in [1, 2] {
         members.logs(n, "keeps its peer address").await;
         members.put(n, put("key", "after")).await;
     }
-    assert_eq!(peer_urls(&members).await, moved);
+    assert_eq!(peer_urls(&members, 1).await, moved);
 }
 
 #[tokio::test]

@@ -704,9 +704,10 @@ pub(super) fn is_at(member: &Member, addresses: &v1::Addresses) -> bool {
     member.client_address == addresses.client && (is_recorded || was_replaced())
 }
 
-/// Whether a member that has moved has yet to get its vote back. It may then return without the entry that records the
-/// move, and has acknowledged nothing as a voter that its old data directory lacks.
+/// Whether a member that has moved has yet to get its vote back, or was absent when its cluster moved and has yet to report
+/// its addresses (`cluster_move`). It may then return without the entry that records the move.
 pub(super) fn may_abort_move(membership: &StoredMembership, id: u32) -> bool {
-    membership.get_node(&id).is_some_and(|member| member.promotable && member.moved_from().is_none())
-        && membership.get_joint_config().last().is_some_and(|voters| !voters.contains(&id))
+    let Some(member) = membership.get_node(&id).filter(|member| member.moved_from().is_none()) else { return false };
+    let is_learner = membership.get_joint_config().last().is_some_and(|voters| !voters.contains(&id));
+    (member.promotable && is_learner) || member.client_address.is_empty()
 }

@@ -315,7 +315,9 @@ impl MembershipTask {
                     client = member.client_address,
                     "a member has new addresses"
                 );
-                ("move", self.commit(ChangeMembers::SetNodes(BTreeMap::from([(id, member)]))).await)
+                let mut moved = self.members_moved_along(&view).await;
+                moved.insert(id, member);
+                ("move", self.commit(ChangeMembers::SetNodes(moved)).await)
             }
             Action::Move(id, member) => ("move", self.move_voter(&view, id, member).await),
             Action::Add(member, id) => ("add", self.add(id, member).await),

@@ -3,6 +3,7 @@
 
 mod bootstrap;
 mod changes;
+mod cluster_move;
 mod forced;
 mod handshake;
 mod introduction;

@@ -90,12 +90,12 @@ impl KnownAddresses {
 
     /// Whether this node may do more at `address` than ask who is there.
     pub(crate) fn may_contact(&self, address: &str) -> bool {
-        self.confinement.as_ref().is_none_or(|it| it.lists(address) || self.moves.values().any(|to| to == address))
+        self.confinement.as_ref().is_none_or(|it| it.allows(address) || self.moves.values().any(|to| to == address))
     }
 
     /// Takes note of a response from a node of this node's cluster.
     pub(crate) fn note_response(&mut self, address: &str, hello: &v1::HelloResponse) {
-        self.confinement.take_if(|it| it.ends_with(address, hello));
+        self.confinement.take_if(|it| it.note_response(address, hello).is_break());
     }
 
     /// Takes note of a hello from another node.
@@ -121,6 +121,11 @@ impl KnownAddresses {
     /// a configured address, only the log counts: after the member's next move, a copy may run there.
     pub(crate) fn configured_move(&self, id: u32) -> Option<&str> {
         self.configured.get(&id).map(String::as_str)
+    }
+
+    /// Where a member has moved, or is configured to move, if the log does not record that.
+    pub(crate) fn new_address(&self, id: u32) -> Option<&str> {
+        self.moves.get(&id).map(String::as_str).or_else(|| self.configured_move(id))
     }
 
     /// Whether the process that responds at `address` has not moved there, but was left there when its member moved away.

@@ -9,6 +9,9 @@
 //! itself. That changes nothing at the receiver, and keeps the copies from electing a leader while their originals run.
 //! It names neither the members nor the leader to its clients, which would write to the originals.
 
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
 use d_engine_common::without;
 use d_engine_proto::v1;
 
@@ -19,16 +22,22 @@ pub(super) struct Confinement {
     /// `None` in etcd mode without a peer URL.
     own: Option<String>,
     listed: Vec<String>,
+    /// The address of the leader that the member at each listed address has named last.
+    leaders: BTreeMap<String, String>,
 }
 
 impl Confinement {
     pub(super) fn new(node_id: u32, initial_cluster: &[v1::InitialMember]) -> Option<Self> {
         let own = initial_cluster.iter().find(|member| member.id == node_id).map(|own| own.address.clone());
         let listed = initial_cluster.iter().map(|member| member.address.clone()).collect();
-        Some(Self { own, listed }).filter(|_| !without!("confinement"))
+        Some(Self { own, listed, leaders: BTreeMap::new() }).filter(|_| !without!("confinement"))
     }
 
-    pub(super) fn lists(&self, address: &str) -> bool {
+    pub(super) fn allows(&self, address: &str) -> bool {
+        self.lists(address) || self.leaders.values().any(|leader| leader == address)
+    }
+
+    fn lists(&self, address: &str) -> bool {
         self.listed.iter().any(|listed| listed == address)
     }
 
@@ -40,13 +49,17 @@ impl Confinement {
             && !membership.nodes().any(|(_, member)| self.lists(&member.peer_address))
     }
 
-    /// Whether this response of a node of the cluster shows that the configuration means that cluster: it lists a member
-    /// that is no copy, or shares an address, however outdated, with a member's configuration.
-    pub(super) fn ends_with(&self, address: &str, hello: &v1::HelloResponse) -> bool {
-        if self.lists(address) {
-            return hello.in_place_at.is_some();
+    /// Takes note of the response of a node of the cluster. The confinement ends if an unlisted member's configuration
+    /// shares an address, however outdated, with this one. A listed member only vouches for its leader: it may belong to
+    /// a cluster of copies, while this node's log still names the originals.
+    pub(super) fn note_response(&mut self, address: &str, hello: &v1::HelloResponse) -> ControlFlow<()> {
+        if !self.allows(address) && hello.initial_cluster.iter().any(|theirs| self.lists(&theirs.address)) {
+            return ControlFlow::Break(());
         }
-        hello.initial_cluster.iter().any(|theirs| self.lists(&theirs.address))
+        if self.lists(address) && hello.in_place_at.is_some() && hello.leader_id != 0 {
+            self.leaders.insert(address.to_owned(), hello.leader_address.clone());
+        }
+        ControlFlow::Continue(())
     }
 
     /// A node without a configured address is in no copy's list, so it is called only at the member's address.

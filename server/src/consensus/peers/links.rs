@@ -184,6 +184,9 @@ impl Links {
 
     /// As [`get`](Self::get), also where a confined node may only ask who is there: see `confinement`.
     pub(super) fn get_unconfined(&self, address: &str, class: ConnectionClass) -> Result<Link, Status> {
+        if address.is_empty() {
+            return Err(Status::unavailable("its address is unknown: start it with the other members' addresses"));
+        }
         let mut destinations = self.destinations.lock();
         if let Some(destination) = destinations.get(address)
             && let Some(link) = destination.links.get(&class)

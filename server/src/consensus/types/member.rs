@@ -13,7 +13,7 @@ use crate::config::Profile;
 pub struct Member {
     /// Where its peers reach it, host:port.
     pub peer_address: String,
-    /// Where clients reach it, host:port.
+    /// Where clients reach it, host:port. Empty while that is unknown.
     pub client_address: String,
     /// Free-form address of the application that embeds it; may be empty.
     pub application_address: String,

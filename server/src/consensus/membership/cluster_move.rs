@@ -1,0 +1,52 @@
+//! Records the move of a whole cluster in one entry.
+//!
+//! Nodes that elect a leader while they are confined have all moved, or are copies whose originals are down. If their log
+//! kept the address of an absent member, they would replicate to its original once that returns.
+
+use std::collections::BTreeMap;
+
+use d_engine_common::reached;
+use d_engine_proto::v1;
+use futures_util::future::join_all;
+
+use super::introduction::with_addresses;
+use super::manager::MembershipTask;
+use super::view::View;
+use crate::config::Profile;
+use crate::consensus::types::Member;
+
+impl MembershipTask {
+    /// The records of the other members that this leader has to commit together with its own new address.
+    pub(super) async fn members_moved_along(&self, view: &View) -> BTreeMap<u32, Member> {
+        if !self.peers.addresses.current().is_confined() {
+            return BTreeMap::new();
+        }
+        reached!("membership/cluster-moved");
+        let me = self.bootstrap.local.node_id;
+        let others = view.members.iter().filter(|(id, member)| **id != me && member.has_started());
+        join_all(others.map(|(id, member)| self.locate(*id, member))).await.into_iter().collect()
+    }
+
+    async fn locate(&self, id: u32, member: &Member) -> (u32, Member) {
+        let new_address = self.peers.addresses.current().new_address(id).map(str::to_owned);
+        let peer = new_address.as_ref().unwrap_or(&member.peer_address).clone();
+        let addresses = match self.peers.hello(id, &peer, Vec::new(), None).await {
+            Ok(hello) if (hello.node_id, hello.incarnation) == (id, member.incarnation) => {
+                v1::Addresses { peer, client: hello.client_address, application: hello.application_address }
+            }
+            _ => {
+                tracing::warn!(
+                    "the cluster has moved without member {id}, and no longer contacts it at {}: start it with the new \
+                     addresses in cluster.initial_cluster (--initial-cluster), or remove it",
+                    member.peer_address
+                );
+                let profile = Profile::parse(&member.application_address).map(|Profile { name, .. }| {
+                    Profile { name, client_urls: Vec::new(), moved_from: None }.to_string()
+                });
+                let (peer, application) = (new_address.unwrap_or_default(), profile.unwrap_or_default());
+                v1::Addresses { peer, client: String::new(), application }
+            }
+        };
+        (id, with_addresses(member, addresses))
+    }
+}
