@@ -59,7 +59,8 @@ impl CorruptSnapshot {
                 tracing::warn!(
                     member,
                     "a member needs a snapshot, and this node's snapshot is corrupt; transferring leadership. Check \
-                     this node's disk, and replace this node once that member has caught up"
+                     this node's disk; if the node raises the alarm `corruption`, replace it once that member has \
+                     caught up"
                 );
                 // If it fails, the next round tries again.
                 if let Ok(_) | Err(TransferError::NotTaken { .. }) = self.transfer.run(Some(successor)).await {

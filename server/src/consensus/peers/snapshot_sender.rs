@@ -73,7 +73,9 @@ pub(super) async fn send_snapshot(
             let read = crate::work::spawn_blocking(peers.file_access.guard(move || (outgoing.next(), outgoing)));
             let read = read.await.map_err(|error| Status::internal(error.to_string()))?;
             let (chunk, outgoing) = read.map_err(|stopped| Status::unavailable(stopped.to_string()))?;
-            let Some(chunk) = chunk.map_err(|error| Status::data_loss(error.to_string()))? else { break };
+            let unreadable =
+                |error| Status::data_loss(format!("the sender, member {}, has a problem: {error}", route.from));
+            let Some(chunk) = chunk.map_err(unreadable)? else { break };
             peers.metrics.snapshot_sent(chunk.data.len());
             in_flight.push_back((chunk.file, chunk.offset + chunk.data.len() as u64));
             // If the receiver has ended the transfer, its responses say why.

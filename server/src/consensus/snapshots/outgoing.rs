@@ -1,6 +1,7 @@
 //! Reads a snapshot chunk by chunk, from wherever its receiver wants to go on.
 
 use std::fs::File;
+use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -32,11 +33,12 @@ impl Outgoing {
     /// The next chunk; `None` at the end. Blocks.
     ///
     /// # Errors
-    /// [`StorageError::Io`], or [`StorageError::Corrupt`] if a file is corrupt: then the snapshot counts as damaged.
+    /// [`StorageError::Io`] or [`StorageError::Corrupt`]. After either, the snapshot counts as damaged and is built
+    /// again, which shows whether the error lasts.
     pub(crate) fn next(&mut self) -> Result<Option<v1::SnapshotChunk>, StorageError> {
         // The receiver would fetch the damaged file again and again, until there is another snapshot.
         if self.snapshot.is_damaged() {
-            return Err(corrupt(&self.snapshot.directory, "one of its files is corrupt".into()));
+            return Err(io_error("send", &self.snapshot.directory, &io::Error::other("an earlier read failed")));
         }
         let read = self.snapshot.verify_once().and_then(|()| self.read());
         read.inspect_err(|_| self.snapshot.is_damaged.store(true, Ordering::Relaxed))
@@ -58,7 +60,10 @@ impl Outgoing {
         let open = descriptors::retry(|| File::open(&path)).map_err(|error| io_error("read", &path, &error))?;
         let left = usize::try_from(file.bytes - self.offset).unwrap_or(usize::MAX);
         let mut data = vec![0; left.min(SNAPSHOT_CHUNK_BYTES)];
-        open.read_exact_at(&mut data, self.offset).map_err(|error| corrupt(&path, error.to_string()))?;
+        open.read_exact_at(&mut data, self.offset).map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => corrupt(&path, error.to_string()),
+            _ => io_error("read", &path, &error),
+        })?;
         let number = u32::try_from(self.file).unwrap_or(u32::MAX);
         let chunk = v1::SnapshotChunk {
             file: number,
