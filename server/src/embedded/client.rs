@@ -1,6 +1,7 @@
 //! The client of an embedded engine.
 
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -19,7 +20,8 @@ use crate::work::{deliver, read_may_return};
 /// An alias of [`EmbeddedClient`] for older applications.
 pub type LocalKvClient = EmbeddedClient;
 
-const NOT_THE_STORE: &str = "this engine runs a custom state machine; use propose and query";
+const NOT_THE_STORE: &str = "this engine runs a custom state machine; use propose and query, or its Replica";
+const TYPED: &str = "this engine belongs to a Replica; use Replica::execute and Replica::read";
 const THE_STORE: &str = "this engine runs the key-value store; use put, get and the other key-value methods";
 
 /// How often the keys are read at most, if their revision is compacted before the watch begins.
@@ -43,12 +45,24 @@ pub struct EmbeddedClient {
     /// Tells whether the node has failed; it keeps nothing else of the node.
     poison: Poison,
     call_timeout: Duration,
+    is_typed: AtomicBool,
 }
 
 impl EmbeddedClient {
     pub(super) fn new(door: Door, call_timeout: Duration) -> Self {
         let poison = door.consensus().poison().clone();
-        Self { door: ArcSwapOption::from_pointee(door), closed: OnceLock::new(), poison, call_timeout }
+        Self {
+            door: ArcSwapOption::from_pointee(door),
+            closed: OnceLock::new(),
+            poison,
+            call_timeout,
+            is_typed: false.into(),
+        }
+    }
+
+    /// For the engine of a [`Replica`](super::Replica), where arbitrary bytes in the log would stop every member.
+    pub(super) fn reject_untyped_requests(&self) {
+        self.is_typed.store(true, Ordering::Relaxed);
     }
 
     /// Releases the engine. Calls return the first reason that is given.
@@ -124,7 +138,7 @@ impl EmbeddedClient {
     }
 
     /// A call during which the engine ended returns the same reason as every later one.
-    fn explain(&self, error: EngineError, door: &Door) -> LocalClientError {
+    pub(super) fn explain(&self, error: EngineError, door: &Door) -> LocalClientError {
         let met_the_end =
             matches!(error, EngineError::NotLeader { .. } | EngineError::Unavailable { .. } | EngineError::Storage(_));
         match self.closed.get() {
@@ -140,6 +154,9 @@ impl EmbeddedClient {
         call: impl AsyncFnOnce(&CustomEngine, Deadline) -> Result<T, EngineError>,
     ) -> Result<T, LocalClientError> {
         let result = match self.door().as_deref() {
+            Ok(_) if self.is_typed.load(Ordering::Relaxed) => {
+                Err(LocalClientError::Unsupported { operation, remedy: TYPED })
+            }
             Ok(door @ Door::Custom(engine)) => {
                 call(engine, self.deadline()).await.map_err(|error| self.explain(error, door))
             }

@@ -10,6 +10,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use d_engine_common::exclusive;
+use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -21,6 +22,9 @@ use crate::config::RaftNodeConfig;
 use crate::consensus::{Consensus, LeaderInfo, Membership, StartError};
 use crate::node::{NodeBuilder, NodeError, StateMachineHandle, StorageHandle};
 use crate::work::{cooperate, deliver};
+
+/// The default of `runtime.worker_threads` in [`EmbeddedEngine::start_machine`].
+const WORKER_THREADS: usize = 2;
 
 /// A node that runs inside this process. Clones share the same node.
 ///
@@ -65,6 +69,7 @@ struct Inner {
     monitoring_address: Option<SocketAddr>,
     client: Arc<EmbeddedClient>,
     endpoint: Arc<InProcessEndpoint>,
+    runtime: Handle,
     leader: watch::Receiver<Option<LeaderInfo>>,
     membership: watch::Receiver<Membership>,
     stop: watch::Sender<bool>,
@@ -111,7 +116,8 @@ impl EmbeddedEngine {
     }
 
     /// Starts a node like [`start`](Self::start), with an additional configuration file. Its settings override those in
-    /// `CONFIG_PATH`, and environment variables override both. The `.toml` extension may be omitted.
+    /// `CONFIG_PATH`, and environment variables override both. The `.toml` extension may be omitted. A `CONFIG_PATH`
+    /// with none of d-engine's sections is taken for the application's own, and ignored with a warning.
     ///
     /// The node serves gRPC to its peers and to remote clients if the configuration sets `cluster.listen_address` or
     /// lists more than one member.
@@ -119,7 +125,7 @@ impl EmbeddedEngine {
     /// # Errors
     /// As [`start`](Self::start).
     pub async fn start_with(path: impl AsRef<Path>) -> Result<Self, EmbeddedError> {
-        Self::launch(RaftNodeConfig::new()?.with_override_config(path)?, None, None).await
+        Self::launch(RaftNodeConfig::for_embedding(path.as_ref())?, None, None).await
     }
 
     /// Starts a node with a configuration that the application has built, for example from its own flags. The node
@@ -152,7 +158,8 @@ impl EmbeddedEngine {
     /// the configuration is loaded as in [`start_with`](Self::start_with); without one, as in [`start`](Self::start).
     ///
     /// With a state machine other than the key-value store, the client supports only
-    /// [`propose`](EmbeddedClient::propose) and [`query`](EmbeddedClient::query), and the gRPC port serves only peers.
+    /// [`propose`](EmbeddedClient::propose) and [`query`](EmbeddedClient::query), and the gRPC port serves only peers
+    /// and operators.
     ///
     /// The node still keeps its snapshots in `cluster.db_root_dir`, so each engine needs its own.
     ///
@@ -164,10 +171,26 @@ impl EmbeddedEngine {
         path: Option<&str>,
     ) -> Result<Self, EmbeddedError> {
         let config = match path {
-            Some(path) => RaftNodeConfig::new()?.with_override_config(path)?,
+            Some(path) => RaftNodeConfig::for_embedding(path.as_ref())?,
             None => RaftNodeConfig::new()?,
         };
         Self::launch(config, Some(storage.into()), Some(state_machine.into())).await
+    }
+
+    /// Starts a node with a state machine that has its own storage, and which may be wrapped in an [`Arc`]. For state in
+    /// memory, use [`Replica::start`](super::Replica::start).
+    ///
+    /// It reads no configuration file or environment variable, and keeps the log and the snapshots in
+    /// `cluster.db_root_dir`. The node runs on its own threads: two, unless `runtime.worker_threads` is set.
+    ///
+    /// # Errors
+    /// As [`start`](Self::start).
+    pub async fn start_machine(
+        mut config: RaftNodeConfig,
+        state_machine: impl Into<StateMachineHandle>,
+    ) -> Result<Self, EmbeddedError> {
+        config.worker_threads.get_or_insert(WORKER_THREADS);
+        Self::launch(config, None, Some(state_machine.into())).await
     }
 
     async fn launch(
@@ -200,7 +223,8 @@ impl EmbeddedEngine {
         tenant.wait_for_turn().await;
         // In a task, so that a start whose future is dropped is completed, and the node then stops.
         let (answer, started) = oneshot::channel();
-        runtime.handle().clone().spawn(async move {
+        let handle = runtime.handle().clone();
+        handle.spawn(async move {
             let _present = present;
             let node = match builder.start_serving(serves).await {
                 Ok(node) => node,
@@ -237,6 +261,7 @@ impl EmbeddedEngine {
             monitoring_address,
             client,
             endpoint,
+            runtime: handle,
             leader,
             membership,
             stop,
@@ -446,6 +471,10 @@ impl EmbeddedEngine {
     #[must_use]
     pub fn in_process_endpoint(&self) -> Arc<InProcessEndpoint> {
         self.inner.endpoint.clone()
+    }
+
+    pub(super) fn runtime(&self) -> &Handle {
+        &self.inner.runtime
     }
 
     /// Returns this node's id.

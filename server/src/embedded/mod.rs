@@ -13,6 +13,8 @@
 //!
 //! The `d-engine` crate adds `connect()`, which returns the full gRPC client over an in-process transport. That client
 //! forwards and retries writes, and has transactions, leases, locks and elections.
+//!
+//! A [`Replica`] is an engine that replicates the application's own state instead of the key-value store.
 
 mod client;
 mod endpoint;
@@ -20,6 +22,7 @@ mod engine;
 mod error;
 mod leader;
 mod life;
+mod replica;
 mod runtime;
 mod watch;
 
@@ -29,4 +32,5 @@ pub use d_engine_proto::{TimeToLive, WatchEvent};
 pub use endpoint::InProcessEndpoint;
 pub use engine::EmbeddedEngine;
 pub use error::{EmbeddedError, LocalClientError};
+pub use replica::Replica;
 pub use watch::{EventReceiver, SnapshotWatch, WatchReceiver, WatchRequest};

@@ -155,6 +155,15 @@ impl From<WatchError> for EngineError {
 }
 
 impl EngineError {
+    /// An error without a variant of its own.
+    pub(crate) fn of(code: ErrorCode, outcome: v1::Outcome, message: String) -> Self {
+        Self::Rejected { code, message, outcome, revision: None }
+    }
+
+    pub(crate) fn code(&self) -> ErrorCode {
+        ErrorCode::from_number(self.detail().code).unwrap_or(ErrorCode::Internal)
+    }
+
     /// A bug in d-engine. A write may have been applied.
     pub(crate) fn internal(cause: &str) -> Self {
         let message = format!("{cause}; this is a bug in d-engine, please report it");

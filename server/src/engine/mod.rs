@@ -22,6 +22,7 @@ mod lease;
 mod operation;
 mod pipeline;
 mod read;
+mod submitter;
 #[cfg(test)]
 mod tests;
 mod write;
@@ -38,6 +39,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 pub(crate) use admin::alarms::QUOTA_ALARM;
+pub(crate) use admin::custom::CustomAdmin;
 pub use admin::status::VERSION;
 pub(crate) use auth::caller::Caller;
 pub(crate) use auth::jwt::Issuer;
@@ -48,6 +50,7 @@ pub(crate) use lease::streams::KeepAliveApi;
 pub(crate) use operation::{OPERATIONS, decode, encode};
 pub(crate) use pipeline::{Answered, ENVELOPE_BYTES, Message, Pipeline};
 pub(crate) use read::responses::{Cost, Permit, Responses, SMALL_RESPONSE_BYTES_MAX};
+pub(crate) use submitter::Submitter;
 
 use crate::consensus::{Consensus, LeaderInfo, Poison, StartError};
 use crate::limits::RANGES_AT_ONCE_MAX;
@@ -225,6 +228,7 @@ impl Engine {
                 tasks.spawn(poison.guard("the periodic consistency check", checking));
             }
             tasks.spawn(poison.guard("alarm monitoring", admin::alarms::publish_periodically(engine.clone())));
+            metrics.compares_states();
             let checks = Checks::new(consensus.clone(), metrics.clone());
             let backups = Backups::new(metrics.clone(), config.data_directories.first());
             tasks.spawn(poison.guard("freeing recent changes", free_idle_changes(Arc::downgrade(&kv))));
@@ -342,18 +346,7 @@ impl Engine {
     }
 
     fn header_in(&self, epoch: Epoch, revision: Revision) -> Option<v1::ResponseHeader> {
-        let consensus = &self.inner.consensus;
-        Some(v1::ResponseHeader {
-            cluster_id: consensus.cluster_id().unwrap_or(0),
-            epoch: epoch.get(),
-            revision: revision.get(),
-            node_id: consensus.node_id().get(),
-            term: consensus.term().get(),
-        })
-    }
-
-    fn leader_hint(&self) -> Option<v1::LeaderHint> {
-        availability::leader_hint(&self.inner.consensus)
+        header(&self.inner.consensus, epoch, revision)
     }
 
     pub(crate) fn not_leader(&self) -> EngineError {
@@ -373,6 +366,17 @@ impl fmt::Debug for Engine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Engine").field("consensus", &self.inner.consensus).finish_non_exhaustive()
     }
+}
+
+#[inline]
+fn header(consensus: &Consensus, epoch: Epoch, revision: Revision) -> Option<v1::ResponseHeader> {
+    Some(v1::ResponseHeader {
+        cluster_id: consensus.cluster_id().unwrap_or(0),
+        epoch: epoch.get(),
+        revision: revision.get(),
+        node_id: consensus.node_id().get(),
+        term: consensus.term().get(),
+    })
 }
 
 /// Fails the node once the state machine can no longer write to disk. Its next entry would find out too, but may be

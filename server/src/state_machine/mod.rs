@@ -3,12 +3,17 @@
 //!
 //! A state machine knows nothing of Raft, gRPC or clocks: time arrives inside the entry, as [`StoreTime`].
 
+mod checked;
+pub mod contract;
 pub mod kv;
 mod name;
+pub(crate) mod typed;
 
+pub(crate) use checked::{Checked, check_applied, check_opened};
 /// The key-value store, by the name of where it keeps its history.
 pub use kv::KvStateMachine as RocksDBStateMachine;
-pub(crate) use name::are_compatible;
+pub(crate) use name::{KEY_VALUE, are_compatible, is_custom};
+pub use typed::{Context, Machine};
 
 use std::path::Path;
 use std::time::Duration;
@@ -93,11 +98,24 @@ pub struct AppliedState {
     pub membership: Option<(LogPosition, Bytes)>,
 }
 
+/// A hash of a state, by which `d-engine check` compares members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StateDigest {
+    /// Change it whenever a release computes another hash for the same state. Hashes of different versions are not
+    /// compared, so a rolling upgrade stops no member.
+    pub version: u32,
+    /// The same on every member that has applied the same entries.
+    pub hash: u64,
+}
+
 /// What an application replicates. Implementations must be deterministic: the same entries give the same answers
 /// and the same state on every node, whatever the machine, its clock or its load.
 ///
 /// Effects, position, store time and membership of an entry become durable together or not at all. They may become
 /// durable late: after a crash the entries after [`applied`](Self::applied) are handed over again.
+///
+/// The node checks `applied` after every `apply` and `restore`, and stops with [`StorageError::BrokenContract`] if the
+/// position, the store time or the membership was not recorded.
 ///
 /// A panic in a method that returns a `Result` counts as the error [`StorageError::Panicked`].
 pub trait StateMachine: Send + Sync + 'static {
@@ -115,6 +133,9 @@ pub trait StateMachine: Send + Sync + 'static {
     fn applied(&self) -> AppliedState;
 
     /// The last entry whose effects are durable. The log is purged no further.
+    ///
+    /// A state machine that lives only in memory returns `None`, and does nothing in [`flush`](Self::flush). The log is
+    /// then purged up to the last snapshot, which the next start [restores](Self::restore).
     fn durable(&self) -> Option<LogPosition>;
 
     /// Applies the next entry and returns one answer for each of its commands. Called by one thread at a time.
@@ -161,12 +182,22 @@ pub trait StateMachine: Send + Sync + 'static {
     /// When the disk refuses. The node goes on, and tries again later.
     fn save(&self, directory: &Path) -> Result<AppliedState, StorageError>;
 
-    /// Replaces the state by what [`save`](Self::save) wrote, on this node or another. On return `applied` and
-    /// `durable` report its position, and queries see it. A crash leaves the old state or the new one, whole.
+    /// Replaces the state by what [`save`](Self::save) wrote, on this node or another. On return `applied`
+    /// reports what `save` has returned, and queries see the new state. A crash leaves the old state or the new one, whole.
     /// `directory` is not changed, and not needed afterwards. Never runs while `apply` does.
     ///
     /// # Errors
     /// When the disk refuses or the copy makes no sense: the node stops, with the old state or the new one, and keeps
     /// its log. The next start tries again.
     fn restore(&self, directory: &Path) -> Result<(), StorageError>;
+
+    /// Hashes the current state, for the consistency check. A member whose hash differs from that of a quorum stops, so
+    /// use neither a randomly seeded hasher nor the order of a `HashMap`. With the default, `None`, members are not
+    /// compared.
+    ///
+    /// Called once when the node starts, and after the entry of each check, which is a batch without commands. It runs on
+    /// a blocking thread, and the next `apply` waits for it.
+    fn state_digest(&self) -> Option<StateDigest> {
+        None
+    }
 }

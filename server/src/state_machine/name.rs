@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 /// The name of the key-value store.
-pub(super) const KEY_VALUE: &str = "d-engine-kv";
+pub(crate) const KEY_VALUE: &str = "d-engine-kv";
 /// The name of a state machine that does not choose one.
 const UNNAMED: &str = "custom";
 /// What releases up to 0.4.0 report.
@@ -18,6 +18,16 @@ thread_local! {
 pub(crate) fn are_compatible(ours: &str, theirs: &str) -> bool {
     let names = [ours, theirs];
     ours == theirs || names.contains(&UNKNOWN) || (names.contains(&UNNAMED) && !names.contains(&KEY_VALUE))
+}
+
+/// Whether this is one of the three names above.
+pub(super) const fn is_reserved(name: &str) -> bool {
+    name.is_empty() || name.eq_ignore_ascii_case(UNNAMED) || name.eq_ignore_ascii_case(KEY_VALUE)
+}
+
+/// Whether the key-value store cannot use the data of the state machine with this name.
+pub(crate) fn is_custom(name: &str) -> bool {
+    !are_compatible(KEY_VALUE, name)
 }
 
 /// The name of a state machine that has none. A wrapper of the key-value store that was written before there were names

@@ -25,12 +25,12 @@ use prost::Message;
 
 use super::admission::{Admitted, Source};
 use super::{OnFollower, Replied};
-use crate::consensus::{FeatureLevel, Flow, ForwardError, ForwardHandler, Load, Role, Unsupported};
+use crate::consensus::{Consensus, FeatureLevel, Flow, ForwardError, ForwardHandler, Load, Role, Unsupported};
 use crate::engine::auth::caller::Caller;
 use crate::engine::lease::holders::{leases_of, without_holder};
 use crate::engine::operation::method_of;
 use crate::engine::write::pacing::Permit;
-use crate::engine::{Deadline, Engine, EngineError, Inner, TURN, deadline_exceeded};
+use crate::engine::{Deadline, Engine, EngineError, Inner, TURN, availability, deadline_exceeded};
 use crate::limits::{FORWARD_RETRY_PAUSE, PLAN_ANSWER_BYTES_MAX};
 use crate::state_machine::StateMachine as _;
 use crate::state_machine::kv::{Author, Denied, KvError, Need, Store};
@@ -46,6 +46,41 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_millis(320);
 
 fn is_renewal(call: &Call) -> bool {
     matches!(call, Call::Renewals(_) | Call::HolderRenewals(_))
+}
+
+/// Whether a retry may help, on another leader or a little later.
+pub(in crate::engine) fn is_temporary(error: &EngineError) -> bool {
+    matches!(error.code(), ErrorCode::NotLeader | ErrorCode::Unavailable | ErrorCode::LeadershipLost)
+}
+
+/// Returns true when it is time for a retry, and false at once if there can be none.
+pub(in crate::engine) async fn pause_before_retry(
+    consensus: &Consensus,
+    pause: &mut Duration,
+    deadline: Deadline,
+) -> bool {
+    // A node that has ended finds no leader any more: its clients have to ask other members.
+    if consensus.failure().borrow().is_some() || Deadline::now() + FORWARD_RETRY_PAUSE >= deadline {
+        return false;
+    }
+    let mut leader = consensus.leader_changes();
+    leader.mark_unchanged();
+    // Retried when the leader changes, and else after the pause.
+    let left = deadline.saturating_duration_since(Deadline::now());
+    let changed = tokio::time::timeout((left / 2).clamp(FORWARD_RETRY_PAUSE, *pause), leader.changed()).await;
+    *pause = if changed.is_ok() { FORWARD_RETRY_PAUSE } else { RETRY_PAUSE_MAX.min(*pause * 2) };
+    true
+}
+
+pub(in crate::engine) fn explain_forward(consensus: &Consensus, error: ForwardError) -> EngineError {
+    match error {
+        ForwardError::NotTaken(reason) => availability::unavailable(consensus, reason),
+        ForwardError::Unanswered(reason) => EngineError::of(
+            ErrorCode::Unavailable,
+            v1::Outcome::Unknown,
+            format!("the leader did not respond: {reason}"),
+        ),
+    }
 }
 
 #[doc(hidden)]
@@ -431,21 +466,9 @@ impl Engine {
 
     /// Whether a retry may help, on another leader or a little later. Returns when it is time for it.
     async fn should_retry(&self, error: &EngineError, pause: &mut Duration, deadline: Deadline) -> bool {
-        let temporary =
-            [ErrorCode::NotLeader, ErrorCode::Unavailable, ErrorCode::LeadershipLost].map(ErrorCode::number);
-        let is_temporary = temporary.contains(&error.detail().code);
-        // A node that has ended finds no leader any more: its clients have to ask other members.
-        let has_ended = self.check_running().is_err() || self.inner.consensus.failure().borrow().is_some();
-        if !is_temporary || has_ended || Deadline::now() + FORWARD_RETRY_PAUSE >= deadline {
-            return false;
-        }
-        let mut leader = self.inner.consensus.leader_changes();
-        leader.mark_unchanged();
-        // Retried when the leader changes, and else after the pause.
-        let left = deadline.saturating_duration_since(Deadline::now());
-        let changed = tokio::time::timeout((left / 2).clamp(FORWARD_RETRY_PAUSE, *pause), leader.changed()).await;
-        *pause = if changed.is_ok() { FORWARD_RETRY_PAUSE } else { RETRY_PAUSE_MAX.min(*pause * 2) };
-        true
+        is_temporary(error)
+            && self.check_running().is_ok()
+            && pause_before_retry(self.consensus(), pause, deadline).await
     }
 
     async fn forward(&self, call: Call, deadline: Deadline) -> Result<Answer, EngineError> {
@@ -459,11 +482,7 @@ impl Engine {
         let call = v1::ForwardedCall { call: Some(call), author: author.0, client, names_caller: true }.encode_to_vec();
         let answer = match self.inner.consensus.forward_in(flow, call.into(), patience).await {
             Ok(answer) => v1::ForwardedAnswer::decode(answer).ok().and_then(|answer| answer.answer),
-            Err(ForwardError::NotTaken(reason)) => return Err(self.unavailable(reason)),
-            Err(ForwardError::Unanswered(reason)) => {
-                let detail = v1::ErrorDetail::of(ErrorCode::Unavailable, v1::Outcome::Unknown);
-                return Err(EngineError::rejected(detail, format!("the leader did not respond: {reason}")));
-            }
+            Err(error) => return Err(explain_forward(self.consensus(), error)),
         };
         match answer {
             Some(Answer::Error(v1::ForwardedError { detail: Some(detail), .. }))

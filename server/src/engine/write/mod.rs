@@ -7,7 +7,7 @@
 //! ```
 
 pub(super) mod admission;
-mod forwarding;
+pub(super) mod forwarding;
 pub(super) mod pacing;
 mod proposal;
 pub(super) mod quota;

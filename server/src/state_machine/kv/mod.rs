@@ -36,6 +36,7 @@ mod reply_cache;
 mod revision_writer;
 mod rules;
 mod run;
+mod session_table;
 mod sessions;
 mod slow_entries;
 mod store;
@@ -74,5 +75,6 @@ pub use past::{PastRevision, PastStore};
 pub(crate) use picker::{Picked, Room};
 #[doc(hidden)]
 pub use rules::*;
+pub(super) use session_table::SessionTable;
 #[doc(hidden)]
 pub use store::Store;

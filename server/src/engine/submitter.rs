@@ -1,0 +1,254 @@
+//! Commands and reads of a [`Machine`] on any member: what a client does for the store, done inside the node.
+//!
+//! The process has one session. A command is retried under the same sequence number until its deadline, on whichever
+//! member leads, and the state machine applies it once.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use d_engine_proto::ErrorCode;
+use d_engine_proto::v1::{self, Consistency, Outcome};
+use futures_util::FutureExt;
+use parking_lot::Mutex;
+use prost::Message;
+use tokio::sync::Semaphore;
+use tokio::time::timeout_at;
+
+use super::read::read_barrier;
+use super::write::forwarding::{explain_forward, is_temporary, pause_before_retry};
+use super::{Deadline, EngineError, ReadPolicy, TURN, availability, check_size, deadline_exceeded, write};
+use crate::consensus::{Consensus, FeatureLevel, ForwardHandler, Role};
+use crate::limits::FORWARD_RETRY_PAUSE;
+use crate::state_machine::Machine;
+use crate::state_machine::typed::format::{self, Reply, Request};
+
+/// Commands of one node that are in flight. Further ones wait, which keeps them within the session's window.
+const IN_FLIGHT_MAX: usize = 1024;
+const _: () = assert!(IN_FLIGHT_MAX as u64 <= d_engine_proto::limits::SESSION_WINDOW_CALLS);
+
+pub(crate) struct Submitter {
+    consensus: Consensus,
+    read_policy: ReadPolicy,
+    in_flight: Semaphore,
+    /// Locked while a session is opened.
+    session: tokio::sync::Mutex<Option<Arc<Session>>>,
+}
+
+impl Submitter {
+    pub(crate) fn new(consensus: Consensus, read_policy: ReadPolicy) -> Self {
+        Self { consensus, read_policy, in_flight: Semaphore::new(IN_FLIGHT_MAX), session: None.into() }
+    }
+
+    /// Serves the commands that other members forward. Consensus owns the handler, which therefore must not own
+    /// consensus: `running` returns it until the node stops.
+    pub(crate) fn serve_forwarded<M: Machine>(&self, running: impl Fn() -> Option<Consensus> + Send + Sync + 'static) {
+        let node = self.consensus.node_id();
+        let handler: ForwardHandler = Arc::new(move |request: Bytes, timeout: Duration| {
+            let consensus = running();
+            let proposed = async move {
+                let stopping = || EngineError::Unavailable { node, reason: "it is shutting down".to_owned() };
+                let consensus = consensus.ok_or_else(stopping)?;
+                // In the log, the command would stop this node, and every other one of its version.
+                format::decode_request::<M>(&request).map(drop).map_err(|error| {
+                    let message = format!("the leader, node {node}, cannot decode the command: {error}; upgrade it");
+                    EngineError::of(ErrorCode::Unsupported, Outcome::NotApplied, message)
+                })?;
+                propose(&consensus, request, Deadline::now() + timeout).await
+            };
+            let failed = |error: EngineError| Reply::failed(error.detail(), error.to_string()).encode_to_vec().into();
+            proposed.map(move |reply| reply.unwrap_or_else(failed)).boxed()
+        });
+        self.consensus.serve_forwarded(handler, || FeatureLevel::Base);
+    }
+
+    /// Has an encoded command applied at most once. The outcome of an error covers all attempts.
+    pub(crate) async fn submit(&self, command: Bytes, deadline: Deadline) -> Result<Reply, EngineError> {
+        check_size(command.len())?;
+        let _permit = timeout_at(deadline, self.in_flight.acquire()).await.map_err(|_| deadline_exceeded(TURN))?;
+        // Set once an attempt may have been applied. Until then, each attempt takes a new number: an old one would keep
+        // the responses to later commands in the cache, whose being full may be why the attempt was rejected.
+        let mut in_doubt: Option<Sequence> = None;
+        let mut pause = FORWARD_RETRY_PAUSE;
+        loop {
+            let error = match self.attempt(&command, &mut in_doubt, deadline).await {
+                Ok(reply) => return Ok(reply),
+                Err(error) => error,
+            };
+            let may_pass = match error.code() {
+                ErrorCode::ResourceExhausted => true,
+                // A new session would not recognize the earlier attempt.
+                ErrorCode::SessionExpired => in_doubt.is_none(),
+                _ => is_temporary(&error),
+            };
+            if !may_pass || !pause_before_retry(&self.consensus, &mut pause, deadline).await {
+                return Err(self.explain(error, in_doubt.is_some()));
+            }
+        }
+    }
+
+    async fn attempt(
+        &self,
+        command: &Bytes,
+        in_doubt: &mut Option<Sequence>,
+        deadline: Deadline,
+    ) -> Result<Reply, EngineError> {
+        let was_in_doubt = in_doubt.is_some();
+        let sequence = match in_doubt.take() {
+            Some(sequence) => sequence,
+            None => self.session(deadline).await?.next(),
+        };
+        let sent = self.send(&Request { call: Some(sequence.call()), command: command.clone() }, deadline).await;
+        if let Err(error) = &sent {
+            sequence.session.state.lock().has_expired |= error.code() == ErrorCode::SessionExpired;
+            *in_doubt = (was_in_doubt || error.detail().outcome() != Outcome::NotApplied).then_some(sequence);
+        }
+        sent
+    }
+
+    async fn session(&self, deadline: Deadline) -> Result<Arc<Session>, EngineError> {
+        let locked = timeout_at(deadline, self.session.lock()).await;
+        let mut current = locked.map_err(|_| deadline_exceeded("a session to be opened"))?;
+        if let Some(session) = current.as_ref().filter(|session| !session.state.lock().has_expired) {
+            return Ok(session.clone());
+        }
+        // Whatever became of the session, the command was not sent.
+        let opened =
+            self.send(&Request::default(), deadline).await.map_err(|error| match error.detail().outcome() {
+                Outcome::NotApplied => error,
+                _ => availability::unavailable(&self.consensus, "no quorum has confirmed its session"),
+            })?;
+        Ok(current.insert(Arc::new(Session { id: opened.session, state: Mutex::default() })).clone())
+    }
+
+    /// Sends a request to the leader, once.
+    async fn send(&self, request: &Request, deadline: Deadline) -> Result<Reply, EngineError> {
+        let (consensus, timeout) = (&self.consensus, deadline.saturating_duration_since(Deadline::now()));
+        if timeout.is_zero() {
+            return Err(deadline_exceeded(TURN));
+        }
+        let mut leader = consensus.leader_changes();
+        let asked = *leader.borrow();
+        let replaced = leader.wait_for(|leader| leader.is_some() && *leader != asked).map(|changed| changed.is_ok());
+        let sent = async {
+            if consensus.role() == Role::Leader {
+                return propose(consensus, format::encode(request), deadline).await;
+            }
+            consensus.forward(format::encode(request), timeout).await.map_err(|error| explain_forward(consensus, error))
+        };
+        let reply = tokio::select! {
+            biased;
+            reply = sent => reply?,
+            // A hung leader would use up the time in which its successor can apply the command.
+            true = replaced => return Err(EngineError::LeadershipLost),
+            () = self.ended() => return Err(EngineError::Stopped),
+        };
+        match Reply::decode(reply) {
+            Ok(reply @ Reply { error: None, .. }) => Ok(reply),
+            Ok(Reply { error: Some(v1::ForwardedError { detail: Some(detail), message }), .. }) => {
+                Err(EngineError::rejected(detail, message))
+            }
+            _ => Err(EngineError::unexpected_reply()),
+        }
+    }
+
+    /// The error of a command whose last attempt has failed with `error`.
+    fn explain(&self, error: EngineError, is_in_doubt: bool) -> EngineError {
+        let error = match error.code() {
+            // Callers need not know who leads.
+            ErrorCode::NotLeader => availability::unavailable(&self.consensus, "no leader is known"),
+            _ => error,
+        };
+        match error.detail().outcome() {
+            Outcome::NotApplied if is_in_doubt => EngineError::of(
+                error.code(),
+                Outcome::Unknown,
+                format!("{error}; an earlier attempt may have been applied"),
+            ),
+            _ => error,
+        }
+    }
+
+    /// Returns once this node's state may be read with this consistency. Retries through elections.
+    pub(crate) async fn confirm_read(&self, consistency: Consistency, deadline: Deadline) -> Result<(), EngineError> {
+        let mut policy = self.read_policy.choose(consistency)?;
+        let mut pause = FORWARD_RETRY_PAUSE;
+        loop {
+            match read_barrier(&self.consensus, policy, deadline).await {
+                // Only the leader has a lease.
+                Err(EngineError::NotLeader { .. }) if policy == Consistency::Lease => {
+                    policy = Consistency::Linearizable
+                }
+                Err(error)
+                    if is_temporary(&error) && pause_before_retry(&self.consensus, &mut pause, deadline).await => {}
+                confirmed => return confirmed.map(drop),
+            }
+        }
+    }
+
+    /// Waits for something that needs this node's state machine to make progress.
+    pub(crate) async fn wait<T>(
+        &self,
+        progress: impl Future<Output = T>,
+        deadline: Deadline,
+    ) -> Result<T, EngineError> {
+        tokio::select! {
+            biased;
+            done = timeout_at(deadline, progress) => done.map_err(|_| deadline_exceeded("the state machine")),
+            () = self.ended() => Err(availability::unavailable(&self.consensus, "it is shutting down")),
+        }
+    }
+
+    async fn ended(&self) {
+        let _ = self.consensus.failure().wait_for(Option::is_some).await;
+    }
+}
+
+async fn propose(consensus: &Consensus, request: Bytes, deadline: Deadline) -> Result<Bytes, EngineError> {
+    let reply = timeout_at(deadline, consensus.propose(request)).await.map_err(|_| write::uncommitted())?;
+    reply.map_err(|error| availability::explain_propose(consensus, error))
+}
+
+struct Session {
+    id: u64,
+    state: Mutex<SessionState>,
+}
+
+#[derive(Default)]
+struct SessionState {
+    last: u64,
+    /// The sequence numbers that may still be retried.
+    pending: BTreeSet<u64>,
+    has_expired: bool,
+}
+
+impl Session {
+    fn next(self: Arc<Self>) -> Sequence {
+        let mut state = self.state.lock();
+        let number = state.last + 1;
+        state.last = number;
+        state.pending.insert(number);
+        drop(state);
+        Sequence { session: self, number }
+    }
+}
+
+/// The sequence number of a command. Its response stays cached until this is dropped.
+struct Sequence {
+    session: Arc<Session>,
+    number: u64,
+}
+
+impl Sequence {
+    fn call(&self) -> v1::SessionCall {
+        let oldest = self.session.state.lock().pending.first().copied().unwrap_or(self.number);
+        v1::SessionCall { session: self.session.id, sequence: self.number, acknowledged_through: oldest - 1 }
+    }
+}
+
+impl Drop for Sequence {
+    fn drop(&mut self) {
+        self.session.state.lock().pending.remove(&self.number);
+    }
+}

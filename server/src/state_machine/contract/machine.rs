@@ -1,0 +1,91 @@
+//! The contract of a [`Machine`].
+
+use std::fmt::Debug;
+
+use super::{STEP_MS, Violation, equal, succeeds};
+use crate::state_machine::typed::codec;
+use crate::state_machine::{Context, Machine};
+
+/// Two hash maps with two keys have the same order half of the time, so one copy would prove little.
+const COPIES: usize = 24;
+
+/// Applies the commands, one second of store time apart, to several machines from `new`, and checks after each that:
+///
+/// - all have the same state, response and digest;
+/// - the command and the response survive their encoding;
+/// - a snapshot restores the state, both into a new machine and over an older state.
+///
+/// # Errors
+/// The first rule that is broken.
+pub fn check_machine<M>(new: impl Fn() -> M, commands: impl IntoIterator<Item = M::Command>) -> Result<(), Violation>
+where
+    M: Machine + PartialEq + Debug,
+    M::Response: PartialEq + Debug,
+{
+    let copies = std::iter::repeat_with(&new).take(COPIES).collect();
+    let mut members = Members { unencoded: new(), first: new(), copies, restarted: new(), lagging: new() };
+    same_state("every new machine must have the same state", &members.first, &members.unencoded)?;
+    members.restore(new()).map_err(|violation| violation.at("before the first command"))?;
+    let mut context = Context::default();
+    for (index, command) in commands.into_iter().enumerate() {
+        context.time = context.time.after_ms(STEP_MS);
+        let checked = members.apply(command, &context).and_then(|()| members.restore(new()));
+        checked.map_err(|violation| violation.at(&format!("commands[{index}]")))?;
+    }
+    Ok(())
+}
+
+struct Members<M> {
+    /// What the others are compared with.
+    first: M,
+    copies: Vec<M>,
+    /// Gets each command as the application made it.
+    unencoded: M,
+    /// Replaced from a snapshot before each command.
+    restarted: M,
+    /// Gets only snapshots.
+    lagging: M,
+}
+
+impl<M> Members<M>
+where
+    M: Machine + PartialEq + Debug,
+    M::Response: PartialEq + Debug,
+{
+    fn apply(&mut self, command: M::Command, context: &Context) -> Result<(), Violation> {
+        let encoded = succeeds("encoding the command", codec::encode(&command))?;
+        let decoded = || succeeds("decoding the command", codec::read_strictly::<M::Command>(&encoded[..]));
+        let response = self.first.apply(decoded()?, context);
+        let agrees = |rule: &str, machine: &mut M, command| {
+            equal(rule, &response, &machine.apply(command, context))?;
+            same_state(rule, &self.first, machine)
+        };
+        for copy in &mut self.copies {
+            agrees("apply must be deterministic", copy, decoded()?)?;
+        }
+        agrees("a command must survive its encoding", &mut self.unencoded, command)?;
+        agrees("a restored machine must behave like the original", &mut self.restarted, decoded()?)?;
+        let sent = succeeds("encoding the response", codec::encode(&response))?;
+        let received = succeeds("decoding the response", codec::read(&sent[..]))?;
+        equal("a response must survive its encoding", &response, &received)
+    }
+
+    fn restore(&mut self, new: M) -> Result<(), Violation> {
+        let mut snapshot = Vec::new();
+        succeeds("save", self.first.save(&mut snapshot))?;
+        self.restarted = new;
+        for (rule, machine) in [
+            ("a snapshot must contain the whole state", &mut self.restarted),
+            ("restore must replace the previous state", &mut self.lagging),
+        ] {
+            succeeds("restore", machine.restore(&mut &snapshot[..]))?;
+            same_state(rule, &self.first, machine)?;
+        }
+        Ok(())
+    }
+}
+
+fn same_state<M: Machine + PartialEq + Debug>(rule: &str, expected: &M, found: &M) -> Result<(), Violation> {
+    equal(rule, expected, found)?;
+    equal("equal states must have equal digests", &expected.digest(), &found.digest())
+}

@@ -1,0 +1,37 @@
+//! Tests that an application runs on its own state machine, without a cluster: [`check_machine`] for a
+//! [`Machine`](super::Machine), and [`check_state_machine`] for a [`StateMachine`](super::StateMachine).
+//!
+//! They find only what the given commands reach, so include every kind of command, and some that are rejected. They run
+//! in one process, so they miss a dependency on the host or on a coarse clock, and the effects of a power failure.
+
+mod machine;
+mod state_machine;
+#[cfg(test)]
+mod tests;
+
+use std::fmt::{Debug, Display};
+
+pub use machine::check_machine;
+pub use state_machine::check_state_machine;
+
+/// The store time between two commands.
+const STEP_MS: u64 = 1000;
+
+/// The first rule that a state machine has broken, and where.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Violation(String);
+
+impl Violation {
+    fn at(self, place: &str) -> Self {
+        Self(format!("{place}: {self}"))
+    }
+}
+
+fn equal<T: PartialEq + Debug>(rule: &str, expected: &T, found: &T) -> Result<(), Violation> {
+    if expected == found { Ok(()) } else { Err(Violation(format!("{rule}: expected {expected:?}, found {found:?}"))) }
+}
+
+fn succeeds<T>(what: &str, result: Result<T, impl Display>) -> Result<T, Violation> {
+    result.map_err(|error| Violation(format!("{what} failed: {error}")))
+}

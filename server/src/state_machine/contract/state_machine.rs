@@ -1,0 +1,167 @@
+//! The contract of a [`StateMachine`].
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+
+use super::{STEP_MS, Violation, equal, succeeds};
+use crate::state_machine::{AppliedState, CommittedEntry, EntryContent, StateDigest, StateMachine, StoreTime};
+use crate::storage::{LogPosition, StorageError};
+
+/// Applies a log with these commands, memberships and empty entries to several state machines, and checks that:
+///
+/// - `apply` returns one response for each command, and `applied` and `save` report the position, store time and
+///   membership of the log;
+/// - all give the same responses, results of `queries`, and digests;
+/// - a snapshot restores the state, both into an empty state machine and over an older state, and can then be deleted;
+/// - after reopening, with or without `flush`, the state is that after one entry, and no older than `durable` said.
+///
+/// `open` opens the state machine in a directory, which the check creates below the empty directory `scratch`.
+///
+/// # Errors
+/// The first rule that is broken.
+pub fn check_state_machine<S: StateMachine>(
+    scratch: &Path,
+    open: impl Fn(&Path) -> Result<S, StorageError>,
+    commands: &[Bytes],
+    queries: &[Bytes],
+) -> Result<(), Violation> {
+    let mut check =
+        Check { scratch, open: &open, queries, log: log_of(commands), responses: Vec::new(), states: Vec::new() };
+    let first = check.open("first")?;
+    equal("an empty state machine must have applied nothing", &AppliedState::default(), &first.applied())?;
+    check.states.push(check.observe(&first)?);
+    let (copy, mut lagging, mut reopened) = (check.open("copy")?, check.open("lagging")?, check.open("reopened")?);
+    let mut restored = None;
+    for index in 0..check.log.len() {
+        let at = |violation: Violation| violation.at(&format!("log entry {index}"));
+        check.record(&first).map_err(at)?;
+        check.catch_up("apply must be deterministic", &copy).map_err(at)?;
+        if let Some(restored) = restored.take() {
+            check.catch_up("a restored state machine must behave like the original", &restored).map_err(at)?;
+        }
+        let empty = check.open(&format!("restored-{index}"))?;
+        check.restore(&first, &empty, &lagging).map_err(at)?;
+        restored = Some(empty);
+        lagging = check.reopen(lagging, "lagging").map_err(at)?;
+
+        check.catch_up("a reopened state machine must behave like the original", &reopened).map_err(at)?;
+        if index.is_multiple_of(2) {
+            succeeds("flush", reopened.flush()).map_err(at)?;
+        }
+        reopened = check.reopen(reopened, "reopened").map_err(at)?;
+        // One without storage is empty again, and needs a state for the next snapshot to replace.
+        check.catch_up("a reopened state machine must behave like the original", &lagging).map_err(at)?;
+    }
+    Ok(())
+}
+
+/// A log with every kind of entry, and batches of 0, 1 and 2 commands.
+fn log_of(commands: &[Bytes]) -> Vec<CommittedEntry> {
+    let mut contents = vec![EntryContent::Membership(Bytes::from_static(b"\xff\0first")), EntryContent::Blank];
+    let mut store_time = StoreTime::from_nanos(1);
+    let batches = commands.chunks(3).flat_map(|three| [&three[..1], &three[1..]]);
+    for batch in batches.chain([&commands[..0]]) {
+        store_time = store_time.after_ms(STEP_MS);
+        contents.push(EntryContent::Commands { store_time, commands: batch.to_vec() });
+    }
+    contents.extend([EntryContent::Blank, EntryContent::Membership(Bytes::from_static(b"\xff\0second"))]);
+    let mut term = 0;
+    let entry = |(index, content): (u64, EntryContent)| {
+        term += u64::from(content == EntryContent::Blank);
+        CommittedEntry { position: LogPosition { term: term.into(), index: index.into() }, content }
+    };
+    (0..).zip(contents).map(entry).collect()
+}
+
+/// All that can be seen of a state.
+#[derive(Debug, PartialEq)]
+struct State {
+    applied: AppliedState,
+    results: Vec<Bytes>,
+    digest: Option<StateDigest>,
+}
+
+struct Check<'a, S> {
+    scratch: &'a Path,
+    open: &'a dyn Fn(&Path) -> Result<S, StorageError>,
+    queries: &'a [Bytes],
+    log: Vec<CommittedEntry>,
+    /// Those of the first state machine, to each entry so far.
+    responses: Vec<Vec<Bytes>>,
+    /// Its states, by the number of entries applied.
+    states: Vec<State>,
+}
+
+impl<S: StateMachine> Check<'_, S> {
+    fn directory(&self, name: &str) -> Result<PathBuf, Violation> {
+        let directory = self.scratch.join(name);
+        succeeds("creating a scratch directory", fs::create_dir_all(&directory)).map(|()| directory)
+    }
+
+    fn open(&self, name: &str) -> Result<S, Violation> {
+        succeeds("open", (self.open)(&self.directory(name)?))
+    }
+
+    fn observe(&self, machine: &S) -> Result<State, Violation> {
+        let (durable, applied) = (machine.durable(), machine.applied());
+        equal("durable must not be ahead of applied", &durable.min(applied.position), &durable)?;
+        let results =
+            succeeds("query", self.queries.iter().map(|query| machine.query(query.clone())).collect::<Result<_, _>>())?;
+        Ok(State { applied, results, digest: machine.state_digest() })
+    }
+
+    /// Applies the next entry to the first state machine.
+    fn record(&mut self, first: &S) -> Result<(), Violation> {
+        let entry = &self.log[self.responses.len()];
+        let (mut expected, mut count) = (AppliedState { position: Some(entry.position), ..first.applied() }, 0);
+        match &entry.content {
+            EntryContent::Blank => {}
+            EntryContent::Commands { store_time, commands } => {
+                (expected.store_time, count) = (*store_time, commands.len())
+            }
+            EntryContent::Membership(membership) => expected.membership = Some((entry.position, membership.clone())),
+        }
+        let responses = succeeds("apply", first.apply(entry))?;
+        equal("apply must return one response for each command", &count, &responses.len())?;
+        equal("applied must report the last position, store time and membership", &expected, &first.applied())?;
+        self.responses.push(responses);
+        self.states.push(self.observe(first)?);
+        Ok(())
+    }
+
+    /// How many entries a state machine claims to have applied.
+    fn progress(&self, machine: &S) -> usize {
+        let position = machine.applied().position;
+        self.states.iter().position(|state| state.applied.position == position).unwrap_or(0)
+    }
+
+    fn catch_up(&self, rule: &str, machine: &S) -> Result<(), Violation> {
+        for index in self.progress(machine)..self.responses.len() {
+            equal(rule, &self.responses[index], &succeeds("apply", machine.apply(&self.log[index]))?)?;
+            equal(rule, &self.states[index + 1], &self.observe(machine)?)?;
+        }
+        Ok(())
+    }
+
+    fn restore(&self, first: &S, empty: &S, lagging: &S) -> Result<(), Violation> {
+        let (snapshot, state) = (self.directory("snapshot")?, &self.states[self.responses.len()]);
+        equal("save must return what it has saved", &state.applied, &succeeds("save", first.save(&snapshot))?)?;
+        succeeds("restore", empty.restore(&snapshot))?;
+        succeeds("a second restore of the same snapshot", lagging.restore(&snapshot))?;
+        succeeds("deleting the snapshot", fs::remove_dir_all(&snapshot))?;
+        equal("a snapshot must contain the whole state", state, &self.observe(empty)?)?;
+        equal("restore must replace the previous state", state, &self.observe(lagging)?)
+    }
+
+    fn reopen(&self, machine: S, name: &str) -> Result<S, Violation> {
+        let durable = machine.durable();
+        drop(machine);
+        let machine = self.open(name)?;
+        let found = self.observe(&machine)?;
+        equal("what durable reports must survive a restart", &durable, &found.applied.position.min(durable))?;
+        equal("the state and its position must be stored together", &self.states[self.progress(&machine)], &found)?;
+        Ok(machine)
+    }
+}

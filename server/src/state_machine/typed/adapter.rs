@@ -1,0 +1,214 @@
+//! Makes a [`StateMachine`] of a [`Machine`], by keeping its position, membership and sessions.
+//!
+//! It has no files. A node that starts restores its latest snapshot and replays the log.
+
+use std::fs::{self, File};
+use std::io::{self, BufReader};
+use std::path::Path;
+
+use bytes::Bytes;
+use d_engine_proto::v1;
+use parking_lot::{Mutex, RwLock};
+use prost::Message;
+use tokio::sync::watch;
+
+use super::format::{self, Action, ENGINE_FILE, MACHINE_FILE, Reply, SESSION_TTL_MS, Saved};
+use super::{Context, Machine, codec};
+use crate::state_machine::kv::{KvError, SessionTable};
+use crate::state_machine::{AppliedState, CommittedEntry, EntryContent, StateDigest, StateMachine, StoreTime, name};
+use crate::storage::{LogPosition, StorageError, io_error};
+
+pub(crate) struct Adapter<M> {
+    /// Locked first, and for all of `apply`, `save` and `restore`. So `apply` waits for a snapshot here, and not at
+    /// `machine`, where it would keep readers out.
+    sessions: Mutex<Sessions>,
+    /// `None` after a change has failed or panicked: a half-changed state is never read or saved.
+    machine: RwLock<Option<M>>,
+    /// Sent after `machine` is unlocked, which wakes the readers.
+    applied: watch::Sender<AppliedState>,
+}
+
+#[derive(Default)]
+struct Sessions {
+    table: SessionTable,
+    last_id: u64,
+}
+
+impl<M: Machine> Adapter<M> {
+    pub(crate) fn new(machine: M) -> Self {
+        const { assert!(!name::is_reserved(M::NAME), "Machine::NAME must not be empty, \"custom\" or \"d-engine-kv\"") };
+        Self { sessions: Mutex::default(), machine: RwLock::new(Some(machine)), applied: watch::Sender::default() }
+    }
+
+    /// Reads the state between two entries, without blocking the thread. Never returns once a change has failed.
+    pub(crate) async fn read<T>(&self, read: impl FnOnce(&M) -> T) -> T {
+        // An async lock would be handed to a waiting task, and hold up `apply` while that task's runtime is blocked.
+        let mut applied = self.applied.subscribe();
+        loop {
+            if let Some(Some(machine)) = self.machine.try_read().as_deref() {
+                return read(machine);
+            }
+            let _ = applied.changed().await;
+        }
+    }
+
+    pub(crate) async fn until_applied(&self, index: u64) {
+        let has_it = |applied: &AppliedState| applied.position.is_some_and(|position| position.index.get() >= index);
+        let _ = self.applied.subscribe().wait_for(has_it).await;
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut M) -> Result<T, StorageError>) -> Result<T, StorageError> {
+        let mut place = self.machine.write();
+        let mut machine = place.take().ok_or_else(StorageError::stopped)?;
+        let changed = change(&mut machine)?;
+        *place = Some(machine);
+        Ok(changed)
+    }
+
+    fn apply_commands(
+        &self,
+        sessions: &mut Sessions,
+        index: u64,
+        context: &Context,
+        commands: &[Bytes],
+    ) -> Result<Vec<Bytes>, StorageError> {
+        let actions = commands.iter().map(format::decode_request::<M>).collect::<io::Result<Vec<_>>>();
+        let actions = actions.map_err(|error| undecodable::<M>(&format!("a command in log entry {index}"), &error))?;
+        let replies: Vec<_> = self.change(|machine| {
+            Ok(actions.into_iter().map(|action| sessions.apply(machine, action, context)).collect())
+        })?;
+        sessions.table.end_entry();
+        let failed =
+            |error: KvError| Reply::failed(v1::ErrorDetail::of(error.code(), error.outcome()), error.to_string());
+        Ok(replies
+            .into_iter()
+            .map(|reply| Reply { index, ..reply.unwrap_or_else(failed) }.encode_to_vec().into())
+            .collect())
+    }
+}
+
+impl Sessions {
+    fn apply<M: Machine>(
+        &mut self,
+        machine: &mut M,
+        action: Action<M::Command>,
+        context: &Context,
+    ) -> Result<Reply, KvError> {
+        let Action::Apply { call, hash, command } = action else {
+            self.last_id += 1;
+            self.table.open(self.last_id, SESSION_TTL_MS, context.time)?;
+            return Ok(Reply { session: self.last_id, ..Reply::default() });
+        };
+        let response = self.table.apply_once(call, hash, context.time, || {
+            let encoded = codec::encode(&machine.apply(command, context));
+            // The state is sound, so only the caller gets an error.
+            encoded.inspect_err(|error| tracing::error!(%error, "cannot encode a response")).unwrap_or_default().into()
+        })?;
+        Ok(Reply { response, ..Reply::default() })
+    }
+}
+
+impl<M: Machine> StateMachine for Adapter<M> {
+    fn state_machine_name(&self) -> &'static str {
+        M::NAME
+    }
+
+    fn applied(&self) -> AppliedState {
+        self.applied.borrow().clone()
+    }
+
+    fn durable(&self) -> Option<LogPosition> {
+        None
+    }
+
+    fn apply(&self, entry: &CommittedEntry) -> Result<Vec<Bytes>, StorageError> {
+        let mut sessions = self.sessions.lock();
+        let mut applied = AppliedState { position: Some(entry.position), ..self.applied() };
+        let mut replies = Vec::new();
+        match &entry.content {
+            EntryContent::Blank => {}
+            EntryContent::Membership(membership) => applied.membership = Some((entry.position, membership.clone())),
+            EntryContent::Commands { store_time, commands } => {
+                applied.store_time = *store_time;
+                let context = Context { time: *store_time };
+                replies = self.apply_commands(&mut sessions, entry.position.index.get(), &context, commands)?;
+            }
+        }
+        self.applied.send_replace(applied);
+        Ok(replies)
+    }
+
+    /// Any entry may have to wait for the application's code: for a read, a snapshot, or its own commands.
+    fn may_block(&self, _entry: &CommittedEntry) -> bool {
+        true
+    }
+
+    /// Unused: reads are closures.
+    fn query(&self, _query: Bytes) -> Result<Bytes, StorageError> {
+        Ok(Bytes::new())
+    }
+
+    fn flush(&self) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    fn save(&self, directory: &Path) -> Result<AppliedState, StorageError> {
+        let sessions = self.sessions.lock();
+        let applied = self.applied();
+        let (membership_position, membership) = applied.membership.clone().unzip();
+        let saved = Saved {
+            position: applied.position.map(Into::into),
+            store_time_ns: applied.store_time.as_nanos(),
+            membership_position: membership_position.map(Into::into),
+            membership: membership.unwrap_or_default(),
+            last_session: sessions.last_id,
+            sessions: sessions.table.records().collect(),
+        };
+        // Into memory first, so that commands do not wait for the disk.
+        let mut state = Vec::new();
+        let written = self.machine.read().as_ref().ok_or_else(StorageError::stopped)?.save(&mut state);
+        written.map_err(|error| failure::<M>(format!("Machine::save failed: {error}")))?;
+        drop(sessions);
+        for (file, content) in [(ENGINE_FILE, &format::encode(&saved)[..]), (MACHINE_FILE, &state[..])] {
+            let path = directory.join(file);
+            fs::write(&path, content).map_err(|error| io_error("write", &path, &error))?;
+        }
+        Ok(applied)
+    }
+
+    fn restore(&self, directory: &Path) -> Result<(), StorageError> {
+        let invalid = |error: io::Error| undecodable::<M>("the snapshot", &error);
+        let (engine_file, machine_file) = (directory.join(ENGINE_FILE), directory.join(MACHINE_FILE));
+        let encoded = match fs::read(&engine_file) {
+            // The snapshot's files were verified, so it is that of another kind of state machine, as `decode` reports.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            read => read.map_err(|error| io_error("read", &engine_file, &error))?,
+        };
+        let saved: Saved = format::decode(&encoded.into()).map_err(invalid)?;
+        let table = SessionTable::restore(saved.sessions).map_err(io::Error::other).map_err(invalid)?;
+        let state = File::open(&machine_file).map_err(|error| io_error("read", &machine_file, &error))?;
+
+        let mut sessions = self.sessions.lock();
+        self.change(|machine| machine.restore(&mut BufReader::new(state)).map_err(invalid))?;
+        *sessions = Sessions { table, last_id: saved.last_session };
+        self.applied.send_replace(AppliedState {
+            position: saved.position.map(Into::into),
+            store_time: StoreTime::from_nanos(saved.store_time_ns),
+            membership: saved.membership_position.map(|position| (position.into(), saved.membership)),
+        });
+        Ok(())
+    }
+
+    fn state_digest(&self) -> Option<StateDigest> {
+        self.machine.read().as_ref()?.digest()
+    }
+}
+
+/// Not [`StorageError::Corrupt`], which advises replacing the data.
+fn undecodable<M: Machine>(what: &str, error: &io::Error) -> StorageError {
+    failure::<M>(format!("cannot decode {what}: {error}; keep the data, and run a version of the application that can"))
+}
+
+fn failure<M: Machine>(message: String) -> StorageError {
+    StorageError::Io { action: "state machine", path: M::NAME.into(), message }
+}

@@ -1,0 +1,127 @@
+//! What the engine stores and sends around the application's values. Every later version must read all of it:
+//! `tests/recording.rs` has the bytes.
+//!
+//! ```text
+//! a command, in the log and when forwarded     MAGIC  VERSION  Request
+//! its result, when forwarded                   Reply
+//! a snapshot's file `engine`                   MAGIC  VERSION  Saved
+//! a snapshot's file `machine`                  what Machine::save wrote
+//! ```
+//!
+//! Protobuf skips unknown fields, so a new field that affects the state needs a new version.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use bytes::Bytes;
+use d_engine_proto::v1;
+use prost::Message;
+
+use super::{Machine, codec};
+use crate::storage::LogPosition;
+
+/// Begins neither text nor MessagePack, which the log of another state machine is likely to contain.
+const MAGIC: u8 = 0xc1;
+const VERSION: u8 = 1;
+
+pub(super) const ENGINE_FILE: &str = "engine";
+pub(super) const MACHINE_FILE: &str = "machine";
+
+/// How long an unused session is kept at least; far longer than any request is retried. All members must agree on it.
+pub(super) const SESSION_TTL_MS: u64 = 3_600_000;
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Request {
+    /// `None`: opens a session, and has no command.
+    #[prost(message, optional, tag = "1")]
+    pub(crate) call: Option<v1::SessionCall>,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub(crate) command: Bytes,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Reply {
+    /// The log entry that carried the request.
+    #[prost(uint64, tag = "1")]
+    pub(crate) index: u64,
+    /// The session that was opened.
+    #[prost(uint64, tag = "2")]
+    pub(crate) session: u64,
+    /// Empty if the response could not be encoded.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub(crate) response: Bytes,
+    #[prost(message, optional, tag = "4")]
+    pub(crate) error: Option<v1::ForwardedError>,
+}
+
+impl Reply {
+    pub(crate) fn failed(detail: v1::ErrorDetail, message: String) -> Self {
+        Self { error: Some(v1::ForwardedError { detail: Some(detail), message }), ..Self::default() }
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Saved {
+    #[prost(message, optional, tag = "1")]
+    pub(super) position: Option<Position>,
+    #[prost(uint64, tag = "2")]
+    pub(super) store_time_ns: u64,
+    #[prost(message, optional, tag = "3")]
+    pub(super) membership_position: Option<Position>,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub(super) membership: Bytes,
+    #[prost(uint64, tag = "5")]
+    pub(super) last_session: u64,
+    /// Encoded [`v1::StoredSession`]s. The hash of a command is its CRC-32C.
+    #[prost(btree_map = "uint64, bytes", tag = "6")]
+    pub(super) sessions: BTreeMap<u64, Vec<u8>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct Position {
+    #[prost(uint64, tag = "1")]
+    term: u64,
+    #[prost(uint64, tag = "2")]
+    index: u64,
+}
+
+impl From<LogPosition> for Position {
+    fn from(position: LogPosition) -> Self {
+        Self { term: position.term.get(), index: position.index.get() }
+    }
+}
+
+impl From<Position> for LogPosition {
+    fn from(position: Position) -> Self {
+        Self { term: position.term.into(), index: position.index.into() }
+    }
+}
+
+pub(crate) fn encode(message: &impl Message) -> Bytes {
+    let mut encoded = Vec::with_capacity(2 + message.encoded_len());
+    encoded.extend([MAGIC, VERSION]);
+    message.encode_raw(&mut encoded);
+    encoded.into()
+}
+
+pub(super) fn decode<T: Message + Default>(encoded: &Bytes) -> io::Result<T> {
+    match encoded[..] {
+        [MAGIC, VERSION, ..] => Ok(T::decode(encoded.slice(2..))?),
+        [MAGIC, version, ..] => {
+            Err(io::Error::other(format!("it has format {version}, but this d-engine only reads format {VERSION}")))
+        }
+        _ => Err(io::Error::other("it was not written by a Replica")),
+    }
+}
+
+/// A decoded [`Request`].
+pub(crate) enum Action<C> {
+    OpenSession,
+    Apply { call: v1::SessionCall, hash: u64, command: C },
+}
+
+pub(crate) fn decode_request<M: Machine>(encoded: &Bytes) -> io::Result<Action<M::Command>> {
+    let Request { call, command } = decode(encoded)?;
+    let Some(call) = call else { return Ok(Action::OpenSession) };
+    Ok(Action::Apply { call, hash: crc32c::crc32c(&command).into(), command: codec::read_strictly(&command[..])? })
+}
