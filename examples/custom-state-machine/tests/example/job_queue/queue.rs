@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// Commands that change the queue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Command {
+pub(crate) enum Command {
     /// Adds a job; answered by [`Answer::Added`].
     Add {
         /// The work to be done.
@@ -35,7 +35,7 @@ pub enum Command {
 /// Queries, which change nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Question {
+pub(crate) enum Question {
     /// How many jobs there are; answered by [`Answer::Counts`].
     Counts,
 }
@@ -43,7 +43,7 @@ pub enum Question {
 /// Answers to commands and queries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Answer {
+pub(crate) enum Answer {
     /// The job's number.
     Added(u64),
     /// The worker has the job for the time it asked for.
@@ -72,7 +72,7 @@ pub enum Answer {
 
 /// The queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Queue {
+pub(crate) struct Queue {
     next: u64,
     jobs: BTreeMap<u64, Job>,
 }
@@ -86,7 +86,7 @@ struct Job {
 
 impl Queue {
     /// Applies a command at `now`, which never goes back.
-    pub fn apply(&mut self, command: Command, now: Duration) -> Answer {
+    pub(crate) fn apply(&mut self, command: Command, now: Duration) -> Answer {
         for job in self.jobs.values_mut() {
             if job.taken.as_ref().is_some_and(|(_, until)| *until <= now) {
                 job.taken = None;
@@ -119,7 +119,7 @@ impl Queue {
 
     /// Answers a question.
     #[must_use]
-    pub fn answer(&self, question: &Question) -> Answer {
+    pub(crate) fn answer(&self, question: &Question) -> Answer {
         match question {
             Question::Counts => {
                 let taken = self.jobs.values().filter(|job| job.taken.is_some()).count();

@@ -1,18 +1,21 @@
-//! The queue on one node that is restarted, and on three nodes of which one is lost.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a failed step ends the test")]
+//! A job queue with its own storage, which implements `StateMachine`: on one node that is restarted, and on three nodes of
+//! which one is lost.
 
-use std::path::Path;
+mod machine;
+mod queue;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use d_engine::machine::contract;
 use d_engine::prelude::*;
 use d_engine::proto::{NodeId, v1};
 use d_engine::server::consensus::MemberChange;
 use d_engine::server::storage::LogPosition;
 use d_engine_embedded_tests::Fleet;
-use d_engine_example_custom_state_machine::{Answer, Command, JobQueue, Question};
-use d_engine_tests::cluster::process::{Process, bound_to_this_thread};
 use d_engine_tests::wait::{self, PATIENCE};
+use machine::JobQueue;
+use queue::{Answer, Command, Question};
 
 async fn start(fleet: &Fleet, id: u32) -> EmbeddedEngine {
     let config = fleet.config(id);
@@ -174,13 +177,12 @@ async fn three_nodes_have_one_queue_and_go_on_without_one_which_can_be_removed()
     }
 }
 
-#[tokio::test]
-async fn the_program_runs() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut command = bound_to_this_thread(Path::new(env!("CARGO_BIN_EXE_d-engine-example-custom-state-machine")));
-    command.current_dir(&directory);
-    let mut program = Process::start(command, &directory.path().join("output"));
-    assert!(program.exit(PATIENCE).await.success(), "{}", program.output());
-    let output = program.output();
-    assert!(output.ends_with("Counts { waiting: 0, taken: 1 }\n"), "{output}");
+#[test]
+fn queue_keeps_the_contract() {
+    let commands =
+        [add("a"), add("b"), take("slow", 50), take("quick", 60_000), Command::Finish { id: 1, worker: "slow".into() }];
+    let commands = commands.map(|command| serde_json::to_vec(&command).unwrap().into());
+    let queries = [serde_json::to_vec(&Question::Counts).unwrap().into()];
+    let scratch = tempfile::tempdir().unwrap();
+    contract::check_state_machine(scratch.path(), |directory| JobQueue::open(directory), &commands, &queries).unwrap();
 }

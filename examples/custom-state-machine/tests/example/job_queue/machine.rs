@@ -14,13 +14,13 @@ use d_engine::server::storage::LogPosition;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::queue::{Answer, Queue};
+use super::queue::{Answer, Queue};
 
 const FILE: &str = "queue.json";
 
 /// A job queue, replicated.
 #[derive(Debug)]
-pub struct JobQueue {
+pub(crate) struct JobQueue {
     directory: PathBuf,
     /// Locked before the state is read for the file, and until the file is replaced, so that an older state never
     /// replaces a newer one.
@@ -52,7 +52,7 @@ impl JobQueue {
     ///
     /// # Errors
     /// When the directory cannot be used, or what is in it is damaged.
-    pub fn open(directory: impl Into<PathBuf>) -> Result<Self, StorageError> {
+    pub(crate) fn open(directory: impl Into<PathBuf>) -> Result<Self, StorageError> {
         let directory = directory.into();
         // The application may change its working directory later.
         let directory = std::path::absolute(&directory).map_err(|error| io("resolve", &directory, &error))?;
