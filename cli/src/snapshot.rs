@@ -210,13 +210,13 @@ async fn save(target: &Path, keep: Option<Keep>, format: Format, args: &ClientAr
             received => received,
         }
     };
-    let (manifest, bytes) = EndSignals::listen()?.unless_ended(receiving).await?;
+    let saved = EndSignals::listen()?.unless_ended(receiving).await?;
     match args.output {
-        OutputFormat::Json => output::json(&described(file, &manifest, bytes))?,
-        OutputFormat::Table => output::line(&saved(&manifest, bytes, &file.display()))?,
+        OutputFormat::Json => output::json(&saved.json(file))?,
+        OutputFormat::Table => output::line(&saved.line(&file.display()))?,
     }
     match keep {
-        Some(keep) => delete_older(target, begun, keep, manifest.cluster_id),
+        Some(keep) => delete_older(target, begun, keep, saved.manifest.cluster_id),
         None => Ok(()),
     }
 }
@@ -236,16 +236,42 @@ async fn save_to_output(format: Format, args: &ClientArgs) -> Result<(), Failure
             Format::Etcd => convert(args, &std::env::temp_dir(), "d-engine.".as_ref(), std::io::stdout()).await,
         }
     };
-    let (manifest, bytes) = EndSignals::listen()?.unless_ended(sending).await?;
-    output::message(&saved(&manifest, bytes, &"standard output"));
+    let saved = EndSignals::listen()?.unless_ended(sending).await?;
+    output::message(&saved.line(&"standard output"));
     Ok(())
 }
 
-/// The description of a backup, and the size of its file.
-type Saved = (ArchiveManifest, u64);
+/// The description of a backup.
+struct Saved {
+    manifest: ArchiveManifest,
+    /// The size of its file.
+    bytes: u64,
+    /// The name of its state machine, unless that is the key-value store.
+    custom: Option<String>,
+}
+
+impl Saved {
+    fn line(&self, place: &dyn Display) -> String {
+        let Self { manifest, bytes, custom } = self;
+        let content = match custom {
+            Some(name) => format!("the state machine {name:?} at log entry {}", manifest.index),
+            None => format!("revision {} with {}", manifest.revision, units::keys(manifest.keys)),
+        };
+        format!("saved {content} ({}) to {place}, verified", format_size(*bytes))
+    }
+
+    fn json(&self, file: &Path) -> serde_json::Value {
+        let mut json = described(file, &self.manifest, self.bytes);
+        if let Some(name) = &self.custom {
+            json["state_machine"] = json!(name);
+        }
+        json
+    }
+}
 
 fn verify(archive: Archive) -> Result<Saved, BackupError> {
-    let saved = (archive.manifest().clone(), archive.total_bytes());
+    let custom = archive.custom_state_machine().map(str::to_owned);
+    let saved = Saved { manifest: archive.manifest().clone(), bytes: archive.total_bytes(), custom };
     archive.verify().map(|()| saved)
 }
 
@@ -267,9 +293,14 @@ async fn convert(
         space.map_err(|source| BackupError::Io { action: "convert the backup in", path: path.clone(), source })?;
         let converted = convert_to_etcd(archive, &path, BufWriter::new(out))?;
         converted.warnings.iter().for_each(|warning| output::message(&format!("d-engine: warning: {warning}")));
-        Ok((manifest, converted.bytes))
+        Ok(Saved { manifest, bytes: converted.bytes, custom: None })
     };
-    stream(args, |_| Ok(()), read).await
+    stream(args, |_| Ok(()), read).await.map_err(|failure| match failure {
+        Failure::Backup(BackupError::Custom { .. }) => {
+            Failure::Usage("etcd's format cannot hold the data of a custom state machine: omit --format".to_owned())
+        }
+        failure => failure,
+    })
 }
 
 /// Receives a backup, and passes each piece to `copy` while `read` reads all of it on another thread.
@@ -303,12 +334,6 @@ async fn stream(
 
 async fn joined<T>(thread: JoinHandle<T>) -> Result<T, Failure> {
     thread.await.map_err(|ended| Failure::io("a background task failed")(ended.into()))
-}
-
-/// What is printed about a backup that was saved.
-fn saved(manifest: &ArchiveManifest, bytes: u64, place: &dyn Display) -> String {
-    let (revision, keys) = (manifest.revision, units::keys(manifest.keys));
-    format!("saved revision {revision} with {keys} ({}) to {place}, verified", format_size(bytes))
 }
 
 /// The name of a backup that was begun at this time since 1970. The alphabetical order of names is that of their times.
@@ -472,14 +497,15 @@ fn progress(total_bytes: u64) -> ProgressBar {
 }
 
 fn inspect(file: &Path, archive: Archive, format: OutputFormat) -> Result<(), Failure> {
-    let (manifest, bytes) = (archive.manifest().clone(), length(file, &archive));
-    archive.verify().map_err(backup_failure)?;
+    let bytes = length(file, &archive);
+    let saved = Saved { bytes, ..verify(archive).map_err(backup_failure)? };
     if format == OutputFormat::Json {
-        return output::json(&described(file, &manifest, bytes));
+        return output::json(&saved.json(file));
     }
+    let manifest = saved.manifest;
     let content: u64 = manifest.files.iter().map(|file| file.bytes).sum();
     let age = unix_time().saturating_sub(Duration::from_millis(manifest.created_unix_ms));
-    let rows = [
+    let mut rows = vec![
         ("cluster", format!("{:016x}", manifest.cluster_id)),
         ("epoch", manifest.epoch.to_string()),
         ("revision", manifest.revision.to_string()),
@@ -495,7 +521,11 @@ fn inspect(file: &Path, archive: Archive, format: OutputFormat) -> Result<(), Fa
         ("size", format_size(bytes)),
         ("checksums", "verified".to_owned()),
     ];
-    table::print(["FIELD", "VALUE"], rows.map(|(what, value)| [what.to_owned(), value]))
+    if let Some(name) = saved.custom {
+        rows.retain(|(what, _)| !["epoch", "revision", "oldest revision", "keys", "leases", "sessions"].contains(what));
+        rows.insert(0, ("state machine", name));
+    }
+    table::print(["FIELD", "VALUE"], rows.into_iter().map(|(what, value)| [what.to_owned(), value]))
 }
 
 /// Describes a file as JSON, to be printed once it is verified.

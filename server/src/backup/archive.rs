@@ -4,6 +4,7 @@
 //! archive   = magic version:u32 frame*
 //! frame     = kind:u8 length:u32 crc32c:u32 payload           the checksum covers kind, length and payload
 //! kind 1    manifest    an ArchiveManifest: first, once
+//! kind 4    name        of a custom state machine: second, once, only in version 2
 //! kind 2    chunk       bytes of the manifest's files, in their order, one behind the other
 //! kind 3    end         bytes:u64 crc32c:u32 of everything before the frame: last, once
 //! ```
@@ -21,14 +22,18 @@ use prost::Message;
 use super::{BackupError, io_error};
 
 const MAGIC: &[u8; 16] = b"d-engine archive";
-/// The newest format known, and the one written.
-pub const FORMAT_VERSION: u32 = 1;
+/// The newest format known, and that of a custom state machine's archive. Releases that would take its files for the
+/// key-value store's reject it.
+pub const FORMAT_VERSION: u32 = 2;
+/// The format of the key-value store's archive.
+const STORE_VERSION: u32 = 1;
 
 const HEAD_BYTES: usize = MAGIC.len() + 4;
 const FRAME_HEAD_BYTES: usize = 9;
 const KIND_MANIFEST: u8 = 1;
 const KIND_CHUNK: u8 = 2;
 const KIND_END: u8 = 3;
+const KIND_NAME: u8 = 4;
 const END_BYTES: usize = 12;
 
 /// Clients of etcd expect the length of a snapshot, without its SHA-256, to be a multiple of this.
@@ -41,17 +46,23 @@ const CHUNK_BYTES: usize = 256 << 10;
 const PAYLOAD_BYTES_MAX: usize = 4 << 20;
 
 /// Writes the archive of the manifest's files, which lie in `directory`. `check` gets the name, the length and the
-/// CRC-32C of each file that was read; its error leaves the archive without an end.
+/// CRC-32C of each file that was read; its error leaves the archive without an end. `custom` is the name of the
+/// state machine, unless that is the key-value store.
 pub(super) fn write(
     manifest: &v1::ArchiveManifest,
+    custom: Option<&str>,
     directory: &Path,
     out: &mut impl Write,
     check: impl Fn(&str, &File, (u64, u32)) -> Result<(), BackupError>,
 ) -> Result<(), BackupError> {
     let failed = |error| io_error("save", Path::new("the archive"))(error);
     let mut writer = Frames { out, bytes: 0, checksum: 0 };
-    writer.plain(MAGIC).and_then(|()| writer.plain(&FORMAT_VERSION.to_be_bytes())).map_err(failed)?;
+    let version = if custom.is_some() { FORMAT_VERSION } else { STORE_VERSION };
+    writer.plain(MAGIC).and_then(|()| writer.plain(&version.to_be_bytes())).map_err(failed)?;
     writer.frame(KIND_MANIFEST, &manifest.encode_to_vec()).map_err(failed)?;
+    if let Some(name) = custom {
+        writer.frame(KIND_NAME, name.as_bytes()).map_err(failed)?;
+    }
     let mut chunk = Vec::with_capacity(CHUNK_BYTES);
     for v1::ArchiveFile { name, bytes } in &manifest.files {
         let path = directory.join(name);
@@ -92,10 +103,11 @@ pub(crate) fn padding(bytes: u64) -> usize {
 }
 
 /// How long the archive will be.
-pub(super) fn length(manifest: &v1::ArchiveManifest) -> u64 {
+pub(super) fn length(manifest: &v1::ArchiveManifest, custom: Option<&str>) -> u64 {
     let content: u64 = manifest.files.iter().map(|file| file.bytes).sum();
     let frames = 2 + content.div_ceil(CHUNK_BYTES as u64);
-    HEAD_BYTES as u64 + frames * FRAME_HEAD_BYTES as u64 + manifest.encoded_len() as u64 + content + END_BYTES as u64
+    let name = custom.map_or(0, |name| FRAME_HEAD_BYTES + name.len());
+    (HEAD_BYTES + manifest.encoded_len() + name + END_BYTES) as u64 + frames * FRAME_HEAD_BYTES as u64 + content
 }
 
 struct Frames<'a, W: Write> {
@@ -136,6 +148,7 @@ pub struct Archive {
     bytes: u64,
     checksum: u32,
     manifest: v1::ArchiveManifest,
+    custom: Option<String>,
 }
 
 impl fmt::Debug for Archive {
@@ -161,7 +174,7 @@ impl Archive {
     pub fn receive(input: impl Read + Send + Sync + 'static, path: &Path) -> Result<Self, BackupError> {
         let input: Box<dyn Read + Send + Sync> = Box::new(input);
         let (input, manifest) = (BufReader::with_capacity(CHUNK_BYTES, input), v1::ArchiveManifest::default());
-        let mut archive = Self { path: path.to_owned(), input, bytes: 0, checksum: 0, manifest };
+        let mut archive = Self { path: path.to_owned(), input, bytes: 0, checksum: 0, manifest, custom: None };
         let begins_as_one = match archive.input.fill_buf() {
             Ok(start) => {
                 let length = start.len().min(MAGIC.len());
@@ -183,8 +196,16 @@ impl Archive {
         let (kind, payload) = archive.frame()?;
         let manifest = v1::ArchiveManifest::decode(&payload[..]).ok().filter(|_| kind == KIND_MANIFEST);
         archive.manifest = manifest.ok_or_else(|| archive.damaged("its manifest cannot be decoded"))?;
-        let is_plain = |name: &str| !name.is_empty() && !name.starts_with('.') && !name.contains(['/', '\\', '\0']);
-        if !archive.manifest.files.iter().all(|file| is_plain(&file.name)) {
+        if version > STORE_VERSION {
+            let (kind, name) = archive.frame()?;
+            let name = String::from_utf8(name).ok().filter(|_| kind == KIND_NAME);
+            archive.custom = Some(name.ok_or_else(|| archive.damaged("it does not name its state machine"))?);
+        }
+        let is_inside = |name: &str| match archive.custom {
+            Some(_) => name.split('/').all(|part| !["", ".", ".."].contains(&part)),
+            None => !name.is_empty() && !name.starts_with('.') && !name.contains(['/', '\\', '\0']),
+        };
+        if !archive.manifest.files.iter().all(|file| is_inside(&file.name)) {
             return Err(archive.damaged("its manifest names files outside the snapshot"));
         }
         Ok(archive)
@@ -196,10 +217,16 @@ impl Archive {
         &self.manifest
     }
 
+    /// The name of the custom state machine that has saved its files; `None` for the key-value store.
+    #[must_use]
+    pub fn custom_state_machine(&self) -> Option<&str> {
+        self.custom.as_deref()
+    }
+
     /// Bytes of the whole archive, as `d-engine` writes it.
     #[must_use]
     pub fn total_bytes(&self) -> u64 {
-        length(&self.manifest)
+        length(&self.manifest, self.custom_state_machine())
     }
 
     /// Reads the archive to its end and checks every byte.
@@ -210,13 +237,21 @@ impl Archive {
         self.read(|_| Ok(Box::new(io::sink())))
     }
 
+    /// As [`unpack_any`](Self::unpack_any), for a caller that can only use the key-value store's files.
+    pub(crate) fn unpack(self, directory: &Path) -> Result<(), BackupError> {
+        match self.custom {
+            Some(name) => Err(BackupError::Custom { path: self.path, name }),
+            None => self.unpack_any(directory),
+        }
+    }
+
     /// Writes the files into `directory`, which exists; on return they are durable. After an error, the directory's
     /// content is useless.
-    ///
-    /// # Errors
-    /// [`BackupError`].
-    pub(crate) fn unpack(self, directory: &Path) -> Result<(), BackupError> {
+    pub(super) fn unpack_any(self, directory: &Path) -> Result<(), BackupError> {
         let names: Vec<_> = self.manifest.files.iter().map(|file| directory.join(&file.name)).collect();
+        for parent in names.iter().filter_map(|path| path.parent()).filter(|parent| *parent != directory) {
+            fs::create_dir_all(parent).map_err(io_error("create", parent))?;
+        }
         self.read(|name| Ok(Box::new(BufWriter::new(File::create_new(directory.join(name))?))))?;
         for path in &names {
             File::open(path).and_then(|file| file.sync_all()).map_err(io_error("sync", path))?;

@@ -4,10 +4,12 @@
 //! `restore` turns it into the data directory of ONE fresh node, which is a cluster of its own: it has a new cluster
 //! id, a later restore epoch, itself as the only voter, and a log that is empty after the restored entry. [`recover`]
 //! does the same with the data directory of a survivor. Other nodes join the new cluster as they join any.
+//! `custom` does both for an application's state machine.
 //!
 //! Nothing here uses the network, only files and directories.
 
 mod archive;
+pub(crate) mod custom;
 mod restore;
 mod save;
 mod survivor;
@@ -124,6 +126,27 @@ pub enum BackupError {
         path: PathBuf,
         /// Why. The message includes this, too.
         r#source: ReplayError,
+    },
+    /// The data is not that of the key-value store.
+    #[error(
+        "{} has the data of a custom state machine{}, which only the application's code can read: to restore it, call \
+         `Restore::run` or `Replica::restore` in the application, as docs/guides/state-machines.md shows",
+        text::path(path),
+        if name.is_empty() { String::new() } else { format!(" ({name:?})") }
+    )]
+    Custom {
+        /// The backup, or the survivor's data directory.
+        path: PathBuf,
+        /// The name of the state machine; empty if unknown.
+        name: String,
+    },
+    /// The data does not fit the custom state machine or the log that the application has passed.
+    #[error("cannot restore {}: {problem}", text::path(path))]
+    Mismatch {
+        /// The backup, or the survivor's data directory.
+        path: PathBuf,
+        /// What does not fit, and the remedy.
+        problem: String,
     },
 }
 

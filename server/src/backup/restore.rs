@@ -20,18 +20,19 @@ use crate::consensus::{
     Member, Membership, ReplayError, begin_alone, latest_membership, newest_sound, remember_survivor, replay,
     replay_onto_snapshot, was_restored,
 };
-use crate::state_machine::StateMachine;
 use crate::state_machine::kv::{KvStateMachine, VERSIONS};
+use crate::state_machine::{StateMachine, is_custom};
 use crate::storage::layout::{
     FORMER_INCARNATIONS_FILE, LOG_DIRECTORY, SNAPSHOT_DIRECTORY, STATE_DIRECTORY, WorkingCopy, divergence, etcd_marker,
     node_directory,
 };
 use crate::storage::log_engine::{LogEngine, open_log};
+use crate::storage::owner_file::Owner;
 use crate::storage::versions::{self, StoreState, VersionStore};
 use crate::storage::{Durability, Identity, StorageOperation, create_durably};
 
 /// Holds the directories until they are complete.
-const UNFINISHED: &str = "restoring";
+pub(super) const UNFINISHED: &str = "restoring";
 
 /// The node that a backup is restored into.
 #[derive(Clone, Debug)]
@@ -46,6 +47,19 @@ pub struct NewNode {
     pub client_address: String,
     /// The engine of its log.
     pub log_engine: LogEngine,
+}
+
+impl NewNode {
+    /// Its entry in the membership, with a new incarnation.
+    pub(super) fn new_member(&self) -> Member {
+        Member {
+            peer_address: self.peer_address.clone(),
+            client_address: self.client_address.clone(),
+            application_address: String::new(),
+            incarnation: fastrand::u64(1..),
+            promotable: false,
+        }
+    }
 }
 
 /// The result of a restore.
@@ -106,18 +120,30 @@ pub fn recover(survivor: &Path, node: &NewNode) -> Result<Restored, BackupError>
 /// As [`recover`].
 pub fn force_recover(survivor: &Path, node: &NewNode) -> Result<Restored, BackupError> {
     let survivor = &node_directory(survivor);
-    let log = survivor.join(LOG_DIRECTORY);
+    let (log, snapshots) = (survivor.join(LOG_DIRECTORY), survivor.join(SNAPSHOT_DIRECTORY));
+    let custom = |name: &str| BackupError::Custom { path: survivor.clone(), name: name.to_owned() };
+    let owner = Owner::read(&snapshots);
+    if let Some(owner) = owner.as_ref().filter(|owner| is_custom(&owner.state_machine)) {
+        return Err(custom(&owner.state_machine));
+    }
     fs::metadata(&log).map_err(io_error("open", &log))?;
     build(node, |state| {
         reached!("restore/survivor");
         let unfinished = node.data_directory.join(UNFINISHED);
         let copy = WorkingCopy::of_log(survivor, &unfinished)?.with_state()?;
+        // Releases up to 0.4.0 record no owner. The store would reject each of an application's commands, and stay empty.
+        let may_be_custom = owner.is_none() && !versions::is_history(state);
+        if may_be_custom && newest_sound(&snapshots, None)?.is_some_and(|saved| !saved.join(VERSIONS).exists()) {
+            return Err(custom(""));
+        }
         let copied_log = unfinished.join(LOG_DIRECTORY);
-        let (kv, identity, membership) =
-            catch_up(state, &copied_log, &survivor.join(SNAPSHOT_DIRECTORY)).map_err(|error| match error {
-                ReplayError::Storage(error) => BackupError::Storage(copy.name_original(error)),
-                source @ ReplayError::Entry { .. } => BackupError::Replay { path: log, source },
-            })?;
+        let (kv, identity, membership) = catch_up(state, &copied_log, &snapshots).map_err(|error| match error {
+            ReplayError::Storage(error) => BackupError::Storage(copy.name_original(error)),
+            source @ ReplayError::Entry { .. } => BackupError::Replay { path: log, source },
+        })?;
+        if may_be_custom && kv.applied().position.is_some() && kv.current().key_count() == 0 {
+            return Err(custom(""));
+        }
         fs::remove_dir_all(&copied_log).map_err(io_error("remove", &copied_log))?;
         if let Some(identity) = identity {
             let root = &node.data_directory;
@@ -211,14 +237,7 @@ pub(crate) fn create_node<T, E: From<BackupError>>(
 fn begin(node: &NewNode, kv: KvStateMachine) -> Result<(Vec<StorageOperation>, Restored), BackupError> {
     let before = kv.current();
     let StoreState { position, revision: revision_before, .. } = *before.state();
-    let member = Member {
-        peer_address: node.peer_address.clone(),
-        client_address: node.client_address.clone(),
-        application_address: String::new(),
-        incarnation: fastrand::u64(1..),
-        promotable: false,
-    };
-    let beginning = begin_alone(node.node_id, member, position);
+    let beginning = begin_alone(node.node_id, node.new_member(), position);
     let state = kv.begin_epoch_at(unix_time(), beginning.position, beginning.membership)?;
     let after = kv.current();
     let restored = Restored {
@@ -250,6 +269,6 @@ fn finish(
     sync(root)
 }
 
-fn sync(directory: &Path) -> Result<(), BackupError> {
+pub(super) fn sync(directory: &Path) -> Result<(), BackupError> {
     File::open(directory).and_then(|handle| handle.sync_all()).map_err(io_error("sync", directory))
 }

@@ -1,4 +1,4 @@
-//! Makes an archive of a store that is in use.
+//! Makes an archive of a state that is in use.
 
 use std::fs;
 use std::io::{self, Write};
@@ -12,12 +12,12 @@ use parking_lot::RwLock;
 use super::{BackupError, archive, io_error};
 use crate::VERSION;
 use crate::refusal::inode_shortage;
-use crate::state_machine::StoreTime;
 use crate::state_machine::kv::{KvStateMachine, Store};
+use crate::state_machine::{StateMachine, StoreTime};
 use crate::storage::disk_space;
 use crate::storage::space::{HistoryUsage, Space};
 use crate::storage::versions::{Corruption, OrderedCheckpoint, verify_copy};
-use crate::storage::{StorageError, file_checksum};
+use crate::storage::{LogPosition, StorageError, file_checksum};
 
 /// Writes a backup in one file format. Blocks.
 pub(crate) type Format = fn(&Backup, &mut dyn Output) -> Result<(), BackupError>;
@@ -42,7 +42,28 @@ pub struct Origin {
     pub unix_ms: u64,
 }
 
-/// A copy of the state as of one log entry, made of hard links. It is removed when this is dropped.
+impl Origin {
+    fn manifest(
+        self,
+        position: Option<LogPosition>,
+        time: StoreTime,
+        files: Vec<v1::ArchiveFile>,
+    ) -> v1::ArchiveManifest {
+        v1::ArchiveManifest {
+            cluster_id: self.cluster_id,
+            term: position.map_or(0, |position| position.term.get()),
+            index: position.map_or(0, |position| position.index.get()),
+            store_time_ns: time.as_nanos(),
+            node_id: self.node_id.get(),
+            version: VERSION.to_owned(),
+            created_unix_ms: self.unix_ms,
+            files,
+            ..v1::ArchiveManifest::default()
+        }
+    }
+}
+
+/// A copy of the state as of one log entry, for the store made of hard links. It is removed when this is dropped.
 #[derive(Debug)]
 pub struct Backup {
     directory: PathBuf,
@@ -53,6 +74,8 @@ pub struct Backup {
     /// That of the original, which shares its tables with the copy.
     corruption: Corruption,
     manifest: v1::ArchiveManifest,
+    /// The name of the state machine, unless that is the key-value store.
+    custom: Option<&'static str>,
 }
 
 impl Backup {
@@ -68,25 +91,33 @@ impl Backup {
         check_space(history.path(), history.usage())?;
         let (directory, source) = (into.to_owned(), history.path().to_owned());
         let (store, corruption) = (kv.shared_store(), history.corruption());
-        let mut backup = Self { directory, source, store, corruption, manifest: v1::ArchiveManifest::default() };
+        let mut backup =
+            Self { directory, source, store, corruption, manifest: v1::ArchiveManifest::default(), custom: None };
         let state = history.checkpoint(into)?;
-        let files = files(into).map_err(io_error("list", into))?;
+        let mut files = files(into, "").map_err(io_error("list", into))?;
+        // RocksDB's own.
+        files.retain(|file| file.name != "LOG" && !file.name.starts_with("LOG.") && file.name != "LOCK");
         backup.manifest = v1::ArchiveManifest {
-            cluster_id: origin.cluster_id,
             epoch: state.epoch.get(),
             revision: state.revision.get(),
             compacted_revision: state.compacted.get(),
-            term: state.position.map_or(0, |position| position.term.get()),
-            index: state.position.map_or(0, |position| position.index.get()),
-            store_time_ns: StoreTime(state.store_time).as_nanos(),
             keys: counted.key_count(),
             leases: counted.lease_count(),
             sessions: counted.session_count(),
-            node_id: origin.node_id.get(),
-            version: VERSION.to_owned(),
-            created_unix_ms: origin.unix_ms,
-            files,
+            ..origin.manifest(state.position, StoreTime(state.store_time), files)
         };
+        Ok(backup)
+    }
+
+    /// As [`begin`](Self::begin), with whatever an application's state machine saves.
+    pub(crate) fn begin_custom(machine: &dyn StateMachine, into: &Path, origin: Origin) -> Result<Self, BackupError> {
+        fs::create_dir(into).map_err(io_error("create", into))?;
+        let (directory, source, custom) = (into.to_owned(), into.to_owned(), Some(machine.state_machine_name()));
+        let (store, corruption, manifest) = Default::default();
+        let mut backup = Self { directory, source, store, corruption, manifest, custom };
+        let saved = machine.save(into)?;
+        let files = files(into, "").map_err(io_error("list", into))?;
+        backup.manifest = origin.manifest(saved.position, saved.store_time, files);
         Ok(backup)
     }
 
@@ -119,7 +150,7 @@ impl Backup {
     /// Bytes of the archive.
     #[must_use]
     pub fn archive_bytes(&self) -> u64 {
-        archive::length(&self.manifest)
+        archive::length(&self.manifest, self.custom)
     }
 
     /// Writes the archive, and checks all of the copy. After an error, what was written is no complete archive.
@@ -127,6 +158,9 @@ impl Backup {
     /// # Errors
     /// [`BackupError::Io`], or [`BackupError::Storage`] if the store is damaged.
     pub fn write(&self, out: &mut impl Write) -> Result<(), BackupError> {
+        if self.custom.is_some() {
+            return archive::write(&self.manifest, self.custom, &self.directory, out, |_, _, _| Ok(()));
+        }
         let is_table = |name: &str| Path::new(name).extension().is_some_and(|extension| extension == "sst");
         let saved = |name: &str| file_checksum::saved(&self.directory.join(name));
         // Only RocksDB can check a table that it wrote in a merge, and only by reading all tables.
@@ -134,7 +168,7 @@ impl Backup {
         if has_merged || self.corruption.is_found() {
             verify_copy(&self.directory, &self.source)?;
         }
-        archive::write(&self.manifest, &self.directory, out, |name, file, read| match saved(name) {
+        archive::write(&self.manifest, None, &self.directory, out, |name, file, read| match saved(name) {
             Some(written) if written != read => {
                 let (what, message) = ("history".to_owned(), format!("checksum mismatch in {name}"));
                 Err(StorageError::Corrupt { what, path: self.source.clone(), message }.into())
@@ -188,14 +222,16 @@ pub(crate) fn remove_left(directory: &Path) -> Result<(), BackupError> {
     Ok(())
 }
 
-/// The files of a checkpoint, which has no directories, without RocksDB's lock and its `LOG`.
-fn files(directory: &Path) -> io::Result<Vec<v1::ArchiveFile>> {
+/// The files below a directory, each named by `prefix` and its path from there.
+fn files(directory: &Path, prefix: &str) -> io::Result<Vec<v1::ArchiveFile>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
-        let name = entry.file_name().to_string_lossy().into_owned();
-        if name != "LOG" && !name.starts_with("LOG.") && name != "LOCK" {
-            files.push(v1::ArchiveFile { name, bytes: entry.metadata()?.len() });
+        let name = format!("{prefix}{}", entry.file_name().to_string_lossy());
+        if entry.file_type()?.is_dir() {
+            files.extend(self::files(&entry.path(), &format!("{name}/"))?);
+        } else {
+            files.push(v1::ArchiveFile { name, bytes: fs::metadata(entry.path())?.len() });
         }
     }
     files.sort_by(|a, b| a.name.cmp(&b.name));

@@ -328,3 +328,19 @@ fn a_restore_that_fails_leaves_the_directory_as_it_was() {
     fs::create_dir_all(interrupted.join("restoring")).unwrap();
     assert!(matches!(refuse_unfinished(&interrupted), Err(BackupError::Unfinished { .. })));
 }
+
+#[test]
+fn archive_of_a_custom_state_machine_names_no_file_outside_its_directory() {
+    use d_engine_proto::v1::{ArchiveFile, ArchiveManifest};
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("below/.file");
+    fs::create_dir(directory.path().join("below")).unwrap();
+    fs::write(&file, "").unwrap();
+    for (name, is_valid) in [("below/.file", true), ("below/../below/.file", false), (file.to_str().unwrap(), false)] {
+        let files = vec![ArchiveFile { name: name.to_owned(), bytes: 0 }];
+        let (manifest, mut bytes) = (ArchiveManifest { files, ..ArchiveManifest::default() }, Vec::new());
+        super::archive::write(&manifest, Some("ledger"), directory.path(), &mut bytes, |_, _, _| Ok(())).unwrap();
+        let verified = Archive::receive(std::io::Cursor::new(bytes), &file).and_then(Archive::verify);
+        assert_eq!(verified.is_ok(), is_valid, "{name}: {verified:?}");
+    }
+}

@@ -190,6 +190,10 @@ impl<'de> DeserializeSeed<'de> for Key<'_> {
     }
 }
 
+pub(super) fn is_section(name: &str) -> bool {
+    KEYS.iter().any(|key| key.split('.').next() == Some(name))
+}
+
 fn unknown<E: Error>(key: &str) -> E {
     let (section, name) = key.rsplit_once('.').map_or(("", key), |(section, name)| (&key[..=section.len()], name));
     E::custom(format!("unknown field `{name}`, expected {}", names_in(section)))

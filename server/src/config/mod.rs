@@ -15,6 +15,7 @@
 
 mod address;
 pub(crate) mod consensus;
+mod embedded;
 mod error;
 mod etcd;
 mod etcd_variables;
@@ -719,7 +720,7 @@ impl RaftNodeConfig {
     }
 
     /// Where `key` was set last; `None` for a default.
-    fn place_of(&self, key: &str) -> Option<Place> {
+    pub(crate) fn place_of(&self, key: &str) -> Option<Place> {
         self.sources.iter().rev().find_map(|source| source.place_of(key))
     }
 }

@@ -25,6 +25,7 @@
 //! membership             who belongs to the cluster
 //! handle                 the facade
 //! disk_space             more of the facade: what it takes to keep the disks from filling
+//! state_check            more of the facade: the consistency check of an application's state machine
 //! roles                  more of the facade: which members are reported as voters
 //! cluster_time           more of the facade: the median of the voters' wall clocks
 //! inspection             more of the facade, only in the simulation: what its invariants look at
@@ -50,6 +51,7 @@ mod requests;
 mod roles;
 mod snapshots;
 mod start;
+mod state_check;
 #[cfg(test)]
 mod tests;
 mod types;
@@ -73,7 +75,7 @@ pub use membership::{ChangeError, MemberChange};
 pub(crate) use membership::{FormerCluster, remember_survivor};
 #[doc(hidden)]
 pub use offline::{Beginning, ReplayError, begin_alone, replay};
-pub(crate) use offline::{begin_cluster, latest_membership, replay_onto_snapshot};
+pub(crate) use offline::{begin_cluster, begin_with_snapshot, latest_membership, replay_onto_snapshot};
 #[doc(hidden)]
 pub use peer_service::Server as PeerServer;
 pub(crate) use peers::{AddressBook, Inquiry};

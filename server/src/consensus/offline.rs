@@ -2,16 +2,20 @@
 //! a log without Raft.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use bytes::Bytes;
 use d_engine_common::{reached, without};
 use d_engine_proto::{LogIndex, NodeId};
 
 use super::election::{RESTORED_POSITION, term_of_restore};
-use super::snapshots::holds;
+use super::snapshots::{Snapshots, holds};
 use super::types::{Member, Membership, Payload, RaftMembership, StoredMembership, entry};
-use crate::state_machine::{AppliedState, CommittedEntry, StateMachine};
-use crate::storage::{Identity, LogPosition, StorageEngine, StorageError, StorageOperation, StorageState, Vote};
+use crate::state_machine::{AppliedState, CommittedEntry, EntryContent, StateMachine};
+use crate::storage::owner_file::Owner;
+use crate::storage::{
+    FileAccess, Identity, LogPosition, StorageEngine, StorageError, StorageOperation, StorageState, Vote, io_error,
+};
 
 /// Payload bytes read at once.
 const READ_BYTES: usize = 8 << 20;
@@ -62,6 +66,28 @@ pub(crate) fn begin_cluster(
             StorageOperation::SaveCommitted(position),
         ],
     }
+}
+
+/// As [`begin_alone`], for any state machine that has applied the entries up to `last`. It applies the new membership
+/// as the next entry. Members that join later need the state before the log's beginning, so a snapshot of it is built in
+/// the directory `snapshots`. Blocks.
+pub(crate) fn begin_with_snapshot(
+    node_id: NodeId,
+    member: Member,
+    last: LogPosition,
+    state_machine: &dyn StateMachine,
+    snapshots: &Path,
+) -> Result<Beginning, StorageError> {
+    let position = LogPosition { index: LogIndex(last.index.get().saturating_add(1)), ..last };
+    let name = state_machine.state_machine_name().to_owned();
+    let owner = Owner { node_id, incarnation: member.incarnation, state_machine: name };
+    let beginning = begin_alone(node_id, member, Some(position));
+    state_machine
+        .apply(&CommittedEntry { position, content: EntryContent::Membership(beginning.membership.clone()) })?;
+    state_machine.flush()?;
+    owner.write(snapshots).map_err(|error| io_error("write to", snapshots, &error))?;
+    Snapshots::open(snapshots, FileAccess::default())?.build(state_machine)?;
+    Ok(beginning)
 }
 
 /// The last membership in the log, or else in the state, which lags behind the log after a crash. An entry that cannot be

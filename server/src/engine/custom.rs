@@ -10,7 +10,7 @@ use bytes::Bytes;
 use d_engine_proto::v1;
 
 use super::read::read_barrier;
-use super::{Deadline, EngineError, ReadPolicy, availability, check_size, write};
+use super::{CustomAdmin, Deadline, EngineError, ReadPolicy, availability, check_size, write};
 use crate::consensus::Consensus;
 use crate::state_machine::StateMachine;
 
@@ -18,15 +18,17 @@ use crate::state_machine::StateMachine;
 #[derive(Clone)]
 pub struct CustomEngine {
     consensus: Consensus,
-    state_machine: Arc<dyn StateMachine>,
+    pub(super) state_machine: Arc<dyn StateMachine>,
     read_policy: ReadPolicy,
+    /// Set in every engine that a node has started.
+    pub(crate) admin: Option<Arc<CustomAdmin>>,
 }
 
 impl CustomEngine {
     /// Connects a consensus node with its state machine.
     #[must_use]
     pub fn new(consensus: Consensus, state_machine: Arc<dyn StateMachine>, read_policy: ReadPolicy) -> Self {
-        Self { consensus, state_machine, read_policy }
+        Self { consensus, state_machine, read_policy, admin: None }
     }
 
     /// The consensus node below.

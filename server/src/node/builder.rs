@@ -28,7 +28,7 @@ impl<T: StorageEngine> From<Arc<T>> for StorageHandle {
 }
 
 /// A state machine to run a node with: any [`StateMachine`], or an [`Arc`] of one. With the key-value store the node
-/// does everything; with another one it replicates, and answers `propose` and `query`.
+/// does everything; with another one it replicates, answers `propose` and `query`, and serves operators.
 pub struct StateMachineHandle(pub(super) Machine);
 
 impl<T: StateMachine> From<T> for StateMachineHandle {

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use crate::backup::BackupError;
-use crate::config::RaftNodeConfig;
+use crate::config::{ConfigError, RaftNodeConfig};
 use crate::consensus::StartError;
 use crate::services::ServeError;
 use crate::storage::StorageError;
@@ -24,7 +24,7 @@ pub enum NodeError {
     /// The node must not join its cluster, or Raft has stopped.
     #[error(transparent)]
     Consensus(#[from] StartError),
-    /// The data directory contains an unfinished restore.
+    /// The data directory contains an unfinished restore, or a restore has failed.
     #[error(transparent)]
     Backup(#[from] BackupError),
     /// A file or directory that the configuration names cannot be used.
@@ -45,6 +45,9 @@ pub enum NodeError {
         /// Which task.
         what: &'static str,
     },
+    /// The configuration that was passed to a restore is invalid.
+    #[error(transparent)]
+    Config(#[from] Box<ConfigError>),
 }
 
 impl NodeError {
@@ -63,7 +66,9 @@ impl NodeError {
             Self::Storage(_) | Self::Backup(_) => "cluster.db_root_dir",
             Self::Tls(error) => error.key,
             Self::Access { key, .. } => key,
-            Self::Serve(ServeError::Ended { .. }) | Self::Consensus(_) | Self::Panicked { .. } => return message,
+            Self::Serve(ServeError::Ended { .. }) | Self::Consensus(_) | Self::Panicked { .. } | Self::Config(_) => {
+                return message;
+            }
         };
         let origin = config.origin(key);
         match message.strip_prefix(key) {

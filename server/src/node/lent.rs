@@ -14,7 +14,7 @@ use parking_lot::RwLock;
 
 use super::NodeError;
 use crate::consensus::StartError;
-use crate::state_machine::{AppliedState, CommittedEntry, StateMachine};
+use crate::state_machine::{AppliedState, CommittedEntry, StateDigest, StateMachine};
 use crate::storage::{Durability, LogPosition, LogRecord, StorageEngine, StorageError, StorageOperation, StorageState};
 
 /// Stands for a part of the node until that is taken back. It has the only reference, unless the application has one.
@@ -26,7 +26,7 @@ pub(super) struct Lent<T: ?Sized> {
     broken: OnceLock<StorageError>,
 }
 
-/// The first corruption that the log or the state machine has reported, or panic that could not be returned as an error.
+/// The first corruption, failed change of the state, or panic that could not be returned as an error.
 #[derive(Clone, Default)]
 pub(super) struct Cause(Arc<OnceLock<StorageError>>);
 
@@ -79,6 +79,7 @@ impl<T: ?Sized> Lent<T> {
         self.with(method, |part| {
             catch(method, || call(part)).flatten().inspect_err(|error| {
                 self.broken.get_or_init(|| error.clone());
+                self.cause.0.get_or_init(|| error.clone());
             })
         })
     }
@@ -178,5 +179,9 @@ impl StateMachine for Lent<dyn StateMachine> {
 
     fn restore(&self, directory: &Path) -> Result<(), StorageError> {
         self.change("StateMachine::restore", |machine| machine.restore(directory))
+    }
+
+    fn state_digest(&self) -> Option<StateDigest> {
+        self.ask("StateMachine::state_digest", |machine| machine.state_digest())
     }
 }

@@ -67,7 +67,7 @@ impl Ports {
         together(self.monitoring.drain(..).map(serve).collect(), self.presence.clone())
     }
 
-    /// Serves peers, and clients if the node has the key-value store; `None` if it has no port.
+    /// Serves peers, operators, and clients if the node has the key-value store; `None` if it has no port.
     pub(super) fn serve(
         self,
         door: &Door,
@@ -80,26 +80,24 @@ impl Ports {
         self.address?;
         let mut for_clients = sockets(self.client, tls.clients.as_ref());
         for_clients.extend(sockets(self.plain, None));
-        let only_peers = |sockets, peers| {
-            services::serve_only_peers(sockets, peers, config, metrics.clone(), asked(stopped.clone())).boxed()
-        };
         let mut serving = Vec::new();
-        let beside_clients = match config.peer.is_separate() {
+        let peers = match config.peer.is_separate() {
             true => {
-                serving.push(only_peers(sockets(self.peer, tls.peers.as_ref()), peers));
+                let (sockets, told_to_stop) = (sockets(self.peer, tls.peers.as_ref()), asked(stopped.clone()));
+                serving.push(services::serve_only_peers(sockets, peers, config, metrics.clone(), told_to_stop).boxed());
                 None
             }
             false => Some(peers),
         };
-        match (door, beside_clients) {
-            (Door::Kv(engine), peers) => {
-                let (engine, metrics, told_to_stop) = (engine.clone(), metrics.clone(), asked(stopped.clone()));
-                serving
-                    .push(services::serve_clients(for_clients, engine, peers, config, metrics, told_to_stop).boxed());
+        let (metrics, told_to_stop) = (metrics.clone(), asked(stopped.clone()));
+        serving.push(match door.clone() {
+            Door::Kv(engine) => {
+                services::serve_clients(for_clients, engine, peers, config, metrics, told_to_stop).boxed()
             }
-            (Door::Custom(_), Some(peers)) => serving.push(only_peers(for_clients, peers)),
-            (Door::Custom(_), None) => {}
-        }
+            Door::Custom(engine) => {
+                services::serve_operators(for_clients, engine.admin?, peers, config, metrics, told_to_stop).boxed()
+            }
+        });
         together(serving, self.presence)
     }
 }

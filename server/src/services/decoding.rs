@@ -87,7 +87,7 @@ pub(super) fn method_name(path: &str) -> &'static str {
 
 /// Applies the rules to the requests of a port.
 pub(super) struct Decoding {
-    /// `None`: the port serves only peers.
+    /// `None`: the port serves only peers and operators, whose certificates are checked before a body is read.
     gate: Option<Gate>,
     etcd: etcd::Settings,
     /// Of one connection. It is more than the engine would accept at once.

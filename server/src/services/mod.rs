@@ -24,6 +24,7 @@ pub mod instruction_guard;
 mod listener;
 mod methods;
 mod observe;
+mod operators;
 mod pipeline;
 mod reflection;
 mod server;
@@ -42,7 +43,7 @@ pub use server::{serve, serve_peers};
 pub(crate) use etcd::probes as etcd_probes;
 pub(crate) use in_process::{InProcessRequest, InProcessResponse, InProcessServices};
 pub(crate) use listener::Listener;
-pub(crate) use server::{Socket, serve_clients, serve_only_peers};
+pub(crate) use server::{Socket, serve_clients, serve_only_peers, serve_operators};
 
 /// What the paths of d-engine's own methods begin with.
 const PACKAGE: &str = "/d_engine.v1.";

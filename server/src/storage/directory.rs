@@ -345,6 +345,11 @@ fn engine_of(kind: &str) -> Option<&'static str> {
     }
 }
 
+/// Whether a directory is marked as the log of a built-in storage engine. Does not claim it.
+pub(crate) fn is_log(path: &Path) -> bool {
+    fs::read_to_string(path.join(FORMAT)).is_ok_and(|text| text.split(' ').nth(1).and_then(engine_of).is_some())
+}
+
 /// Whether a directory has a valid marker of this kind, in a version that can be read. Does not claim it.
 pub(super) fn has_format(path: &Path, format: DirectoryFormat) -> bool {
     super::descriptors::retry(|| fs::read_to_string(path.join(FORMAT)))

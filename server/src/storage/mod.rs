@@ -38,7 +38,7 @@ use d_engine_proto::{LogIndex, NodeId, Term};
 
 #[doc(hidden)]
 pub use directory::disk_bytes;
-pub(crate) use directory::{DirectoryLock, DiskSpace, create_durably, disk_space, io_error, lock_directory};
+pub(crate) use directory::{DirectoryLock, DiskSpace, create_durably, disk_space, io_error, is_log, lock_directory};
 pub(crate) use file_access::FileAccess;
 #[doc(hidden)]
 pub use layout::{allow_new_cluster, has_log, has_member_data};
@@ -93,11 +93,12 @@ pub struct Identity {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StorageOperation {
     /// Appends an entry. Its index is the last entry's plus one; in an empty log, it may be any index greater than the
-    /// purged one.
+    /// purged one. Any other index fails the whole write with [`StorageError::Refused`].
     Append(LogRecord),
     /// Drops every entry after this index; `None` drops all.
     TruncateAfter(Option<LogIndex>),
-    /// Drops every entry up to and including this one and remembers it as purged.
+    /// Drops every entry up to and including this one and remembers it as purged, even if the log does not hold it. If
+    /// this index or a later one is purged already, nothing changes: the purged position never goes back.
     PurgeTo(LogPosition),
     /// Replaces the vote.
     SaveVote(Vote),
@@ -133,7 +134,8 @@ pub struct StorageState {
 
 /// The durable half of a Raft node: log, vote and identity. Every implementation passes the [`suite`].
 ///
-/// Calls are synchronous and may block on the disk. Writes come from one thread at a time; reads from any.
+/// Calls are synchronous and may block on the disk. Writes come from one thread at a time; reads from any. A read sees
+/// all of a concurrent write or none of it.
 pub trait StorageEngine: Send + Sync + 'static {
     /// Everything but the entries.
     ///
@@ -142,7 +144,8 @@ pub trait StorageEngine: Send + Sync + 'static {
     fn state(&self) -> Result<StorageState, StorageError>;
 
     /// The entries from `start` (inclusive) to `end` (exclusive) that the log holds, in order, without holes.
-    /// Stops early once `bytes_max` payload bytes are read, but returns at least one entry if there is one.
+    /// Stops early once `bytes_max` payload bytes are read, but returns at least one entry if there is one. The result is
+    /// empty if `end` is not after `start`.
     ///
     /// # Errors
     /// [`StorageError::Corrupt`] when an entry fails its checksum or one is missing in between.
@@ -292,5 +295,13 @@ pub enum StorageError {
         method: &'static str,
         /// The message of the panic.
         message: String,
+    },
+    /// The application's state machine has broken a rule of its trait.
+    #[error("{method} has a bug: {mistake}")]
+    BrokenContract {
+        /// The method, such as `StateMachine::apply`.
+        method: &'static str,
+        /// What is wrong, and the rule.
+        mistake: String,
     },
 }

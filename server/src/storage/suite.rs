@@ -187,7 +187,7 @@ fn purges<S: Subject>(subject: &mut S) {
 
         // The purged position never goes back; and the log goes on after it, or with a gap if it is empty.
         write(&engine, [StorageOperation::PurgeTo(position(9, index - 1))]);
-        assert_eq!(state(&engine).purged, Some(position(7, index)));
+        assert_eq!(state(&engine).purged, Some(position(7, index)), "PurgeTo must never lower the purged position");
         let next = expected.last().map_or(index + 10, |last| last + 1);
         write(&engine, [append(8, next, b"next")]);
         let engine = subject.reopen(engine);

@@ -124,6 +124,7 @@ const HOUSES: [House; 3] = [
             "membership",
             "handle",
             "disk_space",
+            "state_check",
             "roles",
             "cluster_time",
             "inspection",

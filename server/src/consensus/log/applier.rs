@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use d_engine_common::{guard, reached};
+use d_engine_proto::LogIndex;
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
@@ -23,7 +24,7 @@ use crate::consensus::types::{
 };
 use crate::limits::SLOW_CALL;
 use crate::metrics::Metrics;
-use crate::state_machine::{CommittedEntry, EntryContent, StateMachine, StoreTime};
+use crate::state_machine::{CommittedEntry, EntryContent, StateDigest, StateMachine, StoreTime};
 use crate::storage::{LogPosition, StorageError, crash_points};
 
 /// openraft over the log and the state machine of this node.
@@ -46,6 +47,10 @@ pub(crate) struct Applier {
     snapshots: Arc<Snapshots>,
     metrics: Arc<Metrics>,
     poison: Poison,
+    /// The end of the log at the start. No leader waits for the consistency checks up to there.
+    replayed_to: Option<LogPosition>,
+    /// The digest after the last consistency check of an application's state machine.
+    pub(crate) digests: watch::Sender<Option<(LogIndex, StateDigest)>>,
 }
 
 impl Applier {
@@ -59,7 +64,8 @@ impl Applier {
         poison: Poison,
     ) -> Self {
         let durable = log.durable();
-        Self { state_machine, log, durable, applied, snapshots, metrics, poison }
+        let (replayed_to, digests) = (*durable.borrow(), watch::Sender::default());
+        Self { state_machine, log, durable, applied, snapshots, metrics, poison, replayed_to, digests }
     }
 
     /// Ends the node with the error itself: openraft would pass on only its text.
@@ -111,6 +117,11 @@ impl Applier {
                 answers = answers.len(),
                 "StateMachine::apply must return one answer per command"
             );
+        }
+        if commands == 0 && matches!(payload, Payload::Normal(_)) && Some(position) > self.replayed_to {
+            let state_machine = self.state_machine.clone();
+            let digest = crate::work::spawn_blocking(move || state_machine.state_digest()).await;
+            self.digests.send_replace(digest.map_err(io::Error::other)?.map(|digest| (position.index, digest)));
         }
         Ok((store_time, Answers(answers)))
     }

@@ -11,7 +11,8 @@
 //! [`SNAPSHOT_OVERDUE_FACTOR`] times its usual size, and on a full one not at all.
 //!
 //! The log is purged up to the snapshot at most, less what is kept for members that are a little behind, and never
-//! beyond what the state machine has made durable: a restart replays the rest.
+//! beyond what the state machine has made durable: a restart replays the rest. A state machine that lives in memory
+//! restarts from the snapshot.
 //!
 //! openraft purges nothing that an open append stream may still send. A member that takes entries more slowly than they
 //! are written would hold the log back for ever, and the disk would fill:
@@ -398,13 +399,15 @@ impl Compaction {
         Some(upto)
     }
 
-    /// How far the state machine is durable. Flushes it first if that is not up to `index`.
+    /// How far the state is durable, given a snapshot of `index`. Flushes the state machine if it is not that far.
     async fn durable_at(&self, index: u64) -> Option<u64> {
         let durable = |state_machine: &dyn StateMachine| state_machine.durable().map(|position| position.index.get());
         if durable(&*self.state_machine) < Some(index) {
             let state_machine = self.state_machine.clone();
-            if let Ok(Err(error)) = crate::work::spawn_blocking(move || state_machine.flush()).await {
-                tracing::error!(%error, "cannot flush the state machine to disk; the log is not purged");
+            match crate::work::spawn_blocking(move || state_machine.flush()).await.ok()? {
+                // If even a flush makes nothing durable, the state machine has no files.
+                Ok(()) => return durable(&*self.state_machine).or(Some(index)),
+                Err(error) => tracing::error!(%error, "cannot flush the state machine to disk; the log is not purged"),
             }
         }
         durable(&*self.state_machine)

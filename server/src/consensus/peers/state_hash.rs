@@ -6,6 +6,8 @@ use std::time::Duration;
 use d_engine_proto::LogIndex;
 use tokio::sync::watch;
 
+use crate::state_machine::StateDigest;
+
 /// The hash of a node's state after a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StateHash {
@@ -30,6 +32,8 @@ pub(crate) struct StateHashes {
     pub(crate) own: watch::Sender<Option<StateHash>>,
     /// What the hash should have been, once another member has said that it is wrong.
     pub(crate) accused: watch::Sender<Option<StateHash>>,
+    /// What the applier has got from an application's state machine: see `state_check`.
+    pub(crate) digests: watch::Sender<Option<(LogIndex, StateDigest)>>,
 }
 
 impl StateHashes {

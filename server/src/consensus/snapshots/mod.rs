@@ -42,8 +42,8 @@ pub(crate) use ownership::claim;
 pub(crate) use recovery::newest_sound;
 pub(crate) use recovery::{holds, recover, was_restored};
 
-use crate::state_machine::StateMachine;
 use crate::state_machine::kv::verify_snapshot;
+use crate::state_machine::{AppliedState, StateMachine, check_applied};
 use crate::storage::crash_points;
 use crate::storage::layout::LOG_DIRECTORY;
 use crate::storage::{FileAccess, LogPosition, StorageError, create_durably, descriptors, disk_space, io_error};
@@ -99,7 +99,12 @@ impl Snapshot {
         let mark =
             || File::create(self.directory.join(INSTALLING)).and_then(|_| File::open(&self.directory)?.sync_all());
         descriptors::retry(mark).map_err(|error| io_error("write to", &self.directory, &error))?;
-        state_machine.restore(&self.state())
+        state_machine.restore(&self.state())?;
+        let found = state_machine.applied();
+        let membership = self.manifest.membership().map(|(position, members)| (position, members.to_vec().into()));
+        // The manifest has no store time.
+        let expected = AppliedState { position: Some(self.position()), membership, store_time: found.store_time };
+        check_applied("StateMachine::restore", &found, &expected)
     }
 
     /// Records that the log is purged to this snapshot. Blocks.

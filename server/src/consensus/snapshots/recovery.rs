@@ -115,7 +115,7 @@ fn install_arrived(
     }
     let position = snapshot.position();
     reached!("snapshot/installed-at-start");
-    tracing::info!(index = position.index.get(), "installing a snapshot that was received before the restart");
+    tracing::info!(index = position.index.get(), "restoring a snapshot, because the state machine is behind it");
     snapshot.restore_into(state_machine).inspect_err(|error| {
         if !is_needed {
             tracing::error!(

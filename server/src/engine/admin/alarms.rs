@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use d_engine_proto::{limits, v1};
 
-use crate::engine::{Engine, EngineError, Inner};
+use crate::engine::{CustomAdmin, Engine, EngineError, Inner};
 use crate::limits::WATCHES_MAX;
+use crate::metrics::Metrics;
 use crate::state_machine::kv::{KvError, Store};
 use crate::tls::OwnCertificates;
 
@@ -17,28 +18,28 @@ use crate::tls::OwnCertificates;
 pub(crate) const QUOTA_ALARM: &str = "storage_quota";
 
 /// How often the log and the metric are updated.
-const PERIOD: Duration = Duration::from_secs(1);
+pub(super) const PERIOD: Duration = Duration::from_secs(1);
 /// How long a rejected connection is reported: the operator's own connection gets through only when there is room again.
 const REJECTION_MEMORY: Duration = Duration::from_secs(60);
 
-struct Condition {
+pub(super) struct Condition<T> {
     name: &'static str,
     is_warning: bool,
     /// The cause and the remedy, while the condition holds. Must not block.
-    message: fn(&Engine) -> Option<String>,
+    message: fn(&T) -> Option<String>,
 }
 
-const fn alarm(name: &'static str, message: fn(&Engine) -> Option<String>) -> Condition {
+const fn alarm<T>(name: &'static str, message: fn(&T) -> Option<String>) -> Condition<T> {
     Condition { name, is_warning: false, message }
 }
 
-const CONDITIONS: &[Condition] = &[
+const CONDITIONS: &[Condition<Engine>] = &[
     alarm(QUOTA_ALARM, storage_quota),
     alarm("disk_space", |engine| engine.inner.headroom.alarm()),
     alarm("memory", |engine| engine.inner.headroom.memory_alarm()),
     alarm("session_limit", session_limit),
     alarm("watch_limit", watch_limit),
-    alarm("connection_limit", connection_limit),
+    alarm("connection_limit", |engine| connection_limit(&engine.inner.metrics)),
     alarm("divergence", |engine| Some(engine.inner.checks.alarm()).filter(|found| !found.is_empty())),
     alarm("corruption", corruption),
     alarm("certificate_expired", |engine| engine.inner.certificates.get()?.expired()),
@@ -48,6 +49,14 @@ const CONDITIONS: &[Condition] = &[
         is_warning: true,
         message: |engine| engine.inner.certificates.get()?.missing_hosts(),
     },
+];
+
+/// Those that do not depend on the key-value store.
+pub(super) const CUSTOM_CONDITIONS: &[Condition<CustomAdmin>] = &[
+    alarm("connection_limit", |admin| connection_limit(&admin.metrics)),
+    alarm("divergence", |admin| Some(admin.checks.as_ref()?.alarm()).filter(|found| !found.is_empty())),
+    alarm("certificate_expired", |admin| admin.certificates.expired()),
+    Condition { name: "certificate_name", is_warning: true, message: |admin| admin.certificates.missing_hosts() },
 ];
 
 fn storage_quota(engine: &Engine) -> Option<String> {
@@ -80,8 +89,8 @@ fn watch_limit(engine: &Engine) -> Option<String> {
     })
 }
 
-fn connection_limit(engine: &Engine) -> Option<String> {
-    engine.inner.metrics.refused_connection_within(REJECTION_MEMORY).then(|| {
+fn connection_limit(metrics: &Metrics) -> Option<String> {
+    metrics.refused_connection_within(REJECTION_MEMORY).then(|| {
         format!(
             "connections were rejected in the last {} seconds: close unused clients, or raise network.connections_max \
              and the open file limit",
@@ -98,21 +107,29 @@ impl Engine {
 
     /// The alarms and warnings that this node knows of now.
     pub(super) fn alarms(&self) -> Vec<v1::Alarm> {
-        let raised = |&Condition { name, is_warning, message }: &Condition| {
-            Some(v1::Alarm { message: message(self)?, name: name.to_owned(), is_warning })
-        };
-        CONDITIONS.iter().filter_map(raised).collect()
+        raised(CONDITIONS, self)
     }
 
-    /// Updates the metric, and logs each alarm that was raised or cleared since the last call.
     pub(in crate::engine) fn publish_alarms(&self) {
-        for condition in CONDITIONS {
-            let (alarm, message) = (condition.name, (condition.message)(self));
-            match (self.inner.metrics.set_alarm(alarm, message.is_some()), message) {
-                (false, Some(message)) => tracing::warn!(alarm, "alarm raised: {message}"),
-                (true, None) => tracing::info!(alarm, "alarm cleared"),
-                (true, Some(_)) | (false, None) => {}
-            }
+        publish(CONDITIONS, self, &self.inner.metrics);
+    }
+}
+
+pub(super) fn raised<T>(conditions: &[Condition<T>], node: &T) -> Vec<v1::Alarm> {
+    let raised = |&Condition { name, is_warning, message }: &Condition<T>| {
+        Some(v1::Alarm { message: message(node)?, name: name.to_owned(), is_warning })
+    };
+    conditions.iter().filter_map(raised).collect()
+}
+
+/// Updates the metric, and logs each alarm that was raised or cleared since the last call.
+pub(super) fn publish<T>(conditions: &[Condition<T>], node: &T, metrics: &Metrics) {
+    for condition in conditions {
+        let (alarm, message) = (condition.name, (condition.message)(node));
+        match (metrics.set_alarm(alarm, message.is_some()), message) {
+            (false, Some(message)) => tracing::warn!(alarm, "alarm raised: {message}"),
+            (true, None) => tracing::info!(alarm, "alarm cleared"),
+            (true, Some(_)) | (false, None) => {}
         }
     }
 }

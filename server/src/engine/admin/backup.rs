@@ -1,7 +1,7 @@
 //! Backups of this node's state, as a stream that goes as fast as its receiver takes it.
 
 use std::io::{self, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -15,6 +15,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::backup::{Backup, Format, Origin, Output, remove_left};
 use crate::clock::{milliseconds, unix_time};
+use crate::consensus::Consensus;
+use crate::engine::availability::unavailable;
 use crate::engine::{Engine, EngineError};
 use crate::limits::{BACKUP_PIECE_BYTES, BACKUP_PIECES_WAITING_MAX, BACKUP_STALL_TIMEOUT};
 use crate::metrics::Metrics;
@@ -61,10 +63,7 @@ impl Engine {
     pub async fn backup(
         &self,
     ) -> Result<impl Stream<Item = Result<v1::SnapshotPiece, EngineError>> + use<>, EngineError> {
-        let turn = async {
-            let reason = "another backup of this node is under way: wait for its end, or ask another member".to_owned();
-            self.inner.backups.turn.clone().try_acquire_owned().map_err(|_| EngineError::Overloaded { reason })
-        };
+        let turn = async { self.inner.backups.try_turn() };
         deliver(self.backup_as(Backup::write_archive, turn).await).await
     }
 
@@ -99,21 +98,39 @@ impl Engine {
         let permitted = self.permit_admin();
         self.write_check("Maintenance/Snapshot", None, permitted.as_ref().copied());
         permitted?;
-        let turn = turn.await?;
-        let backups = &self.inner.backups;
-        let failed = self.inner.consensus.failure().borrow().as_ref().map(ToString::to_string);
+        let (turn, kv) = (turn.await?, self.inner.kv.clone());
+        let copy = move |into: &Path, origin| Backup::begin(&kv, into, origin);
+        self.inner.backups.stream(self.consensus(), turn, copy, format).await
+    }
+}
+
+impl Backups {
+    pub(super) fn try_turn(&self) -> Result<OwnedSemaphorePermit, EngineError> {
+        let reason = "another backup of this node is under way: wait for its end, or ask another member".to_owned();
+        self.turn.clone().try_acquire_owned().map_err(|_| EngineError::Overloaded { reason })
+    }
+
+    /// Sends the backup that `copy` makes in the directory that it is given.
+    pub(super) async fn stream(
+        &self,
+        consensus: &Consensus,
+        turn: OwnedSemaphorePermit,
+        copy: impl FnOnce(&Path, Origin) -> Result<Backup, crate::backup::BackupError> + Send + 'static,
+        format: Format,
+    ) -> Result<PieceStream, EngineError> {
+        let failed = consensus.failure().borrow().as_ref().map(ToString::to_string);
         if let Some(failure) = failed {
-            return Err(self.unavailable(failure));
+            return Err(unavailable(consensus, failure));
         }
-        let (Some(directory), Some(cluster_id)) = (backups.directory.clone(), self.inner.consensus.cluster_id()) else {
-            return Err(self.unavailable("it has no data to back up yet"));
+        let (Some(directory), Some(cluster_id)) = (self.directory.clone(), consensus.cluster_id()) else {
+            return Err(unavailable(consensus, "it has no data to back up yet"));
         };
         let now = unix_time();
         let unix_ms = milliseconds(now);
-        let origin = Origin { cluster_id, node_id: self.inner.consensus.node_id(), unix_ms };
-        let (kv, metrics) = (self.inner.kv.clone(), backups.metrics.clone());
-        let access = self.inner.consensus.file_access().clone();
-        let (stopped, waiting, runtime) = (backups.stopped.clone(), backups.waiting.clone(), Handle::current());
+        let origin = Origin { cluster_id, node_id: consensus.node_id(), unix_ms };
+        let metrics = self.metrics.clone();
+        let access = consensus.file_access().clone();
+        let (stopped, waiting, runtime) = (self.stopped.clone(), self.waiting.clone(), Handle::current());
         let (begin, begun) = oneshot::channel();
         // Not a thread of the runtime: that could not shut down while a receiver holds the stream and reads nothing.
         let sending = crate::work::produce("d-engine-backup", BACKUP_PIECES_WAITING_MAX + 1, move |pieces| {
@@ -121,7 +138,7 @@ impl Engine {
             let _turn = turn;
             let Ok(_access) = access.enter() else { return };
             // Left by a run that was killed: it is our turn, so nobody else uses the directory.
-            let backup = match remove_left(&directory).and_then(|()| Backup::begin(&kv, &directory, origin)) {
+            let backup = match remove_left(&directory).and_then(|()| copy(&directory, origin)) {
                 Ok(backup) => backup,
                 Err(error) => return drop(begin.send(Err(error))),
             };
@@ -137,8 +154,8 @@ impl Engine {
             };
             send(&backup, format, sender, &metrics, now);
         });
-        let pieces =
-            sending.map_err(|error| self.unavailable(format!("it cannot start a thread for the backup: {error}")))?;
+        let pieces = sending
+            .map_err(|error| unavailable(consensus, format!("it cannot start a thread for the backup: {error}")))?;
         begun.await.map_err(|_| EngineError::Stopped)?.map_err(explain)?;
         Ok(ReceiverStream::new(pieces))
     }
@@ -154,7 +171,7 @@ fn explain(error: crate::backup::BackupError) -> EngineError {
     }
 }
 
-type PieceStream = ReceiverStream<Result<v1::SnapshotPiece, EngineError>>;
+pub(super) type PieceStream = ReceiverStream<Result<v1::SnapshotPiece, EngineError>>;
 type Pieces = mpsc::Sender<Result<v1::SnapshotPiece, EngineError>>;
 
 fn send(backup: &Backup, format: Format, mut sender: Sender, metrics: &Metrics, now: Duration) {

@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 
 use crate::consensus::{Consensus, StartError, StateHash, StopReason, StopRecord};
 use crate::engine::write::OnFollower;
-use crate::engine::{Deadline, Engine, EngineError, Inner, deadline_exceeded};
+use crate::engine::{Deadline, Engine, EngineError, Inner, availability, deadline_exceeded};
 use crate::limits::{CHECK_PATIENCE, CHECK_TIMEOUT};
 use crate::metrics::{CheckOutcome, Metrics};
 use crate::state_machine::kv::{KvStateMachine, STATE_HASH_KIND, Store};
@@ -52,7 +52,6 @@ struct Alarm {
 
 impl Checks {
     pub(in crate::engine) fn new(consensus: Consensus, metrics: Arc<Metrics>) -> Self {
-        metrics.compares_states();
         Self { turn: tokio::sync::Mutex::default(), alarm: Mutex::default(), consensus, metrics }
     }
 
@@ -73,23 +72,37 @@ impl Engine {
     pub async fn check(&self, deadline: Deadline) -> Result<v1::CheckResponse, EngineError> {
         cooperate().await;
         self.permit_admin()?;
-        let checks = &self.inner.checks;
-        let _turn = tokio::time::timeout_at(deadline, checks.turn.lock())
+        let propose = async {
+            let command = Command::StateCheck(v1::StateCheck {});
+            let (header, _) = self.propose(command, OnFollower::Redirect, deadline).await?;
+            Ok((header, self.inner.kv.with_store(Store::checked).unwrap_or(LogIndex(0))))
+        };
+        self.inner.checks.run(Box::pin(propose), deadline).await
+    }
+}
+
+impl Checks {
+    /// Compares the states after the entry that `propose` puts into the log.
+    pub(super) async fn run(
+        &self,
+        propose: impl Future<Output = Result<(Option<v1::ResponseHeader>, LogIndex), EngineError>>,
+        deadline: Deadline,
+    ) -> Result<v1::CheckResponse, EngineError> {
+        let _turn = tokio::time::timeout_at(deadline, self.turn.lock())
             .await
             .map_err(|_| deadline_exceeded("another consistency check to finish"))?;
-        let consensus = &self.inner.consensus;
+        let consensus = &self.consensus;
         let (term, members) = (consensus.term(), consensus.membership());
-        let (header, _) = self.propose(Command::StateCheck(v1::StateCheck {}), OnFollower::Redirect, deadline).await?;
-        let index = self.inner.kv.with_store(Store::checked).unwrap_or(LogIndex(0));
+        let (header, index) = propose.await?;
         let patience = CHECK_PATIENCE.min(deadline.saturating_duration_since(Deadline::now()));
         let hashes = consensus.state_hashes(index, patience).await;
         let is_quorum = |holders: &[NodeId]| consensus.is_quorum(holders);
         let judgement = Judgement::of(&hashes, consensus.node_id(), &consensus.copies(), is_quorum);
         let different = judgement.found(CheckFinding::Different);
-        checks.metrics.state_checked(judgement.outcome(), different.len());
+        self.metrics.state_checked(judgement.outcome(), different.len());
         let response = v1::CheckResponse { header, index: index.get(), members: judgement.report(&hashes) };
         if different.is_empty() {
-            *checks.alarm.lock() = None;
+            *self.alarm.lock() = None;
             let same = judgement.found(CheckFinding::Same);
             if members.voters().all(|voter| same.contains(&voter)) {
                 consensus.confirm_copies(&same);
@@ -98,7 +111,7 @@ impl Engine {
         }
         let raise = |text: String| {
             tracing::error!(index = index.get(), alarm = text, "the consistency check found that the states differ");
-            *checks.alarm.lock() = Some(Alarm { term, index, text });
+            *self.alarm.lock() = Some(Alarm { term, index, text });
         };
         let nodes = different.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         let Some(right) = judgement.right else {
@@ -121,7 +134,7 @@ impl Engine {
                  stopped: run `d-engine check` again"
             );
             raise(text.clone());
-            return Err(self.unavailable(text));
+            return Err(availability::unavailable(consensus, text));
         }
         raise(format!("{diverged}; a diverged member stops: remove the member, move its data aside and add it again"));
         // This node last: once it stops, it can tell no other.

@@ -2,8 +2,9 @@
 
 use d_engine_proto::{NodeId, v1, v1::change_member_request::Change};
 
-use crate::consensus::{ChangeError, MemberChange, ReportedMembers, TransferError};
-use crate::engine::{Deadline, Engine, EngineError, availability, deadline_exceeded, undecided};
+use crate::consensus::{ChangeError, Consensus, MemberChange, ReportedMembers, TransferError};
+use crate::engine::availability::{hint_of, not_leading, unavailable};
+use crate::engine::{Deadline, Engine, EngineError, deadline_exceeded, undecided};
 use crate::work::cooperate;
 
 impl Engine {
@@ -25,20 +26,7 @@ impl Engine {
         deadline: Deadline,
     ) -> Result<v1::ChangeMemberResponse, EngineError> {
         cooperate().await;
-        let change = match request.change {
-            Some(Change::Add(v1::AddMember { peer_address, stays_learner })) if !peer_address.is_empty() => {
-                MemberChange::Add { peer_address, promotable: !stays_learner }
-            }
-            Some(Change::Promote(v1::PromoteMember { id })) if id != 0 => MemberChange::Promote(NodeId(id)),
-            Some(Change::Demote(v1::DemoteMember { id })) if id != 0 => MemberChange::Demote(NodeId(id)),
-            Some(Change::Remove(v1::RemoveMember { id })) if id != 0 => MemberChange::Remove(NodeId(id)),
-            _ => return Err(EngineError::NoMemberNamed),
-        };
-        let changed = self.inner.consensus.change_members(change, request.force);
-        match tokio::time::timeout_at(deadline, changed).await {
-            Ok(changed) => changed.map_err(|error| self.explain_change(error))?,
-            Err(_) => return Err(undecided("the membership change to be committed")),
-        }
+        change(self.consensus(), request, deadline).await?;
         let v1::MembersResponse { header, members, .. } = self.members();
         Ok(v1::ChangeMemberResponse { header, members })
     }
@@ -50,7 +38,7 @@ impl Engine {
         deadline: Deadline,
     ) -> Result<(), EngineError> {
         match tokio::time::timeout_at(deadline, self.inner.consensus.place_member(placement)).await {
-            Ok(placed) => placed.map_err(|error| self.explain_change(error)),
+            Ok(placed) => placed.map_err(|error| explain_change(self.consensus(), error)),
             Err(_) => Err(undecided("the membership change to be committed")),
         }
     }
@@ -66,48 +54,80 @@ impl Engine {
         deadline: Deadline,
     ) -> Result<v1::TransferLeadershipResponse, EngineError> {
         cooperate().await;
-        let to = Some(NodeId(request.to)).filter(|to| to.get() != 0);
-        let transferred = self.inner.consensus.transfer_leadership(to);
-        let info = match tokio::time::timeout_at(deadline, transferred).await {
-            Ok(transferred) => transferred.map_err(|error| self.explain_transfer(&error))?,
-            Err(_) => return Err(undecided("the new leader to take over")),
-        };
-        if let Some(to) = to.filter(|to| to.get() != info.leader_id) {
-            // Not `Unavailable`: clients retry that, and each attempt would cause another election.
-            let reason = format!(
-                "node {to} did not take over, and node {} is now the leader: check that node {to} and the other voters \
-                 can reach each other",
-                info.leader_id
-            );
-            return Err(EngineError::MembersForbid { reason });
-        }
+        let leader = transfer(self.consensus(), request, deadline).await?;
         let header = self.header(self.revision());
-        Ok(v1::TransferLeadershipResponse { header, leader: availability::hint_of(&self.inner.consensus, info) })
+        Ok(v1::TransferLeadershipResponse { header, leader })
     }
+}
 
-    fn explain_change(&self, error: ChangeError) -> EngineError {
-        match error {
-            ChangeError::NotLeader => self.not_leading(),
-            ChangeError::HandOver(error) => self.explain_transfer(&error),
-            ChangeError::InProgress | ChangeError::Unreachable { .. } => self.unavailable(error.to_string()),
-            ChangeError::Overloaded => EngineError::Overloaded { reason: error.to_string() },
-            ChangeError::Interrupted { .. } => EngineError::MemberChangeInterrupted(error),
-            ChangeError::Unfit { .. }
-            | ChangeError::IdTaken { .. }
-            | ChangeError::NoMember { .. }
-            | ChangeError::NotCaughtUp { .. }
-            | ChangeError::QuorumAtRisk { .. }
-            | ChangeError::LastVoter { .. } => EngineError::MembersForbid { reason: error.to_string() },
+/// [`Engine::change_member`] for any state machine.
+pub(super) async fn change(
+    consensus: &Consensus,
+    request: v1::ChangeMemberRequest,
+    deadline: Deadline,
+) -> Result<(), EngineError> {
+    let change = match request.change {
+        Some(Change::Add(v1::AddMember { peer_address, stays_learner })) if !peer_address.is_empty() => {
+            MemberChange::Add { peer_address, promotable: !stays_learner }
         }
+        Some(Change::Promote(v1::PromoteMember { id })) if id != 0 => MemberChange::Promote(NodeId(id)),
+        Some(Change::Demote(v1::DemoteMember { id })) if id != 0 => MemberChange::Demote(NodeId(id)),
+        Some(Change::Remove(v1::RemoveMember { id })) if id != 0 => MemberChange::Remove(NodeId(id)),
+        _ => return Err(EngineError::NoMemberNamed),
+    };
+    let changed = consensus.change_members(change, request.force);
+    match tokio::time::timeout_at(deadline, changed).await {
+        Ok(changed) => changed.map_err(|error| explain_change(consensus, error)),
+        Err(_) => Err(undecided("the membership change to be committed")),
     }
+}
 
-    fn explain_transfer(&self, error: &TransferError) -> EngineError {
-        match error {
-            TransferError::NotLeader => self.not_leading(),
-            TransferError::NoVoter { .. } | TransferError::NotReady { .. } | TransferError::Nobody => {
-                EngineError::MembersForbid { reason: error.to_string() }
-            }
-            TransferError::NotTaken { .. } | TransferError::Stopped => self.unavailable(error.to_string()),
+/// [`Engine::transfer_leadership`] for any state machine.
+pub(super) async fn transfer(
+    consensus: &Consensus,
+    request: v1::TransferLeadershipRequest,
+    deadline: Deadline,
+) -> Result<Option<v1::LeaderHint>, EngineError> {
+    let to = Some(NodeId(request.to)).filter(|to| to.get() != 0);
+    let transferred = consensus.transfer_leadership(to);
+    let info = match tokio::time::timeout_at(deadline, transferred).await {
+        Ok(transferred) => transferred.map_err(|error| explain_transfer(consensus, &error))?,
+        Err(_) => return Err(undecided("the new leader to take over")),
+    };
+    if let Some(to) = to.filter(|to| to.get() != info.leader_id) {
+        // Not `Unavailable`: clients retry that, and each attempt would cause another election.
+        let reason = format!(
+            "node {to} did not take over, and node {} is now the leader: check that node {to} and the other voters \
+             can reach each other",
+            info.leader_id
+        );
+        return Err(EngineError::MembersForbid { reason });
+    }
+    Ok(hint_of(consensus, info))
+}
+
+fn explain_change(consensus: &Consensus, error: ChangeError) -> EngineError {
+    match error {
+        ChangeError::NotLeader => not_leading(consensus),
+        ChangeError::HandOver(error) => explain_transfer(consensus, &error),
+        ChangeError::InProgress | ChangeError::Unreachable { .. } => unavailable(consensus, error.to_string()),
+        ChangeError::Overloaded => EngineError::Overloaded { reason: error.to_string() },
+        ChangeError::Interrupted { .. } => EngineError::MemberChangeInterrupted(error),
+        ChangeError::Unfit { .. }
+        | ChangeError::IdTaken { .. }
+        | ChangeError::NoMember { .. }
+        | ChangeError::NotCaughtUp { .. }
+        | ChangeError::QuorumAtRisk { .. }
+        | ChangeError::LastVoter { .. } => EngineError::MembersForbid { reason: error.to_string() },
+    }
+}
+
+fn explain_transfer(consensus: &Consensus, error: &TransferError) -> EngineError {
+    match error {
+        TransferError::NotLeader => not_leading(consensus),
+        TransferError::NoVoter { .. } | TransferError::NotReady { .. } | TransferError::Nobody => {
+            EngineError::MembersForbid { reason: error.to_string() }
         }
+        TransferError::NotTaken { .. } | TransferError::Stopped => unavailable(consensus, error.to_string()),
     }
 }

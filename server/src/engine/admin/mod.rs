@@ -3,6 +3,7 @@
 pub(super) mod alarms;
 pub(super) mod backup;
 pub(super) mod check;
+pub(super) mod custom;
 pub(super) mod maintenance;
 pub(super) mod members;
 pub(super) mod revision_times;

@@ -1,13 +1,14 @@
 //! What a node reports about itself.
 
 use std::future::{Ready, ready};
+use std::time::Instant;
 
 use d_engine_proto::{Revision, v1};
 
 use crate::clock::milliseconds;
-use crate::consensus::{FeatureLevel, ReportedMember, Role};
+use crate::consensus::{Consensus, FeatureLevel, ReportedMember, Role};
 use crate::engine::operation::methods_of_keys;
-use crate::engine::{Deadline, Engine, EngineError, availability, deadline_exceeded};
+use crate::engine::{Deadline, Engine, EngineConfig, EngineError, Inner, availability, deadline_exceeded};
 use crate::metrics::Figures;
 use crate::state_machine::StoreTime;
 use crate::state_machine::kv::Store;
@@ -20,24 +21,7 @@ impl Engine {
     /// The members and the leader, as this node knows them. A change of the members shows once it is committed.
     #[must_use]
     pub fn members(&self) -> v1::MembersResponse {
-        let members = self.inner.consensus.reported_members();
-        let members = members
-            .iter()
-            .map(|(id, ReportedMember { member, is_voter, awaits_vote })| v1::Member {
-                id: id.get(),
-                role: if *is_voter { v1::MemberRole::Voter } else { v1::MemberRole::Learner } as i32,
-                peer_address: member.peer_address.clone(),
-                client_address: member.client_address.clone(),
-                application_address: member.application_address.clone(),
-                promotable: *awaits_vote,
-            })
-            .collect();
-        v1::MembersResponse {
-            header: self.header(self.revision()),
-            members,
-            leader: self.leader_hint(),
-            unix_time_ms: None,
-        }
+        members(self.consensus(), self.header(self.revision()))
     }
 
     /// The store's revision, as far as this node has applied the log.
@@ -55,46 +39,20 @@ impl Engine {
     /// The status of this node. Needs no quorum. Reads the size of the data directories, so keep it off hot paths.
     #[must_use]
     pub fn status(&self) -> v1::StatusResponse {
-        let consensus = &self.inner.consensus;
-        let progress = consensus.progress();
-        let store = self.inner.kv.current();
-        let problem = self.problem();
-        let leader = self.leader_hint();
-        let leads = leader.as_ref().is_some_and(|leader| leader.node_id == consensus.node_id().get());
+        let Inner { consensus, kv, config, metrics, started, .. } = &*self.inner;
+        let store = kv.current();
         let (reads, writes) = methods_of_keys();
-        let sizes = self.inner.config.data_directories.iter().map(|directory| disk_bytes(directory));
-        let alarms = self.alarms();
-        let messages = alarms.iter().filter(|alarm| !alarm.is_warning).map(|alarm| alarm.message.as_str());
-        let alarm = messages.collect::<Vec<_>>().join("; ");
+        let load = v1::NodeLoad {
+            history_retention_ms: config.history_retention.map_or(0, milliseconds),
+            alarms: self.alarms(),
+            feature_level: self.feature_level().number(),
+            supported_feature_level: FeatureLevel::advertised().number(),
+            ..metrics.load(&self.figures(), &reads, &writes)
+        };
         v1::StatusResponse {
             header: self.header(store.revision()),
-            role: match consensus.role() {
-                _ if leads => v1::NodeRole::Leader,
-                Role::Learner => v1::NodeRole::Learner,
-                Role::Candidate => v1::NodeRole::Candidate,
-                // To Raft, a leader that no majority answers is still one.
-                Role::Follower | Role::Leader => v1::NodeRole::Follower,
-            } as i32,
-            leader,
-            last_log_index: progress.last_log.get(),
-            committed_index: progress.committed.get(),
-            applied_index: progress.applied.get(),
             keys: store.key_count(),
-            disk_bytes: consensus.file_access().enter().map_or(0, |_access| sizes.sum()),
-            version: VERSION.to_owned(),
-            ready: problem.is_none(),
-            problem: problem.unwrap_or_default(),
-            alarm,
-            uptime_ms: milliseconds(self.inner.started.elapsed()),
-            load: Some(Box::new(v1::NodeLoad {
-                history_retention_ms: self.inner.config.history_retention.map_or(0, milliseconds),
-                store_time_ms: consensus.store_time().map(|StoreTime(now)| milliseconds(now)),
-                alarms,
-                feature_level: self.feature_level().number(),
-                supported_feature_level: FeatureLevel::advertised().number(),
-                leader_priority: Some(consensus.leader_priority()),
-                ..self.inner.metrics.load(&self.figures(), &reads, &writes)
-            })),
+            ..status(consensus, config, *started, self.problem(), load)
         }
     }
 
@@ -124,12 +82,7 @@ impl Engine {
         deadline: Deadline,
     ) -> Result<v1::StatusResponse, EngineError> {
         let engine = self.clone();
-        match tokio::time::timeout_at(deadline, crate::work::spawn_blocking(move || engine.status_with(request))).await
-        {
-            Ok(Ok(response)) => Ok(response),
-            Ok(Err(_)) => Err(self.unavailable("it is stopping")),
-            Err(_) => Err(deadline_exceeded("the size of the data directories")),
-        }
+        in_background(self.consensus(), deadline, move || engine.status_with(request)).await
     }
 
     /// Why this node is not ready; `None` if it is.
@@ -163,5 +116,76 @@ impl Engine {
             expired: self.inner.kv.expired(),
             ..self.inner.consensus.figures()
         }
+    }
+}
+
+/// [`Engine::members`] for any state machine.
+pub(super) fn members(consensus: &Consensus, header: Option<v1::ResponseHeader>) -> v1::MembersResponse {
+    let members = consensus.reported_members();
+    let members = members
+        .iter()
+        .map(|(id, ReportedMember { member, is_voter, awaits_vote })| v1::Member {
+            id: id.get(),
+            role: if *is_voter { v1::MemberRole::Voter } else { v1::MemberRole::Learner } as i32,
+            peer_address: member.peer_address.clone(),
+            client_address: member.client_address.clone(),
+            application_address: member.application_address.clone(),
+            promotable: *awaits_vote,
+        })
+        .collect();
+    v1::MembersResponse { header, members, leader: availability::leader_hint(consensus), unix_time_ms: None }
+}
+
+/// The part of [`Engine::status`] that is the same for every state machine. Blocks.
+pub(super) fn status(
+    consensus: &Consensus,
+    config: &EngineConfig,
+    started: Instant,
+    problem: Option<String>,
+    load: v1::NodeLoad,
+) -> v1::StatusResponse {
+    let progress = consensus.progress();
+    let leader = availability::leader_hint(consensus);
+    let leads = leader.as_ref().is_some_and(|leader| leader.node_id == consensus.node_id().get());
+    let sizes = config.data_directories.iter().map(|directory| disk_bytes(directory));
+    let messages = load.alarms.iter().filter(|alarm| !alarm.is_warning).map(|alarm| alarm.message.as_str());
+    let alarm = messages.collect::<Vec<_>>().join("; ");
+    v1::StatusResponse {
+        role: match consensus.role() {
+            _ if leads => v1::NodeRole::Leader,
+            Role::Learner => v1::NodeRole::Learner,
+            Role::Candidate => v1::NodeRole::Candidate,
+            // To Raft, a leader that no majority answers is still one.
+            Role::Follower | Role::Leader => v1::NodeRole::Follower,
+        } as i32,
+        leader,
+        last_log_index: progress.last_log.get(),
+        committed_index: progress.committed.get(),
+        applied_index: progress.applied.get(),
+        disk_bytes: consensus.file_access().enter().map_or(0, |_access| sizes.sum()),
+        version: VERSION.to_owned(),
+        ready: problem.is_none(),
+        problem: problem.unwrap_or_default(),
+        alarm,
+        uptime_ms: milliseconds(started.elapsed()),
+        load: Some(Box::new(v1::NodeLoad {
+            store_time_ms: consensus.store_time().map(|StoreTime(now)| milliseconds(now)),
+            leader_priority: Some(consensus.leader_priority()),
+            ..load
+        })),
+        ..v1::StatusResponse::default()
+    }
+}
+
+/// Gets a status on a blocking thread.
+pub(super) async fn in_background(
+    consensus: &Consensus,
+    deadline: Deadline,
+    status: impl FnOnce() -> v1::StatusResponse + Send + 'static,
+) -> Result<v1::StatusResponse, EngineError> {
+    match tokio::time::timeout_at(deadline, crate::work::spawn_blocking(status)).await {
+        Ok(Ok(response)) => Ok(response),
+        Ok(Err(_)) => Err(availability::unavailable(consensus, "it is stopping")),
+        Err(_) => Err(deadline_exceeded("the size of the data directories")),
     }
 }

@@ -1,0 +1,70 @@
+//! The configuration of an embedded engine that is given a file. `CONFIG_PATH` is a common name, and may be meant for the
+//! application.
+
+use std::io::ErrorKind;
+use std::path::Path;
+
+use d_engine_common::text;
+
+use super::{CONFIG_PATH_VARIABLE, ConfigError, RaftNodeConfig, keys, source};
+
+impl RaftNodeConfig {
+    /// As [`new`](Self::new) and then [`with_override_config`](Self::with_override_config), but skips a `CONFIG_PATH`
+    /// that names the application's own configuration.
+    pub(crate) fn for_embedding(path: &Path) -> Result<Self, ConfigError> {
+        let base = Self::new().or_else(|error| {
+            let named =
+                std::env::var_os(CONFIG_PATH_VARIABLE).filter(|named| is_foreign(named.as_ref())).ok_or(error)?;
+            let mut config =
+                Self::from_environment(std::env::vars_os().filter(|(name, _)| name != CONFIG_PATH_VARIABLE))?;
+            let named = text::path(Path::new(&named));
+            config.mistaken.push(format!("{CONFIG_PATH_VARIABLE} is ignored: {named} is not a d-engine configuration"));
+            Ok::<_, ConfigError>(config)
+        })?;
+        base.with_override_config(path)
+    }
+}
+
+/// False in case of doubt: a node must not start without its TLS settings because their file is missing or has a typo.
+fn is_foreign(path: &Path) -> bool {
+    // A pipe cannot be read again.
+    if path.exists() && !path.is_file() && !path.is_dir() {
+        return false;
+    }
+    match source::read(path) {
+        Ok((_, text)) => match text.parse::<toml::Table>() {
+            Ok(table) => !table.keys().any(|name| keys::is_section(name)),
+            Err(_) => !text.lines().filter_map(toml_section).any(keys::is_section),
+        },
+        Err(ConfigError::Unreadable { source, .. }) => source.kind() == ErrorKind::IsADirectory,
+        Err(_) => false,
+    }
+}
+
+/// The first name in a line such as `[raft.snapshot]` or `cluster.node_id = 1`.
+fn toml_section(line: &str) -> Option<&str> {
+    line.trim_start_matches([' ', '\t', '[']).split([']', '.', '=']).next().map(str::trim)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_file_without_any_of_our_sections_is_foreign() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("configuration");
+        assert!(is_foreign(directory.path()) && !is_foreign(&file));
+        for (text, expected) in [
+            ("[database]\nname = 'shop'", true),
+            ("tls:\n  enabled: true", true),
+            ("{\"cluster\": 1}", true),
+            ("[tls]\ncert_fiel = 'a'", false),
+            ("[tls\ncert_file = 'a'", false),
+            ("tls.cert_file = a", false),
+        ] {
+            std::fs::write(&file, text).unwrap();
+            assert_eq!(is_foreign(&file), expected, "{text}");
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! The operator's requests on a node with a custom state machine. The other files here do the work, as they do for the
+//! store. Such a node has no users, so `services` authorizes the requests by their certificates.
+
+use std::path::Path;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use d_engine_proto::{Epoch, ErrorCode, LogIndex, Revision, v1};
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
+
+use super::alarms::{self, CUSTOM_CONDITIONS};
+use super::backup::{Backups, PieceStream};
+use super::check::{Checks, stop_if_wrong};
+use super::{members, status};
+use crate::backup::Backup;
+use crate::consensus::Consensus;
+use crate::engine::availability::{not_leading, problem, unavailable};
+use crate::engine::{CustomEngine, Deadline, EngineConfig, EngineError, deadline_exceeded, header};
+use crate::limits::CHECK_TIMEOUT;
+use crate::metrics::Metrics;
+use crate::state_machine::StateMachine;
+use crate::tls::OwnCertificates;
+
+/// Its methods do what those of [`Engine`](crate::engine::Engine) with the same names do.
+pub(crate) struct CustomAdmin {
+    consensus: Consensus,
+    state_machine: Arc<dyn StateMachine>,
+    config: EngineConfig,
+    backups: Backups,
+    /// `None`: the state machine offers no digest.
+    pub(super) checks: Option<Checks>,
+    pub(super) certificates: OwnCertificates,
+    pub(super) metrics: Arc<Metrics>,
+    started: Instant,
+    tasks: Mutex<JoinSet<()>>,
+}
+
+impl CustomAdmin {
+    pub(crate) fn start(
+        engine: &CustomEngine,
+        config: EngineConfig,
+        has_digest: bool,
+        certificates: OwnCertificates,
+        metrics: &Arc<Metrics>,
+    ) -> Arc<Self> {
+        let consensus = engine.consensus();
+        let directory = config.data_directories.first().cloned();
+        let admin = Arc::new(Self {
+            consensus: consensus.clone(),
+            state_machine: engine.state_machine.clone(),
+            config,
+            backups: Backups::new(metrics.clone(), directory.as_ref()),
+            checks: has_digest.then(|| Checks::new(consensus.clone(), metrics.clone())),
+            certificates,
+            metrics: metrics.clone(),
+            started: Instant::now(),
+            tasks: Mutex::default(),
+        });
+        let (poison, mut tasks) = (consensus.poison(), JoinSet::new());
+        tasks.spawn(poison.guard("alarm monitoring", publish_alarms(Arc::downgrade(&admin))));
+        if has_digest {
+            metrics.compares_states();
+            tasks.spawn(poison.guard("state hashing", consensus.clone().publish_digests()));
+            tasks.spawn(poison.guard("divergence detection", stop_if_wrong(consensus.clone(), directory)));
+            if let Some(interval) = admin.config.check_interval {
+                let checking = check_periodically(Arc::downgrade(&admin), interval);
+                tasks.spawn(poison.guard("the periodic consistency check", checking));
+            }
+        }
+        *admin.tasks.lock() = tasks;
+        admin
+    }
+
+    pub(crate) fn end(&self) {
+        self.backups.abort();
+        self.tasks.lock().abort_all();
+    }
+
+    /// A node that is not a member rejects the request, so that the client asks another one.
+    pub(crate) fn members(&self) -> Result<v1::MembersResponse, EngineError> {
+        let consensus = &self.consensus;
+        let own = consensus.reported_members().get(&consensus.node_id()).map(|own| own.member.incarnation);
+        if own != Some(consensus.incarnation()) {
+            return Err(unavailable(consensus, problem(consensus).unwrap_or_else(|| "it is not a member".to_owned())));
+        }
+        Ok(status::members(consensus, self.header()))
+    }
+
+    pub(crate) async fn status(self: &Arc<Self>, deadline: Deadline) -> Result<v1::StatusResponse, EngineError> {
+        let admin = self.clone();
+        let report = move || {
+            let Self { consensus, config, metrics, started, .. } = &*admin;
+            let alarms = alarms::raised(CUSTOM_CONDITIONS, &*admin);
+            let load = v1::NodeLoad { alarms, ..metrics.load(&consensus.figures(), &[], &[]) };
+            let status = status::status(consensus, config, *started, problem(consensus), load);
+            v1::StatusResponse { header: admin.header(), ..status }
+        };
+        status::in_background(&self.consensus, deadline, report).await
+    }
+
+    pub(crate) async fn change_member(
+        &self,
+        request: v1::ChangeMemberRequest,
+        deadline: Deadline,
+    ) -> Result<v1::ChangeMemberResponse, EngineError> {
+        members::change(&self.consensus, request, deadline).await?;
+        let v1::MembersResponse { header, members, .. } = status::members(&self.consensus, self.header());
+        Ok(v1::ChangeMemberResponse { header, members })
+    }
+
+    pub(crate) async fn transfer_leadership(
+        &self,
+        request: v1::TransferLeadershipRequest,
+        deadline: Deadline,
+    ) -> Result<v1::TransferLeadershipResponse, EngineError> {
+        let leader = members::transfer(&self.consensus, request, deadline).await?;
+        Ok(v1::TransferLeadershipResponse { header: self.header(), leader })
+    }
+
+    pub(crate) async fn backup(&self) -> Result<PieceStream, EngineError> {
+        if self.consensus.progress().applied == LogIndex(0) {
+            return Err(unavailable(&self.consensus, "it has no data to back up yet"));
+        }
+        let machine = self.state_machine.clone();
+        let copy = move |into: &Path, origin| Backup::begin_custom(&*machine, into, origin);
+        self.backups.stream(&self.consensus, self.backups.try_turn()?, copy, Backup::write_archive).await
+    }
+
+    pub(crate) async fn check(&self, deadline: Deadline) -> Result<v1::CheckResponse, EngineError> {
+        let Some(checks) = &self.checks else {
+            let message = "the members cannot be compared, because their custom state machine offers no hash of its \
+                           state: implement `Machine::digest` or `StateMachine::state_digest`";
+            let detail = v1::ErrorDetail::of(ErrorCode::FailedPrecondition, v1::Outcome::NotApplied);
+            return Err(EngineError::rejected(detail, message.to_owned()));
+        };
+        let propose = async {
+            let applied = tokio::time::timeout_at(deadline, self.consensus.propose_check()).await;
+            let index = applied.map_err(|_| deadline_exceeded("the leader to hash its state"))?;
+            Ok((self.header(), index.ok_or_else(|| not_leading(&self.consensus))?))
+        };
+        checks.run(propose, deadline).await
+    }
+
+    /// Only the store has epochs and revisions.
+    fn header(&self) -> Option<v1::ResponseHeader> {
+        header(&self.consensus, Epoch(0), Revision(0))
+    }
+}
+
+async fn publish_alarms(admin: Weak<CustomAdmin>) {
+    loop {
+        tokio::time::sleep(alarms::PERIOD).await;
+        let Some(admin) = admin.upgrade() else { return };
+        alarms::publish(CUSTOM_CONDITIONS, &*admin, &admin.metrics);
+    }
+}
+
+async fn check_periodically(admin: Weak<CustomAdmin>, interval: Duration) {
+    loop {
+        tokio::time::sleep(interval).await;
+        let Some(admin) = admin.upgrade() else { return };
+        if admin.consensus.is_leader()
+            && let Err(error) = admin.check(Deadline::now() + CHECK_TIMEOUT).await
+        {
+            tracing::debug!(%error, "the consistency check did not complete");
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! Disaster recovery for a node with a custom state machine, which the CLI cannot do without the application's code.
+
+use std::path::{Path, PathBuf};
+
+use d_engine_proto::NodeId;
+
+use super::{Machine, NodeError, StateMachineHandle, StorageHandle, check, lock_data_directory, other_layout};
+use crate::backup::custom::{Target, mismatch, only_for_the_cli};
+use crate::backup::{BackupError, NewNode};
+use crate::config::{LogEngine, RaftNodeConfig};
+use crate::state_machine::{Checked, StateMachine};
+use crate::storage::layout::{SNAPSHOT_DIRECTORY, divergence, node_directory};
+use crate::storage::{StorageState, io_error};
+
+/// Creates the data of one node from a backup or a surviving member, as `d-engine snapshot restore` does for the
+/// key-value store. The node is the only voter of a new cluster: start it as usual, and then add empty nodes.
+///
+/// Stop all members of the old cluster first, and restore only one node.
+///
+/// ```no_run
+/// # use d_engine_server::{config::RaftNodeConfig, node::{NodeError, Restore}, state_machine::StateMachine};
+/// # fn restore(config: RaftNodeConfig, empty_ledger: impl StateMachine) -> Result<(), NodeError> {
+/// Restore::from_backup("ledger.snapshot").run(config, empty_ledger)
+/// # }
+/// ```
+#[derive(Debug)]
+#[must_use = "nothing is restored until `run` is called"]
+pub struct Restore {
+    source: PathBuf,
+    is_survivor: bool,
+    force: bool,
+    survivor_log: Option<StorageHandle>,
+    storage: Option<StorageHandle>,
+}
+
+impl Restore {
+    /// Restores a file that `d-engine snapshot save` has written. All later writes are lost.
+    pub fn from_backup(file: impl Into<PathBuf>) -> Self {
+        Self { source: file.into(), is_survivor: false, force: false, survivor_log: None, storage: None }
+    }
+
+    /// Recovers from the `cluster.db_root_dir` of a stopped member, which is only read. Writes that the member had not
+    /// received are lost. Writes that it had received are kept, even if they were never committed.
+    pub fn from_survivor(data_directory: impl Into<PathBuf>) -> Self {
+        Self { is_survivor: true, ..Self::from_backup(data_directory) }
+    }
+
+    /// Uses the survivor even if a consistency check has marked it as diverged.
+    pub fn force(self) -> Self {
+        Self { force: true, ..self }
+    }
+
+    /// Sets the survivor's log. The default is a built-in storage engine in `log`, in the survivor's directory.
+    pub fn survivor_log(self, log: impl Into<StorageHandle>) -> Self {
+        Self { survivor_log: Some(log.into()), ..self }
+    }
+
+    /// Sets the new node's empty log. Needed if the application passes a storage engine when it starts the node.
+    pub fn storage_engine(self, storage: impl Into<StorageHandle>) -> Self {
+        Self { storage: Some(storage.into()), ..self }
+    }
+
+    /// Restores into an empty state machine. `config` is the one with which the node will start, and may still list
+    /// the old members. Blocks.
+    ///
+    /// # Errors
+    /// If the node runs or has data, or the source is corrupt or belongs to another state machine. If the error comes
+    /// after the state machine has changed, no node starts on the directory: empty both, and restore again.
+    pub fn run(self, config: RaftNodeConfig, state_machine: impl Into<StateMachineHandle>) -> Result<(), NodeError> {
+        match state_machine.into().0 {
+            Machine::Custom(machine) => self.run_checked(new_node(config)?, &Checked::new(machine)),
+            Machine::Kv(_) => Err(only_for_the_cli(&self.source).into()),
+        }
+    }
+
+    fn run_checked(self, node: NewNode, machine: &dyn StateMachine) -> Result<(), NodeError> {
+        let _lock = lock_data_directory(&node.data_directory)?;
+        self.check_empty(&node.data_directory, machine)?;
+        let target = Target { node, machine, log: self.storage.as_ref().map(|log| &*log.0) };
+        if !self.is_survivor {
+            return Ok(target.restore(&self.source)?);
+        }
+        if !self.force && divergence(&self.source).is_some() {
+            let problem = "it is marked as diverged: use another member or a backup, or `Restore::force` if this is the \
+                           best copy";
+            return Err(mismatch(&self.source, problem).into());
+        }
+        Ok(target.recover(&self.source, self.survivor_log.as_ref().map(|log| &*log.0))?)
+    }
+
+    /// The directory itself need not be empty: the application has opened its parts, perhaps in there.
+    fn check_empty(&self, root: &Path, machine: &dyn StateMachine) -> Result<(), NodeError> {
+        check::data_directory(root)?;
+        let snapshots = root.join(SNAPSHOT_DIRECTORY);
+        let mut entries = snapshots.read_dir().map_err(|error| io_error("list", &snapshots, &error))?.flatten();
+        let found = entries.find(|entry| entry.file_name() != "lost+found").map(|entry| entry.path());
+        if let Some(found) = found.or_else(|| other_layout::find(root, |_| false)) {
+            let found = found.strip_prefix(root).unwrap_or(&found).display().to_string();
+            return Err(BackupError::NotEmpty { path: root.to_owned(), found }.into());
+        }
+        let log = self.storage.as_ref().map(|log| log.0.state()).transpose()?.unwrap_or_default();
+        if log != StorageState::default() || machine.applied().position.is_some() {
+            let problem = "the new node's log or state machine already has data: move their files away";
+            return Err(mismatch(&self.source, problem).into());
+        }
+        Ok(())
+    }
+}
+
+fn new_node(config: RaftNodeConfig) -> Result<NewNode, NodeError> {
+    let mut config = config.validate().map_err(Box::new)?;
+    config.resolve_paths();
+    let cluster = config.cluster;
+    let client_address = cluster.advertise_address.unwrap_or_default();
+    let own = cluster.initial_cluster.into_iter().find(|member| member.id == cluster.node_id);
+    Ok(NewNode {
+        data_directory: node_directory(&cluster.db_root_dir),
+        node_id: NodeId(cluster.node_id),
+        peer_address: own.map_or_else(|| client_address.clone(), |own| own.address),
+        client_address,
+        log_engine: config.raft.persistence.engine.unwrap_or(LogEngine::Segments),
+    })
+}

@@ -1,0 +1,162 @@
+//! The methods of `d_engine.v1` on a node with a custom state machine: only those that operators need.
+//!
+//! A backup has all of the application's data, and such a node has no users. So only a caller that could join the cluster
+//! anyway is served, or one that `tls.access_file` names.
+
+use std::future::ready;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::routing::any;
+use bytes::Bytes;
+use d_engine_proto::v1::Outcome;
+use d_engine_proto::{EncodedCodec, ErrorCode};
+use futures_util::{Stream, StreamExt};
+use prost::Message;
+use tonic::body::Body;
+use tonic::server::Grpc;
+use tonic::{Request, Response, Status};
+use tower::service_fn;
+
+use super::PACKAGE;
+use super::deadline::Deadlines;
+use super::error::{status, to_status};
+use super::methods::METHODS;
+use super::server::Socket;
+use crate::engine::{CustomAdmin, EngineError};
+use crate::limits::UNAUTHENTICATED_BYTES_MAX;
+use crate::state_machine::kv::Need;
+use crate::tls::{AccessFile, Caller, Forbidden, Permissions};
+
+/// Serves these methods.
+#[derive(Clone)]
+pub(super) struct Operators {
+    pub(super) admin: Arc<CustomAdmin>,
+    pub(super) access: Access,
+    pub(super) deadlines: Deadlines,
+}
+
+#[derive(Clone, Copy)]
+enum Method {
+    Status,
+    Members,
+    ChangeMember,
+    TransferLeadership,
+    Check,
+}
+
+impl Operators {
+    /// Adds a route for each method.
+    pub(super) fn add_to(&self, routes: Router) -> Router {
+        METHODS.iter().fold(routes, |routes, name| {
+            let unary = |method| {
+                let operators = self.clone();
+                any(move |request| operators.unary(method, request))
+            };
+            let operators = self.clone();
+            let handler = match *name {
+                "Cluster/Status" => unary(Method::Status),
+                "Cluster/Members" => unary(Method::Members),
+                "Cluster/ChangeMember" => unary(Method::ChangeMember),
+                "Cluster/TransferLeadership" => unary(Method::TransferLeadership),
+                "Maintenance/Check" => unary(Method::Check),
+                "Maintenance/Snapshot" => any(move |request| operators.snapshot(request)),
+                // Where these are not implemented, clients send unary requests.
+                "Pipeline/Exchange" | "Control/Exchange" => return routes,
+                _ => any(|| ready(no_store())),
+            };
+            routes.route(&format!("{PACKAGE}{name}"), handler)
+        })
+    }
+
+    async fn unary(self, method: Method, request: axum::extract::Request) -> http::Response<Body> {
+        let need = if matches!(method, Method::Status | Method::Members) { Need::Name } else { Need::Admin };
+        match self.access.check(request.extensions().get(), need) {
+            Ok(()) => grpc().unary(service_fn(|request| self.run(method, request)), request).await,
+            Err(forbidden) => denied(forbidden),
+        }
+    }
+
+    async fn snapshot(self, request: axum::extract::Request) -> http::Response<Body> {
+        match self.access.check(request.extensions().get(), Need::Admin) {
+            Ok(()) => grpc().server_streaming(service_fn(|_| self.pieces()), request).await,
+            Err(forbidden) => denied(forbidden),
+        }
+    }
+
+    async fn run(&self, method: Method, request: Request<Bytes>) -> Result<Response<Vec<u8>>, Status> {
+        let (admin, deadline) = (&self.admin, self.deadlines.of(&request)?);
+        let response = match method {
+            Method::Status => encode(admin.status(deadline).await),
+            Method::Members => encode(admin.members()),
+            Method::ChangeMember => encode(admin.change_member(decode(request)?, deadline).await),
+            Method::TransferLeadership => encode(admin.transfer_leadership(decode(request)?, deadline).await),
+            Method::Check => encode(admin.check(deadline).await),
+        };
+        response.map(Response::new)
+    }
+
+    async fn pieces(&self) -> Result<Response<impl Stream<Item = Result<Vec<u8>, Status>> + use<>>, Status> {
+        Ok(Response::new(self.admin.backup().await.map_err(to_status)?.map(encode)))
+    }
+}
+
+/// Which callers a port serves.
+#[derive(Clone)]
+pub(super) enum Access {
+    /// All: the port accepts any caller as a peer.
+    Open,
+    /// Those with the peer certificate.
+    Peers,
+    /// Those with the peer certificate, and those that the file names.
+    File(Arc<AccessFile>),
+    /// None: peers have another port, and a firewall may protect only that one.
+    Closed,
+}
+
+impl Access {
+    pub(super) fn of(sockets: &[Socket], serves_peers: bool) -> Self {
+        match sockets.iter().find_map(|socket| socket.tls.as_ref()).map(|tls| tls.access.clone()) {
+            Some(Some(file)) => Self::File(file),
+            _ if !serves_peers => Self::Closed,
+            Some(None) => Self::Peers,
+            None => Self::Open,
+        }
+    }
+
+    fn check(&self, caller: Option<&Caller>, need: Need<'_>) -> Result<(), Forbidden> {
+        let is_peer = caller.and_then(|caller| caller.identity.as_ref()).is_some_and(|identity| identity.is_member);
+        let required = match self {
+            Self::Open => return Ok(()),
+            Self::Peers if is_peer => return Ok(()),
+            Self::File(file) => return Permissions::new(file.clone(), caller).check(need),
+            Self::Peers => "requires the peer certificate, or a certificate that tls.access_file names",
+            Self::Closed => "and a separate peer port requires a certificate that tls.access_file names",
+        };
+        Err(Forbidden(format!("a node with a custom state machine {required}")))
+    }
+}
+
+fn grpc() -> Grpc<EncodedCodec> {
+    // No request has more than an address.
+    Grpc::new(EncodedCodec).max_decoding_message_size(UNAUTHENTICATED_BYTES_MAX)
+}
+
+fn decode<T: Message + Default>(request: Request<Bytes>) -> Result<T, Status> {
+    T::decode(request.into_inner()).map_err(|error| Status::internal(error.to_string()))
+}
+
+fn encode(response: Result<impl Message, EngineError>) -> Result<Vec<u8>, Status> {
+    response.map(|response| response.encode_to_vec()).map_err(to_status)
+}
+
+fn denied(Forbidden(reason): Forbidden) -> http::Response<Body> {
+    to_status(EngineError::Forbidden { reason }).into_http()
+}
+
+/// Not `Unsupported`, for which clients recommend an upgrade.
+fn no_store() -> http::Response<Body> {
+    let message = "this node runs a custom state machine, and has no keys, leases or users: it serves only `d-engine \
+                   status`, `member`, `check` and `snapshot save`";
+    status(ErrorCode::FailedPrecondition, Outcome::NotApplied, message.to_owned()).into_http()
+}

@@ -1,0 +1,141 @@
+//! Checks the bookkeeping that an application's state machine does for Raft.
+//!
+//! A running node hardly reads it, so a mistake would show only after a restart, when it is already on disk:
+//! ```text
+//! `apply` ignores a membership ── the cluster works ── flush ── restart: no voters, even with corrected code
+//! ```
+
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::{AppliedState, CommittedEntry, EntryContent, StateDigest, StateMachine};
+use crate::storage::{LogPosition, StorageError};
+
+/// A state machine whose methods fail with [`StorageError::BrokenContract`] at its first mistake.
+pub(crate) struct Checked {
+    machine: Arc<dyn StateMachine>,
+    /// The position of the last snapshot that was restored.
+    restored: Mutex<Option<LogPosition>>,
+    /// A snapshot and a backup may be due at once, and the trait does not ask for concurrent calls of `save`.
+    saving: Mutex<()>,
+}
+
+impl Checked {
+    pub(crate) fn new(machine: Arc<dyn StateMachine>) -> Self {
+        Self { machine, restored: Mutex::default(), saving: Mutex::default() }
+    }
+}
+
+impl StateMachine for Checked {
+    fn state_machine_name(&self) -> &'static str {
+        self.machine.state_machine_name()
+    }
+
+    fn applied(&self) -> AppliedState {
+        self.machine.applied()
+    }
+
+    /// Releases up to 0.6.0 asked even a state machine without files to report a restored snapshot as durable. Its log
+    /// would never be purged beyond that snapshot.
+    fn durable(&self) -> Option<LogPosition> {
+        self.machine.durable().filter(|durable| Some(*durable) != *self.restored.lock())
+    }
+
+    fn apply(&self, entry: &CommittedEntry) -> Result<Vec<Bytes>, StorageError> {
+        let mut expected = AppliedState { position: Some(entry.position), ..self.applied() };
+        match &entry.content {
+            EntryContent::Blank => {}
+            EntryContent::Commands { store_time, .. } => expected.store_time = *store_time,
+            EntryContent::Membership(members) => expected.membership = Some((entry.position, members.clone())),
+        }
+        let answers = self.machine.apply(entry)?;
+        check_applied("StateMachine::apply", &self.applied(), &expected).map(|()| answers)
+    }
+
+    fn may_block(&self, entry: &CommittedEntry) -> bool {
+        self.machine.may_block(entry)
+    }
+
+    fn extra_cost(&self, command: &[u8]) -> u32 {
+        self.machine.extra_cost(command)
+    }
+
+    fn query(&self, query: Bytes) -> Result<Bytes, StorageError> {
+        self.machine.query(query)
+    }
+
+    fn flush(&self) -> Result<(), StorageError> {
+        self.machine.flush()
+    }
+
+    fn save(&self, directory: &Path) -> Result<AppliedState, StorageError> {
+        let _saving = self.saving.lock();
+        let before = self.applied();
+        let saved = self.machine.save(directory)?;
+        check_not_older("StateMachine::save", &saved, &before).map(|()| saved)
+    }
+
+    fn restore(&self, directory: &Path) -> Result<(), StorageError> {
+        self.machine.restore(directory)?;
+        let applied = self.applied();
+        *self.restored.lock() = applied.position;
+        let missing = match applied {
+            AppliedState { position: None, .. } => "position",
+            AppliedState { membership: None, .. } => "membership",
+            _ => return Ok(()),
+        };
+        let mistake =
+            format!("`applied().{missing}` is `None` afterwards; write it in `save`, and read it in `restore`");
+        Err(StorageError::BrokenContract { method: "StateMachine::restore", mistake })
+    }
+
+    fn state_digest(&self) -> Option<StateDigest> {
+        self.machine.state_digest()
+    }
+}
+
+/// Checks what `applied` reports after a call of `method`.
+pub(crate) fn check_applied(
+    method: &'static str,
+    found: &AppliedState,
+    expected: &AppliedState,
+) -> Result<(), StorageError> {
+    let (field, meaning) = if found.position != expected.position {
+        ("position", "the position of the last entry, whatever its content")
+    } else if found.membership != expected.membership {
+        ("membership", "the position and the bytes of the last `EntryContent::Membership`")
+    } else if found.store_time != expected.store_time {
+        ("store_time", "the time of the last `EntryContent::Commands`")
+    } else {
+        return Ok(());
+    };
+    let index = expected.position.map_or(0, |position| position.index.get());
+    let mistake = format!("`applied().{field}` is wrong after log entry {index}; it must be {meaning}");
+    Err(StorageError::BrokenContract { method, mistake })
+}
+
+/// Checks a state that was just opened. Every log begins with a membership.
+pub(crate) fn check_opened(applied: &AppliedState) -> Result<(), StorageError> {
+    let (Some(position), None) = (applied.position, &applied.membership) else { return Ok(()) };
+    let mistake = format!(
+        "it reports log entry {} but no membership; store the last `EntryContent::Membership` with the state, then move \
+         the state machine's own files away, so that the node rebuilds them from its snapshot and log",
+        position.index
+    );
+    Err(StorageError::BrokenContract { method: "StateMachine::applied", mistake })
+}
+
+fn check_not_older(method: &'static str, found: &AppliedState, before: &AppliedState) -> Result<(), StorageError> {
+    let members_since = |applied: &AppliedState| applied.membership.as_ref().map(|(position, _)| *position);
+    let fields = [
+        ("position", found.position < before.position),
+        ("membership", members_since(found) < members_since(before)),
+        ("store_time", found.store_time < before.store_time),
+    ];
+    let Some((field, _)) = fields.into_iter().find(|(_, is_older)| *is_older) else { return Ok(()) };
+    let mistake = format!("the `{field}` that it returns is older than what `applied` reported before the call");
+    Err(StorageError::BrokenContract { method, mistake })
+}
