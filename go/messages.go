@@ -693,6 +693,7 @@ type noticedMessage struct {
 	term    uint64
 	lease   uint64
 	text    []byte
+	warning bool
 }
 
 func readNoticed(b []byte) (m noticedMessage, err error) {
@@ -711,6 +712,8 @@ func readNoticed(b []byte) (m noticedMessage, err error) {
 			m.lease = part.number
 		case 6:
 			m.text = part.bytes
+		case 7:
+			m.warning = part.number != 0
 		}
 	}
 	return m, all.err

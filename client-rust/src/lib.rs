@@ -62,6 +62,7 @@ mod topology;
 mod types;
 mod watch;
 
+pub use calls::WorkGuard;
 pub use client::{Client, ClientBuilder};
 #[doc(hidden)]
 pub use connection::InProcessNode;
@@ -77,7 +78,7 @@ pub use lease::{
 };
 #[cfg(feature = "metrics")]
 pub use observe::ClientMetrics;
-pub use observe::{Attempt, Call, End, Notice, Observer, Stats, TraceContext};
+pub use observe::{Attempt, Call, End, LogRecord, Notice, Observer, Stats, TraceContext};
 #[doc(hidden)]
 pub use protocol::explain_no_grpc;
 pub use recipes::{

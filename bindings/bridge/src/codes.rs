@@ -1,6 +1,6 @@
 //! Errors as messages. Their numbers are those of `proto/vocabulary.toml`.
 
-use d_engine_client::{Cache, Error, ErrorKind, Leader, Outcome, Revision};
+use d_engine_client::{Cache, Error, ErrorKind, HoldState, Leader, Outcome, Revision};
 use d_engine_proto::v1::{self, answer::Reply};
 
 use crate::error::BridgeError;
@@ -46,16 +46,34 @@ pub(crate) fn leader(leader: &Leader) -> v1::LeaderHint {
 
 /// What a caller can do about an encoded error.
 #[must_use]
-pub fn remedy(detail: &v1::ErrorDetail) -> &'static str {
+pub fn remedy(error: &v1::OperationError) -> &'static str {
+    // The protocol has one code for a missing lease and for a loss.
+    if error.message.ends_with(Error::LOSS_REMEDY) {
+        return Error::LOSS_REMEDY;
+    }
+    let detail = error.detail.clone().unwrap_or_default();
     let kind = ErrorKind::from_number(detail.code).unwrap_or(ErrorKind::Unrecognized);
     kind.remedy_for(detail.outcome().into(), detail.permission_denied)
+}
+
+/// The error of a block whose hold was in this `state` before it `began` or `ended`.
+pub(crate) fn block_error(state: HoldState, when: &str, outcome: v1::Outcome) -> v1::OperationError {
+    let (state, remedy) = (state.name(), Error::LOSS_REMEDY);
+    let message = format!(
+        "the lock, leadership or lease was lost before the block {when} ({state}): another client may have held it. {remedy}"
+    );
+    local_error(ErrorKind::LeaseNotFound, outcome, message)
 }
 
 /// An error that no server sent.
 #[must_use]
 pub fn reply(kind: ErrorKind, outcome: v1::Outcome, message: &str) -> Reply {
+    Reply::Error(local_error(kind, outcome, message.to_owned()))
+}
+
+fn local_error(kind: ErrorKind, outcome: v1::Outcome, message: String) -> v1::OperationError {
     let detail = v1::ErrorDetail { code: kind.number(), outcome: outcome.into(), ..v1::ErrorDetail::default() };
-    Reply::Error(v1::OperationError { detail: Some(detail), message: message.to_owned() })
+    v1::OperationError { detail: Some(detail), message }
 }
 
 impl BridgeError {

@@ -83,19 +83,24 @@ impl ClientCore {
         self.handles.notices()
     }
 
-    /// Closes the client, and ends the wait for notices. Returns true if no call was cut off.
+    /// Closes the client as [`Client::close_within`] does, and ends the wait for notices. Returns true if all blocks and
+    /// calls have finished.
     ///
-    /// First, pending claims of locks and elections are withdrawn, as nobody would hold what they win, and releases in
-    /// progress are completed. Calls in flight get what is left of `patience`. Then locks and leaderships that are
-    /// still held are released, unless a write was cut off: it might still be applied. All of this takes `patience`, or 5
-    /// seconds if that is shorter.
+    /// First, pending claims of locks and elections are withdrawn, as nobody would hold what they win. Releases get 5
+    /// seconds, even if `patience` is shorter. The host's queues must stay open meanwhile, so that blocks can end.
     pub async fn close_within(&self, patience: Duration) -> bool {
+        self.close_inside(patience, &[]).await
+    }
+
+    /// The same for a caller that is inside the `blocks` of these handles. They are not waited for, and expire.
+    pub async fn close_inside(&self, patience: Duration, blocks: &[u64]) -> bool {
+        self.skip_wait(blocks);
         let begun = Instant::now();
         self.backlog.begun().await;
         self.handles.leave_queues().await;
         let left = |limit: Duration| limit.saturating_sub(begun.elapsed());
         let finished = self.client.close_and_release_within(left(patience), left(RELEASE)).await;
-        self.handles.end();
+        self.notices().end();
         finished
     }
 }
@@ -121,7 +126,7 @@ impl ClientCore {
         self.handles.hold_state(handle)
     }
 
-    /// The error that ends a block whose lease, lock or leadership was lost. `None` if it is held or was released.
+    /// The error of a lease, a lock or a leadership that was lost. `None` if it is held or was released.
     /// For a registration, the cause while it is superseded or has failed.
     #[must_use]
     pub fn hold_error(&self, handle: u64) -> Option<v1::OperationError> {
@@ -146,6 +151,47 @@ impl ClientCore {
     #[must_use]
     pub fn cache(&self, handle: u64) -> Option<Cache> {
         self.handles.cache(handle)
+    }
+
+    /// Records that a block begins under a lease, a lock, a leadership or a run. Closing the client waits for it, until it
+    /// is released, finished or forgotten. Returns an error if it is not held: then the block must not run.
+    #[must_use]
+    pub fn begin_work(&self, handle: u64) -> Option<v1::OperationError> {
+        let has_begun = self.handles.begin_work(handle);
+        (!has_begun).then(|| codes::block_error(self.hold_state(handle), "began", v1::Outcome::NotApplied))
+    }
+
+    /// Keeps closing the client from waiting for the blocks of these handles.
+    pub fn skip_wait(&self, blocks: &[u64]) {
+        self.handles.skip_wait(blocks);
+    }
+
+    /// Ends a block, and releases its hold in the background unless a request has done so. Returns the error of the block
+    /// if the hold was lost. Must be called [inside the runtime](crate::enter).
+    #[must_use]
+    pub fn end_work(&self, handle: u64) -> Option<v1::OperationError> {
+        self.handles.end_work(handle);
+        self.block_error(handle)
+    }
+
+    /// Ends all blocks of a host that can no longer run them. It releases nothing: closing the client does.
+    pub fn abandon_work(&self) {
+        self.handles.abandon_work();
+    }
+
+    /// The error of [`end_work`](Self::end_work), for a nested block whose outer block continues.
+    #[must_use]
+    pub fn block_error(&self, handle: u64) -> Option<v1::OperationError> {
+        let state = self.hold_state(handle);
+        // The outcome is that of the work, which the client cannot know.
+        state.loss().map(|_| codes::block_error(state, "ended", v1::Outcome::Unknown))
+    }
+
+    /// For finalizers: forgets a handle once nothing needs it. That is when a hold or a registration has ended, or the last
+    /// subscription of a cache. Until then, the client outlives this core. Must be called
+    /// [inside the runtime](crate::enter).
+    pub fn detach(&self, handle: u64) {
+        self.handles.detach(handle);
     }
 
     /// Forgets a handle, which ends its resource. Must be called [inside the runtime](crate::enter).

@@ -1,9 +1,9 @@
-//! Events of a client that concern no single call, for the log of its host.
+//! The log of a client, on its way to the logger of its host.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use d_engine_client::{Notice, Observer};
+use d_engine_client::{CancellationToken, LogRecord, Notice, Observer};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -21,6 +21,7 @@ pub struct Notices(Arc<Waiting>);
 struct Waiting {
     notices: Mutex<VecDeque<Noticed>>,
     arrived: Notify,
+    ended: CancellationToken,
 }
 
 impl Notices {
@@ -30,14 +31,21 @@ impl Notices {
         self.0.notices.lock().pop_front()
     }
 
-    /// Waits for the next notice. Dropping the future loses none.
-    pub async fn next(&self) -> Noticed {
+    /// Waits for the next notice. Dropping the future loses none. Returns `None` once the client is closed or dropped, and
+    /// all were taken.
+    pub async fn next(&self) -> Option<Noticed> {
         loop {
-            if let Some(notice) = self.0.notices.lock().pop_front() {
+            let has_ended = self.0.ended.is_cancelled();
+            let notice = self.take();
+            if notice.is_some() || has_ended {
                 return notice;
             }
-            self.0.arrived.notified().await;
+            self.0.ended.run_until_cancelled(self.0.arrived.notified()).await;
         }
+    }
+
+    pub(crate) fn end(&self) {
+        self.0.ended.cancel();
     }
 }
 
@@ -47,26 +55,22 @@ impl Observer for Notices {
         false
     }
 
-    fn noticed(&self, notice: &Notice) {
-        let noticed = match notice {
-            Notice::Leader(leader) => Noticed {
+    fn logged(&self, record: &LogRecord<'_>) {
+        let line = Noticed { text: record.text.to_owned(), warning: record.is_warning, ..Noticed::default() };
+        let noticed = match record.notice {
+            Some(Notice::Leader(leader)) => Noticed {
                 kind: NoticeKind::Leader.into(),
                 node: leader.id.get(),
                 address: leader.client_address.clone(),
                 term: leader.term.get(),
-                ..Noticed::default()
+                ..line
             },
-            Notice::WatchResumed => Noticed { kind: NoticeKind::WatchResumed.into(), ..Noticed::default() },
-            Notice::LeaseLost(lease) => {
-                Noticed { kind: NoticeKind::LeaseLost.into(), lease: lease.get(), ..Noticed::default() }
+            Some(Notice::WatchResumed) => Noticed { kind: NoticeKind::WatchResumed.into(), ..line },
+            Some(Notice::LeaseLost(lease)) => {
+                Noticed { kind: NoticeKind::LeaseLost.into(), lease: lease.get(), ..line }
             }
-            Notice::Registration(error) => Noticed {
-                kind: NoticeKind::Registration.into(),
-                text: error.message().to_owned(),
-                ..Noticed::default()
-            },
-            // Sessions are internal to the client.
-            _ => return,
+            Some(Notice::Registration(_)) => Noticed { kind: NoticeKind::Registration.into(), ..line },
+            _ => line,
         };
         let mut notices = self.0.notices.lock();
         if notices.len() == WAITING_MAX {

@@ -55,7 +55,7 @@ impl Options {
     ///
     /// # Errors
     /// As [`open`](Self::open).
-    pub fn open_with(self, more: impl FnOnce(ClientBuilder) -> ClientBuilder) -> Result<Client, OpenError> {
+    pub fn open_with(self, more: impl FnOnce(ClientBuilder) -> ClientBuilder + Send) -> Result<Client, OpenError> {
         let mut builder = Client::builder().environment().endpoints(self.endpoints);
         if self.only_endpoints {
             builder = builder.only_endpoints(true);

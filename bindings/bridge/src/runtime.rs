@@ -9,8 +9,10 @@
 )]
 
 use std::io;
+use std::panic::resume_unwind;
 use std::ptr;
 use std::sync::atomic::{AtomicPtr, Ordering};
+use std::thread;
 
 use tokio::runtime;
 
@@ -34,17 +36,20 @@ static CURRENT: AtomicPtr<Runtime> = AtomicPtr::new(ptr::null_mut());
 ///
 /// # Errors
 /// [`BridgeError::NoRuntime`] if there is no runtime yet and the system has no room for one.
-pub fn enter<T>(work: impl FnOnce() -> T) -> Result<T, BridgeError> {
-    let _inside = current()?.tokio.enter();
-    Ok(work())
-}
-
-/// Runs `work` on this thread until it is done. The thread must not belong to a Tokio runtime.
-///
-/// # Errors
-/// As [`enter`].
-pub fn run<T>(work: impl Future<Output = T>) -> Result<T, BridgeError> {
-    Ok(current()?.tokio.block_on(work))
+pub fn enter<T: Send>(work: impl FnOnce() -> T + Send) -> Result<T, BridgeError> {
+    let tokio = &current()?.tokio;
+    let inside = || {
+        let _inside = tokio.enter();
+        work()
+    };
+    if !runtime::Handle::try_current().is_err_and(|error| error.is_thread_local_destroyed()) {
+        return Ok(inside());
+    }
+    // Static destructors and `atexit` handlers run after Tokio's thread-local is gone. Another thread has its own.
+    thread::scope(|scope| match thread::Builder::new().spawn_scoped(scope, inside) {
+        Ok(helper) => Ok(helper.join().unwrap_or_else(|panic| resume_unwind(panic))),
+        Err(error) => Err(BridgeError::NoRuntime(error.to_string())),
+    })
 }
 
 pub(crate) fn spawn(work: impl Future<Output = ()> + Send + 'static) -> Result<(), BridgeError> {
@@ -80,7 +85,7 @@ fn current() -> Result<&'static Runtime, BridgeError> {
 }
 
 fn start() -> io::Result<runtime::Runtime> {
-    let threads = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
+    let threads = thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
     // Threads inherit the signal mask, and the host's signal handlers expect to run on threads of the host.
     #[cfg(unix)]
     let before = block_signals()?;

@@ -1,7 +1,7 @@
 //! The leases behind locks, leaderships and registrations. Closing a client revokes them, so that others need not wait
 //! until they expire.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -48,8 +48,10 @@ pub(crate) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(3600);
 pub(crate) struct Claims {
     entries: Mutex<HashMap<ClaimId, Arc<Entry>>>,
     last_id: AtomicU64,
-    /// Cancelled before the first lease is revoked. From then on, nothing counts as held.
+    /// Cancelled before the first lock is released. From then on, nothing counts as held.
     ended: CancellationToken,
+    /// Cancelled when the client begins to close, and at the latest with `ended`.
+    closing: CancellationToken,
     entrances: Vec<Arc<Semaphore>>,
     pub(crate) job_entrance: Arc<Semaphore>,
     /// The names of the entries whose release has begun.
@@ -64,6 +66,7 @@ pub(crate) struct ClaimId(u64);
 #[derive(Debug)]
 struct Entry {
     hold: Arc<Hold>,
+    is_registration: bool,
     began: Moment,
     /// Whether a revocation may have been sent. It is locked during a release, so that releases take turns.
     revoking: Arc<tokio::sync::Mutex<bool>>,
@@ -74,10 +77,12 @@ struct Entry {
 impl Claims {
     pub(super) fn new(closed: &CancellationToken) -> Self {
         let entrances = (0..ENTRANCES).map(|_| Arc::new(Semaphore::new(JOINING_MAX))).collect();
+        let ended = closed.child_token();
         Self {
             entries: Mutex::default(),
             last_id: AtomicU64::new(0),
-            ended: closed.child_token(),
+            closing: ended.child_token(),
+            ended,
             entrances,
             job_entrance: Arc::new(Semaphore::new(JOB_CLAIMS_MAX)),
             releasing: Mutex::default(),
@@ -94,8 +99,23 @@ impl Claims {
     }
 
     pub(crate) fn add(&self, hold: Arc<Hold>) -> ClaimId {
+        self.insert(hold, false)
+    }
+
+    /// Adds the lease of registrations.
+    pub(crate) fn add_registration(&self, hold: Arc<Hold>) -> ClaimId {
+        self.insert(hold, true)
+    }
+
+    fn insert(&self, hold: Arc<Hold>, is_registration: bool) -> ClaimId {
         let id = ClaimId(self.last_id.fetch_add(1, Ordering::Relaxed));
-        let entry = Entry { hold, began: Moment::now(), revoking: Arc::default(), is_retried: AtomicBool::new(false) };
+        let entry = Entry {
+            hold,
+            is_registration,
+            began: Moment::now(),
+            revoking: Arc::default(),
+            is_retried: AtomicBool::new(false),
+        };
         self.entries.lock().insert(id, Arc::new(entry));
         id
     }
@@ -133,6 +153,15 @@ impl Claims {
         self.entries.lock().is_empty()
     }
 
+    pub(super) fn has_registrations(&self) -> bool {
+        self.entries.lock().values().any(|entry| entry.is_registration)
+    }
+
+    /// Cancelled when the client begins to close, which ends its registrations.
+    pub(crate) fn closing(&self) -> &CancellationToken {
+        &self.closing
+    }
+
     /// Cancelled when closing the client ends all claims and kept leases.
     pub(crate) fn ended(&self) -> &CancellationToken {
         &self.ended
@@ -140,10 +169,26 @@ impl Claims {
 }
 
 impl Shared {
-    /// Gives up all claims. Those that no node confirms by `deadline` end with their leases.
-    pub(crate) async fn end_claims(self: &Arc<Self>, deadline: Instant) {
+    /// Deletes the keys of all registrations. Unlike a lock, they protect no write that is in flight.
+    pub(super) async fn deregister(self: &Arc<Self>, deadline: Instant) {
+        self.revoke_claims(|entry| entry.is_registration, deadline).await;
+    }
+
+    /// Gives up all locks and leaderships, and releases those under which no work is running.
+    pub(super) async fn end_claims(self: &Arc<Self>, deadline: Instant) {
         self.claims.ended.cancel();
-        let ids: Vec<ClaimId> = self.claims.entries.lock().keys().copied().collect();
+        let working: BTreeSet<u64> = self.work.holds().iter().map(|hold| hold.lease.get()).collect();
+        self.revoke_claims(|entry| !entry.is_registration && !working.contains(&entry.hold.lease.get()), deadline)
+            .await;
+    }
+
+    /// Claims whose revocation no node confirms by `deadline` end with their leases.
+    async fn revoke_claims(self: &Arc<Self>, is_chosen: impl Fn(&Entry) -> bool, deadline: Instant) {
+        let mut ids = Vec::new();
+        for (id, entry) in self.claims.entries.lock().iter().filter(|(_, entry)| is_chosen(entry)) {
+            entry.hold.lose(LossReason::ClientClosed);
+            ids.push(*id);
+        }
         let revoke = |id| self.revoke_claim(id, self.settings.call_timeout).map(drop);
         let _ = timeout_at(deadline, stream::iter(ids).for_each_concurrent(REVOCATIONS_MAX, revoke)).await;
     }

@@ -19,6 +19,7 @@
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -54,6 +55,8 @@ pub(crate) struct Hold {
     validity: Mutex<Validity>,
     states: watch::Sender<LeaseState>,
     renewed: Notify,
+    /// Set by [`stop_work`](Self::stop_work), and taken by [`finish`](Self::finish).
+    is_winding_down: AtomicBool,
     /// See [`Claims::ended`](super::Claims::ended).
     closed: CancellationToken,
 }
@@ -77,6 +80,7 @@ impl Hold {
             validity,
             states: watch::Sender::new(LeaseState::Alive),
             renewed: Notify::new(),
+            is_winding_down: AtomicBool::new(false),
             closed,
         };
         hold.read(|_, _| ());
@@ -215,6 +219,37 @@ impl Hold {
 
     pub(crate) fn lose(&self, reason: LossReason) {
         self.end(HoldState::Lost(reason));
+    }
+
+    /// Tells the work under it that the client is closing. The lease lives on in a [`stand_in`](Self::stand_in).
+    pub(super) fn stop_work(&self) {
+        self.read(|validity, _| {
+            let was_held = validity.end(HoldState::Lost(LossReason::ClientClosed));
+            self.is_winding_down.fetch_or(was_held, Ordering::Relaxed);
+        });
+    }
+
+    /// A second hold of the lease, by which a closing client renews it while the work under this one winds down.
+    pub(crate) fn stand_in(&self) -> Self {
+        let Validity { ttl, confirmed, .. } = *self.validity.lock();
+        let hold = Self::new(self.lease, ttl, Moment::now(), self.closed.clone());
+        hold.defer_expiry(Duration::MAX);
+        hold.validity.lock().confirmed = confirmed;
+        hold
+    }
+
+    /// Ends the hold of a run. Returns true at most once, if the run may record its result. A failure after the work
+    /// was told to stop is usually just that stop, and recording it would prevent a takeover.
+    pub(crate) fn finish(&self, has_succeeded: bool) -> bool {
+        self.end(HoldState::Released) || (self.is_winding_down.swap(false, Ordering::Relaxed) && has_succeeded)
+    }
+
+    /// Names it in the log. The key of a claimant begins with the name of its lock, election or job.
+    pub(crate) fn describe(&self) -> String {
+        match self.key.get().or(self.waiter_key.get()) {
+            Some(holder) => format!("lease {} of the key {:?}", self.lease, String::from_utf8_lossy(&holder.key)),
+            None => format!("lease {}", self.lease),
+        }
     }
 
     /// Records that a release found the key or the lease gone. Once the TTL has passed, that shows no loss: the release

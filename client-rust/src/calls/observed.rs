@@ -9,7 +9,7 @@ use tracing::level_filters::LevelFilter;
 
 use super::shared::Shared;
 use crate::connection::Address;
-use crate::observe::{Attempt, Call, End, Notice, TraceContext};
+use crate::observe::{Attempt, Call, End, TraceContext};
 use crate::protocol::{Failure, Idempotency, Unary};
 use crate::types::Error;
 
@@ -40,30 +40,6 @@ impl Shared {
         };
         let started = observers.now();
         ObservedCall { shared: self, started, attempts: 0, fast_attempt: None, end: End::Abandoned, trace, span, call }
-    }
-
-    /// Reports an event that belongs to no call, to observers and the log.
-    pub(crate) fn notice(&self, notice: &Notice) {
-        match notice {
-            Notice::Leader(leader) => {
-                tracing::info!(leader = %leader.id, term = %leader.term, address = leader.client_address, "found the leader");
-            }
-            Notice::Session(session) => tracing::debug!(%session, "registered a new session for writes"),
-            Notice::WatchResumed => tracing::info!("a watch resumed after an interruption; no event was lost"),
-            Notice::Registration(error) => tracing::warn!("{}", error.message()),
-            Notice::LeaseLost(lease) => {
-                tracing::warn!(%lease, "a lease was lost, and with it any lock or leadership");
-            }
-        }
-        self.settings.observers.notice(notice);
-    }
-
-    /// Reports the current leader, after it has changed. Must be called without holding a lock.
-    pub(crate) fn notice_leader(&self) {
-        let leader = self.state.lock().topology.leader().cloned();
-        if let Some(leader) = leader {
-            self.notice(&Notice::Leader(leader));
-        }
     }
 }
 

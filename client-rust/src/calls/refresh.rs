@@ -56,8 +56,12 @@ pub(super) async fn keep_fresh(guard: CloseOnDrop) {
     let (mut leaderless_rounds, mut search_began) = (0, Instant::now());
     let mut forwarded_rounds = 0;
     loop {
-        let calls = shared.counters.calls();
+        let (calls, generation) = (shared.counters.calls(), shared.generation());
         refresh(shared, &mut queries).await;
+        if shared.generation() != generation {
+            let epoch = shared.state.lock().topology.epoch();
+            shared.warn(&format!("the cluster was restored, and has epoch {epoch}"), "the client continues on it");
+        }
         let (gap, delay) = {
             let mut state = shared.state.lock();
             if state.topology.leader_is_usable() {
@@ -121,10 +125,13 @@ fn expects_announcement(State { control, topology, .. }: &State) -> bool {
     control.open.as_ref().is_some_and(|member| !member.has_led && (topology.leader().is_some() || !member.knows_leader))
 }
 
-/// Closes the connections that carry neither requests nor streams, unless the client needs them for polling.
-pub(super) async fn close_unused_connections(shared: Arc<Shared>) {
+/// Closes the connections that carry neither requests nor streams, unless the client needs them for polling. It
+/// also looks for an outage, which spares an idle client a second timer.
+pub(super) async fn sweep(shared: Arc<Shared>) {
+    let mut outage = None;
     loop {
         tokio::time::sleep(SWEEP_PERIOD).await;
+        shared.warn_of_outage(&mut outage);
         let mut unused = {
             let state = shared.state.lock();
             let Some(member) = &state.control.open else { continue };

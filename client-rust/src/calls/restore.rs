@@ -42,7 +42,6 @@ impl Shared {
         self.restores.fetch_add(1, Ordering::Release);
         self.max_revision_seen.store(0, Ordering::Relaxed);
         self.network.refresh_requested.notify_one();
-        tracing::warn!(epoch = %state.topology.epoch(), "the cluster was restored; the client continues on it");
         true
     }
 }

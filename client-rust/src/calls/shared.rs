@@ -18,9 +18,11 @@ use super::claims::Claims;
 use super::control::{ControlState, keep_open};
 use super::deadline::Deadline;
 use super::in_flight::InFlight;
-use super::refresh::{close_unused_connections, keep_fresh};
+use super::log::RecentWarnings;
+use super::refresh::{keep_fresh, sweep};
 use super::renewals::Renewals;
 use super::retry::Budget;
+use super::running_work::RunningWork;
 use super::session::Sessions;
 use super::settings::Settings;
 use crate::connection::{Address, Connections, Login, Network, Tasks, WatchLinks, backoff};
@@ -37,6 +39,10 @@ pub(crate) struct Shared {
     pub(crate) routes: RouteCache,
     pub(crate) in_flight: Arc<InFlight>,
     pub(crate) claims: Claims,
+    pub(super) work: RunningWork,
+    /// Whether closing the client has given up on work or on a request.
+    pub(super) has_interrupted: AtomicBool,
+    pub(super) warnings: Mutex<RecentWarnings>,
     pub(crate) renewals: Renewals,
     pub(crate) sessions: Sessions,
     /// Wakes calls that wait for an available node.
@@ -103,6 +109,9 @@ impl Shared {
                 tasks,
             }),
             in_flight: Arc::new(InFlight::new(settings.calls_in_flight_max, settings.bytes_in_flight_max)),
+            work: RunningWork::default(),
+            has_interrupted: AtomicBool::new(false),
+            warnings: Mutex::default(),
             renewals: Renewals::new(),
             sessions: Sessions::default(),
             state: Mutex::new(State {
@@ -123,7 +132,7 @@ impl Shared {
         });
         shared.network.tasks.spawn_until_closed(keep_fresh(CloseOnDrop(Arc::clone(&shared))));
         shared.network.tasks.spawn_until_closed(keep_open(Arc::clone(&shared)));
-        shared.network.tasks.spawn_until_closed(close_unused_connections(Arc::clone(&shared)));
+        shared.network.tasks.spawn_until_closed(sweep(Arc::clone(&shared)));
         shared
     }
 

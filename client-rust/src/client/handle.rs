@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::options::ClientBuilder;
-use crate::calls::{CallPolicy, Deadline, Scope, Settings, Shared, bounded};
+use crate::calls::{CallPolicy, CloseBy, Deadline, Scope, Settings, Shared, bounded};
 use crate::connection::{Address, Login};
 use crate::observe::{Stats, TraceContext};
 use crate::protocol::{Idempotency, Unary};
@@ -20,10 +20,6 @@ use crate::types::{Error, IntoBytes, Leader};
 
 /// How long [`Client::close_within`] gives the tasks of a closed client to end, even if its `patience` is shorter.
 const LAST_TASKS: Duration = Duration::from_secs(1);
-/// How long [`Client::close`] tries to release locks and leaderships.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long [`Client::close_within`] tries that, even if its `patience` is used up.
-const RELEASE_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
 /// A client for a d-engine cluster.
 ///
@@ -50,6 +46,19 @@ struct Owner {
 impl Drop for Owner {
     fn drop(&mut self) {
         self.shared.close();
+    }
+}
+
+/// Continues a graceful close in the background if its future is dropped. Work that closes its own client is dropped by
+/// that very call.
+struct FinishClosing<'a>(&'a Client, CloseBy);
+
+impl Drop for FinishClosing<'_> {
+    fn drop(&mut self) {
+        let (shared, client, by) = (self.0.shared(), self.0.clone(), self.1);
+        if !shared.closed().is_cancelled() {
+            shared.network.tasks.spawn(async move { client.shared().close_gracefully(by).await });
+        }
     }
 }
 
@@ -154,44 +163,31 @@ impl Client {
     /// [`ErrorKind::Closed`] and their outcome, and new requests fail at once. Calling it again does nothing. To let
     /// requests finish first, use [`close_within`](Self::close_within).
     ///
-    /// Locks, leaderships and kept leases are [lost](crate::LossReason::ClientClosed) at once. Locks and leaderships are
-    /// then released in the background, for at most 5 seconds, and reads and watches end only after that. Use
-    /// `close_within` if the runtime is about to end. If a write is in flight, nothing is released, since the write may
-    /// still be applied. The keys of a kept lease always stay until its TTL has passed.
+    /// Locks, leaderships and kept leases are [lost](crate::LossReason::ClientClosed) at once. Registered keys, locks and
+    /// leaderships are then released in the background, for at most 5 seconds, and requests and watches end only after
+    /// that. Use `close_within` if the runtime is about to end. A lock expires instead if its work has not ended within a
+    /// second, or if a write is in flight. The keys of a kept lease always stay until its TTL has passed.
     ///
     /// [`ErrorKind::Closed`]: crate::ErrorKind::Closed
     pub fn close(&self) {
         let shared = self.shared();
         shared.in_flight.shut();
-        if self.owner.closing.swap(true, Ordering::Relaxed) {
-            return;
+        if !self.owner.closing.swap(true, Ordering::Relaxed) {
+            shared.close_in_background(self.clone());
         }
-        // If the claims have ended, this interrupts a `close_within` that is releasing them.
-        if shared.claims.is_empty() || shared.in_flight.has_writes() || shared.claims.ended().is_cancelled() {
-            shared.close();
-            return;
-        }
-        shared.claims.ended().cancel();
-        // Dropping the last clone would close the connections.
-        let client = self.clone();
-        shared.network.tasks.spawn(async move {
-            client.shared().end_claims(Instant::now() + RELEASE_TIMEOUT).await;
-            client.shared().close();
-        });
     }
 
-    /// Closes the client and all its clones gracefully: new requests fail at once, and requests in flight get up to
-    /// `patience` to finish. Locks and leaderships that are still held are then lost to their holders and released,
-    /// within the remaining time or one second. If time remains, the session is closed on the servers. The client then
-    /// shuts down as with [`close`](Self::close). Returns once all tasks of the client have ended. The result is true if
-    /// no request was interrupted.
+    /// Closes the client and all its clones gracefully:
     ///
-    /// If a write was interrupted, locks and leaderships last until their leases expire, since it may still be applied.
+    /// 1. The keys of registrations are deleted.
+    /// 2. Work under [`while_held`](crate::LockGuard::while_held) or a [`WorkGuard`](crate::WorkGuard) sees its lock as
+    ///    lost, and gets up to `patience` to end. Meanwhile the lock is renewed, and requests are accepted.
+    /// 3. New requests fail, and those in flight get the rest of `patience`.
+    /// 4. Locks and leaderships are lost to their holders and released, within the remaining time or one second. A lock
+    ///    expires instead if its work is still running, or if a write was interrupted and may still be applied.
     ///
-    /// The keys of registrations are deleted along with the locks. Watches, caches and lease keepers do not delay this,
-    /// and neither does work under a lock or a leadership: stop that first, or a successor may start while it runs.
-    ///
-    /// If the future is dropped, the client rejects new requests, but stays open: call [`close`](Self::close) then.
+    /// Returns once all tasks of the client have ended. The result is true if all work and all requests have finished.
+    /// If the future is dropped, closing continues in the background.
     ///
     /// ```
     /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs"));
@@ -220,13 +216,9 @@ impl Client {
         let begun = Instant::now();
         let deadline = begun + patience;
         let shared = self.shared();
-        shared.in_flight.released(for_releases).await;
-        let finished = shared.in_flight.end(deadline.saturating_duration_since(Instant::now())).await;
-        if (finished || !shared.in_flight.has_writes()) && !shared.closed().is_cancelled() {
-            shared.end_claims(deadline.max(begun + for_releases).max(Instant::now() + RELEASE_TIMEOUT_MIN)).await;
-            shared.close_session(deadline).await;
-        }
-        shared.close();
+        let by = CloseBy { work: deadline, releases: begun + for_releases };
+        let _finishes = FinishClosing(self, by);
+        let finished = shared.close_gracefully(by).await;
         // The tasks cannot end while their runtime does not run.
         let ended_by = deadline.max(Instant::now() + LAST_TASKS);
         let ended = Box::pin(tokio::time::timeout_at(ended_by, shared.network.tasks.ended())).await;

@@ -15,9 +15,8 @@ use tracing::Instrument;
 
 use super::requests::LeaseRevokeResponse;
 use super::{RenewLease, RevokeLease};
-use crate::calls::{CHECK_INTERVAL, CallPolicy, Hold, KeyState, Renewed, Shared};
+use crate::calls::{CHECK_INTERVAL, CallPolicy, Hold, KeyState, Renewed, Shared, WorkGuard};
 use crate::client::Client;
-use crate::observe::Notice;
 use crate::protocol::Idempotency;
 use crate::topology::ServedBy;
 use crate::types::{Error, ErrorKind, Header, HoldState, LeaseState, LossReason};
@@ -102,6 +101,15 @@ impl LeaseKeeper {
     /// `LeaseNotFound` if it is not. The message gives the reason.
     pub fn check(&self) -> Result<(), Error> {
         self.hold.state().check("keep_lease", "lease")
+    }
+
+    /// Makes closing the client wait for work, as [`LockGuard::begin_work`](crate::LockGuard::begin_work) does.
+    ///
+    /// # Errors
+    /// `LeaseNotFound` if it is not held, or the client is closing. The work must not begin then.
+    pub fn begin_work(&self) -> Result<WorkGuard, Error> {
+        let work = self.client.shared().begin_work(&self.hold);
+        self.check().map(|()| work)
     }
 
     /// Whether the lease is alive now, according to the local clock: `Alive` or `Suspect`.
@@ -311,21 +319,27 @@ async fn keep(shared: Arc<Shared>, guard: LoseOnDrop) {
         () = hold.ended() => {}
         // A restored cluster may give this lease's locks to other clients at once, long before a renewal is due.
         () = shared.cluster_replaced.notified() => hold.lose(LossReason::ClusterRestored),
-        () = warn_of_lapses(hold) => {}
+        () = warn_of_lapses(&shared, hold) => {}
         reason = renew(&shared, hold) => hold.lose(reason),
     }
-    // Losing the lease by closing the client is intended, and not reported.
-    if hold.state().loss().is_some_and(|reason| reason != LossReason::ClientClosed) {
-        shared.notice(&Notice::LeaseLost(hold.lease));
+    match hold.state().loss() {
+        // This loss is intended, and not reported. No successor may start while the work winds down.
+        Some(LossReason::ClientClosed) => {
+            let stand_in = Arc::new(hold.stand_in());
+            shared.claims.ended().run_until_cancelled(renew(&shared, &stand_in)).await;
+        }
+        Some(reason) => shared.notice_loss(hold, reason),
+        None => {}
     }
 }
 
 /// Returns when the hold has ended.
-async fn warn_of_lapses(hold: &Hold) {
+async fn warn_of_lapses(shared: &Shared, hold: &Hold) {
     while hold.confirmed().await {
         hold.lapsed().await;
         if hold.state() == HoldState::Held {
-            tracing::warn!(lease = %hold.lease, "no renewal was confirmed for a whole TTL, so the lease may have expired; still trying");
+            let subject = format!("{} may have expired", hold.describe());
+            shared.warn(&subject, "no renewal was confirmed for a whole TTL; still trying");
         }
     }
 }
@@ -405,7 +419,7 @@ mod tests {
     use parking_lot::Mutex;
 
     use super::*;
-    use crate::observe::Observer;
+    use crate::observe::{Notice, Observer};
 
     #[derive(Clone, Default)]
     struct Notices(Arc<Mutex<Vec<Notice>>>);

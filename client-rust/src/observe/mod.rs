@@ -9,7 +9,7 @@ mod stats;
 
 #[cfg(feature = "metrics")]
 pub use metrics::ClientMetrics;
-pub use observer::{Attempt, Call, End, Notice, Observer, TraceContext};
+pub use observer::{Attempt, Call, End, LogRecord, Notice, Observer, TraceContext};
 pub(crate) use observer::{OBSERVERS_MAX, Observers};
 pub(crate) use stats::Counters;
 pub use stats::Stats;

@@ -59,7 +59,7 @@ pub trait Observer: Send + Sync + 'static {
     }
 
     /// Returns whether to report requests and attempts. Called once, when the observer is added. If false, only
-    /// [`noticed`](Self::noticed) is called, and requests have no extra overhead.
+    /// [`noticed`](Self::noticed) and [`logged`](Self::logged) are called, and requests have no extra overhead.
     fn wants_calls(&self) -> bool {
         true
     }
@@ -68,6 +68,23 @@ pub trait Observer: Send + Sync + 'static {
     fn noticed(&self, notice: &Notice) {
         let _ = notice;
     }
+
+    /// Called for each line of the client's log, which also goes to `tracing`.
+    fn logged(&self, record: &LogRecord<'_>) {
+        let _ = record;
+    }
+}
+
+/// A line of the client's log.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct LogRecord<'a> {
+    /// The level: warning, or else info. Warnings are rate-limited.
+    pub is_warning: bool,
+    /// The whole line. It is meant for humans, and may change.
+    pub text: &'a str,
+    /// The event that the line describes, if it has a [`Notice`].
+    pub notice: Option<&'a Notice>,
 }
 
 /// A request made by the application, or internally by the client.
@@ -193,6 +210,10 @@ impl Observers {
     /// Reports an event that belongs to no call.
     pub(crate) fn notice(&self, notice: &Notice) {
         report_each(&self.all, |observer| observer.noticed(notice));
+    }
+
+    pub(crate) fn log(&self, record: &LogRecord<'_>) {
+        report_each(&self.all, |observer| observer.logged(record));
     }
 
     /// Reports an event of a call.

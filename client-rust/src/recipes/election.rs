@@ -14,7 +14,7 @@ use super::claimant::value_of;
 use super::fencing::FencingToken;
 use super::lock::CLAIM_TTL;
 use super::queue::{Claim, Queue, Wish};
-use crate::calls::cooperative;
+use crate::calls::{WorkGuard, cooperative};
 use crate::client::Client;
 use crate::requests::{Compare, Op, Txn};
 use crate::types::{Error, HoldState, IntoBytes, KeyValue};
@@ -227,6 +227,15 @@ impl Leadership {
     #[must_use = "`None` means that the leadership was not held to the end"]
     pub async fn while_leader<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         self.claim.while_held(work).await
+    }
+
+    /// Makes closing the client wait for work, as [`LockGuard::begin_work`](crate::LockGuard::begin_work) does.
+    ///
+    /// # Errors
+    /// `LeaseNotFound` if it is not held, or the client is closing. The work must not begin then.
+    pub fn begin_work(&self) -> Result<WorkGuard, Error> {
+        let work = self.claim.begin_work();
+        self.check().map(|()| work)
     }
 
     /// Resolves when the leadership is lost or released. It is safe to drop the future.

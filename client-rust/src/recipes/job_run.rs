@@ -17,7 +17,7 @@ use crate::calls::{CLEANUP_TIMEOUT, Hold, KeyState, bounded};
 use crate::client::Client;
 use crate::lease::LeaseKeeper;
 use crate::requests::{Compare, GetResponse, Op, Relation, Txn, TxnResult};
-use crate::types::{Error, ErrorKind, HoldState, LossReason, Outcome};
+use crate::types::{Error, ErrorKind, LossReason, Outcome};
 
 const OPERATION: &str = "finish";
 
@@ -64,7 +64,8 @@ impl JobRun {
     }
 
     /// Records the result, and releases the run's lease. Only the first call records anything. It succeeds once the
-    /// result is recorded: a release that fails is retried in the background.
+    /// result is recorded: a release that fails is retried in the background. A closing client still records a success
+    /// while it [waits for the work](LockGuard::begin_work). A failure then abandons the run.
     ///
     /// It waits for the call timeout, or for longer with [`retry_for`](crate::Once::retry_for), or else for an hour with
     /// [`takeover`](crate::Once::takeover). After that, or if the future is dropped, the run is no longer held, and the
@@ -85,7 +86,7 @@ impl JobRun {
         let (claim, begun) = (&self.guard.claim, Moment::now());
         let (client, shared) = (claim.client(), claim.client().shared());
         let (delayed_release, mut recorded) = (shared.claims.delay_release(claim.id), None);
-        if claim.hold().end(HoldState::Released) {
+        if claim.hold().finish(result.is_ok()) {
             let recording = self.recording(result);
             let renewals = LeaseKeeper::start(client.clone(), self.lease(), claim.hold().ttl(), begun);
             renewals.hold().defer_expiry(Duration::MAX);

@@ -8,6 +8,7 @@ use d_engine_proto::{Epoch, LeaseId, defaults};
 use super::claimant::{LockStatus, this_process, value_of};
 use super::fencing::FencingToken;
 use super::queue::{Claim, Queue, Wish, within};
+use crate::calls::WorkGuard;
 use crate::client::Client;
 use crate::requests::Compare;
 use crate::types::{Error, ErrorKind, HoldState, IntoBytes};
@@ -277,6 +278,17 @@ impl LockGuard {
     #[must_use = "`None` means that the lock was not held to the end"]
     pub async fn while_held<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         self.claim.while_held(work).await
+    }
+
+    /// Marks work that cannot be dropped, such as a thread, as running under the lock until the result is dropped.
+    /// [Closing the client](Client::close_within) reports the lock as lost, waits for the work, and never releases the
+    /// lock while it runs. [`while_held`](Self::while_held) does this itself.
+    ///
+    /// # Errors
+    /// `LeaseNotFound` if it is not held, or the client is closing. The work must not begin then.
+    pub fn begin_work(&self) -> Result<WorkGuard, Error> {
+        let work = self.claim.begin_work();
+        self.check().map(|()| work)
     }
 
     /// Resolves when the lock is lost or released. It is safe to drop the future. To stop work, prefer

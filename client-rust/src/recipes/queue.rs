@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::fencing::FencingToken;
 use super::place::{Blockers, Place};
-use crate::calls::{ClaimId, Claims, Granted, Hold, HolderKey, KeyState, while_held};
+use crate::calls::{ClaimId, Claims, Granted, Hold, HolderKey, KeyState, WorkGuard, while_held};
 use crate::client::Client;
 use crate::lease::LeaseKeeper;
 use crate::requests::{Compare, Relation};
@@ -360,7 +360,12 @@ impl Claim {
 
     /// Runs `work` while the name is held.
     pub(super) async fn while_held<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        let _running = self.begin_work();
         while_held(self.hold(), self.lost(), work).await
+    }
+
+    pub(super) fn begin_work(&self) -> WorkGuard {
+        self.client.shared().begin_work(self.hold())
     }
 
     /// Leaves the queue, within `budget` if there is one, or else later in the background. May be called again.
@@ -512,8 +517,8 @@ pub(super) fn with_outage(late: Error, outage: Option<Error>) -> Error {
 
 /// The error of a claimant whose lease ended.
 pub(crate) fn lease_ended() -> Error {
-    let message = "the lease of this lock or leadership has expired or was revoked: acquire it again";
-    Error::new("claim", ErrorKind::LeaseNotFound, Outcome::NotApplied, message)
+    let message = "the lease of this lock or leadership has expired or was revoked";
+    Error::new("claim", ErrorKind::LeaseNotFound, Outcome::NotApplied, message).of_loss()
 }
 
 #[cfg(test)]

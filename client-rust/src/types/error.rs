@@ -134,9 +134,27 @@ struct Inner {
     retry_safe: bool,
     retry_after: Duration,
     permission_denied: bool,
+    /// Whether it reports that a lock, a leadership, a run or a kept lease is no longer held.
+    is_loss: bool,
 }
 
 impl Error {
+    /// The remedy when something is no longer held. Intended for language bindings.
+    #[doc(hidden)]
+    pub const LOSS_REMEDY: &'static str =
+        "Stop the work that depends on it, and check what other clients have changed in the meantime.";
+
+    pub(crate) fn of_loss(mut self) -> Self {
+        self.0.is_loss = true;
+        self
+    }
+
+    /// The message with the node's address, for the log.
+    pub(crate) fn cause(&self) -> String {
+        let Inner { message, endpoint, .. } = &*self.0;
+        endpoint.as_ref().map_or_else(|| message.clone(), |endpoint| format!("{message} (at {endpoint})"))
+    }
+
     /// Whether work in the background should be retried. A password file may get the right password.
     pub(crate) fn may_pass(&self) -> bool {
         let is_recoverable = matches!(self.kind(), ErrorKind::SessionExpired | ErrorKind::Unauthenticated);
@@ -155,6 +173,7 @@ impl Error {
             retry_safe: false,
             retry_after: Duration::ZERO,
             permission_denied: false,
+            is_loss: false,
         }))
     }
 
@@ -306,6 +325,9 @@ impl Error {
     /// The suggested remedy, in one sentence.
     #[must_use]
     pub fn remedy(&self) -> &'static str {
+        if self.0.is_loss {
+            return Self::LOSS_REMEDY;
+        }
         self.0.kind.remedy_for(self.0.outcome, self.0.permission_denied)
     }
 }

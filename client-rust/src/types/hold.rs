@@ -118,7 +118,7 @@ impl fmt::Display for LossReason {
 }
 
 fn not_held(operation: &'static str, message: String) -> Error {
-    Error::new(operation, ErrorKind::LeaseNotFound, Outcome::NotApplied, message)
+    Error::new(operation, ErrorKind::LeaseNotFound, Outcome::NotApplied, message).of_loss()
 }
 
 /// Whether a lease is alive.

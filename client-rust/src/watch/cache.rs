@@ -600,9 +600,9 @@ async fn list_again(
         } else if error.kind().is_transient() || awaits_restore(client, &error) {
             tracing::debug!(%error, "a cache reloads its keys");
         } else {
-            if local.status.borrow().error.is_none() {
-                tracing::error!(%error, "a cache is no longer updated, and keeps retrying; its contents are stale");
-            }
+            let start = String::from_utf8_lossy(list.range.start());
+            let subject = format!("the cache of the keys from {start:?} is no longer updated, and keeps retrying");
+            shared.warn(&subject, &error.cause());
             local.end(error);
             pause += FAILED_PERIOD;
         }

@@ -30,7 +30,7 @@ pub struct SnapshotWatch {
 #[must_use = "nothing is read until this is awaited"]
 pub struct SnapshotWatchCall {
     client: Client,
-    range: KeyRange,
+    pub(super) range: KeyRange,
     /// `None` if neither the call nor the client chose one.
     consistency: Option<Consistency>,
     min_revision: Revision,

@@ -212,3 +212,28 @@ async fn work_that_blocks_on_the_client_after_its_hold_has_ended_does_not_hang()
     };
     assert_eq!(guard.while_held(work).await, None);
 }
+
+#[tokio::test]
+async fn work_that_closes_its_own_client_is_dropped_and_its_lock_released() {
+    let store = FakeStore::new();
+    let nodes = nodes(1, &store);
+    let client = client(&nodes);
+    let guard = acquire(&client, LONG).await;
+    assert_eq!(soon("the work ends", guard.while_held(client.close_within(LONG))).await, None);
+    eventually("the lock is free", || store.leases().is_empty()).await;
+}
+
+#[tokio::test]
+async fn no_work_begins_while_the_client_closes() {
+    let nodes = nodes(1, &FakeStore::new());
+    let client = client(&nodes);
+    let (first, second) = (acquire(&client, LONG).await, client.lock("second").ttl(LONG).acquire().await.unwrap());
+    let work = first.begin_work().unwrap();
+    let mut closed = Box::pin(client.close_within(LONG));
+    assert_eq!(closed.as_mut().now_or_never(), None);
+    assert!(second.is_held());
+    let error = second.begin_work().unwrap_err();
+    assert!(error.remedy().starts_with("Stop the work"), "{error}");
+    drop(work);
+    assert!(soon("the client closes", closed).await);
+}

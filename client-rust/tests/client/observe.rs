@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use d_engine_client::{Attempt, Call, Client, End, ErrorKind, Notice, Observer, Outcome, TraceContext};
+use d_engine_client::{Attempt, Call, Client, End, ErrorKind, LogRecord, Notice, Observer, Outcome, TraceContext};
 use d_engine_proto::{ErrorCode, v1};
 use parking_lot::Mutex;
 use tracing::span::{Attributes, Id, Record};
@@ -29,6 +29,7 @@ struct Recorder(Arc<Mutex<Recorded>>);
 struct Recorded {
     calls: HashMap<u64, CallRecord>,
     notices: Vec<Notice>,
+    warnings: Vec<String>,
 }
 
 impl Observer for Recorder {
@@ -46,6 +47,10 @@ impl Observer for Recorder {
 
     fn call_ended(&self, call: &Call, attempts: u32, _elapsed: Duration, end: End) {
         self.0.lock().calls.get_mut(&call.id).unwrap().ended.push((attempts, end));
+    }
+
+    fn logged(&self, record: &LogRecord<'_>) {
+        self.0.lock().warnings.extend(record.is_warning.then(|| record.text.to_owned()));
     }
 
     fn noticed(&self, notice: &Notice) {
@@ -362,4 +367,18 @@ async fn the_metrics_are_those_of_the_document_and_count_what_happened() {
         .collect();
     assert_eq!(registered, documented);
     assert!(registered.len() > 8);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_client_warns_of_an_unreachable_cluster_once_a_minute() {
+    // It does not listen.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let (address, recorder) = (socket.local_addr().unwrap().to_string(), Recorder::default());
+    let _client = Client::builder().endpoints([&address]).observer(recorder.clone()).build().unwrap();
+    for (seconds, count) in [(9, 0), (50, 1), (60, 2)] {
+        let _ = tokio::time::timeout(Duration::from_secs(seconds), std::future::pending::<()>()).await;
+        let warnings = recorder.0.lock().warnings.clone();
+        assert!(warnings.len() == count && warnings.iter().all(|text| text.contains(&address)), "{warnings:?}");
+    }
 }

@@ -40,7 +40,6 @@ async fn closing_a_registration_leaves_the_key_of_a_successor_that_it_has_not_no
     assert_eq!(client.get("k").await.unwrap().into_value(), Some("successor".into()));
 }
 
-/// With a write in flight, the client closes at once, without ending its claims first.
 #[tokio::test]
 async fn a_client_closes_while_its_registration_waits_for_a_leader() {
     let nodes = nodes(1, &FakeStore::new());

@@ -909,7 +909,7 @@ export function writeNextState(w: Writer, m: NextState): void {
   if (m.known !== undefined) w.number(2, m.known, "known");
 }
 
-/** A client event that is not tied to a request. */
+/** A line of the client's log. */
 export interface Noticed {
   /** What happened. */
   kind: NoticeKind | "unknown";
@@ -921,8 +921,10 @@ export interface Noticed {
   term: bigint;
   /** The lease that was lost. */
   lease: bigint;
-  /** What happened to a registration, as a sentence for the log. */
+  /** The whole line. */
   text: string;
+  /** The level: warning, or else info. */
+  warning: boolean;
 }
 
 export function readNoticed(r: Reader, end: number): Noticed {
@@ -933,6 +935,7 @@ export function readNoticed(r: Reader, end: number): Noticed {
     term: 0n,
     lease: 0n,
     text: "",
+    warning: false,
   };
   while (r.at < end) {
     switch (r.tag()) {
@@ -942,6 +945,7 @@ export function readNoticed(r: Reader, end: number): Noticed {
       case 32: m.term = r.bigint(); break;
       case 40: m.lease = r.bigint(); break;
       case 50: m.text = r.text(); break;
+      case 56: m.warning = r.number() !== 0; break;
       default: r.skip();
     }
   }

@@ -589,6 +589,7 @@ struct NoticedMessage {
     private(set) var term = 0 as UInt64
     private(set) var lease = 0 as UInt64
     private(set) var text = ""
+    private(set) var warning = false
 
     init(_ bytes: UnsafeRawBufferPointer) throws(DEngineError) {
         var fields = Fields(bytes)
@@ -600,6 +601,7 @@ struct NoticedMessage {
             case 4: term = field.number
             case 5: lease = field.number
             case 6: text = field.text
+            case 7: warning = field.flag
             default: break
             }
         }

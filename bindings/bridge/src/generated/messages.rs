@@ -434,7 +434,7 @@ pub struct Leader {
     #[prost(uint64, tag = "4")]
     pub revision: u64,
 }
-/// A client event that is not tied to a request.
+/// A line of the client's log. A host needs only `text` and `warning`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Noticed {
     /// What happened.
@@ -452,9 +452,12 @@ pub struct Noticed {
     /// The lease that was lost.
     #[prost(uint64, tag = "5")]
     pub lease: u64,
-    /// What happened to a registration, as a sentence for the log.
+    /// The whole line.
     #[prost(string, tag = "6")]
     pub text: ::prost::alloc::string::String,
+    /// The level: warning, or else info.
+    #[prost(bool, tag = "7")]
+    pub warning: bool,
 }
 /// An empty message.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -463,7 +466,7 @@ pub struct Done {}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum NoticeKind {
-    /// A kind that this version does not know.
+    /// Any other record.
     Other = 0,
     /// The client learned of a new leader.
     Leader = 1,

@@ -230,3 +230,31 @@ async fn a_look_whether_a_lock_is_lost_waits_for_nothing() {
     core.forget(held.handle);
     assert_eq!(look(), done());
 }
+
+#[tokio::test]
+async fn a_detached_cache_lives_as_long_as_its_subscription() {
+    let store = FakeStore::new();
+    let nodes = fake_store::nodes(1, &store);
+    let core = ClientCore::from(fake_store::client(&nodes));
+    let cache = open(&core, ClientRequest::Cache(v1::KeyRange::default())).await;
+    let changes = open(&core, ClientRequest::WatchCache(cache)).await;
+    core.detach(cache.handle);
+    store.apply(&[put("key", "value")]);
+    assert_eq!(error(&ask(&core, ClientRequest::NextUpdate(changes), Some(PATIENCE)).await), None);
+    core.detach(changes.handle);
+    eventually("the cache is freed", || core.cache(cache.handle).is_none()).await;
+}
+
+#[tokio::test]
+async fn a_detached_lock_keeps_its_client_until_it_is_lost() {
+    let store = FakeStore::new();
+    let nodes = fake_store::nodes(1, &store);
+    let core = ClientCore::from(fake_store::client(&nodes));
+    let notices = core.notices().clone();
+    core.detach(open(&core, lock()).await.handle);
+    drop(core);
+    assert!(fake_store::client(&nodes).lock("lock").try_acquire().await.unwrap().is_none());
+    assert_eq!(notices.next().now_or_never(), None);
+    store.end_lease(store.leases()[0]);
+    assert_eq!(fake_store::soon("the client is freed", notices.next()).await, None);
+}

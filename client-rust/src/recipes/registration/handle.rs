@@ -30,6 +30,7 @@ pub struct Register {
     value: Bytes,
     ttl: Duration,
     timeout: Option<Duration>,
+    if_absent: bool,
 }
 
 impl Register {
@@ -47,8 +48,15 @@ impl Register {
         self
     }
 
+    /// Leaves an existing key to its owner, instead of taking it over. The registration then begins as
+    /// [`Superseded`](RegistrationState::Superseded), and writes the key once it is deleted.
+    pub fn if_absent(mut self) -> Self {
+        self.if_absent = true;
+        self
+    }
+
     async fn start(self) -> Result<Registration, Error> {
-        let Self { client: caller, key, value, ttl, timeout } = self;
+        let Self { client: caller, key, value, ttl, timeout, if_absent } = self;
         let cancel = caller.scope().cancel.clone().unwrap_or_default();
         if key.is_empty() {
             return Err(Error::invalid(OPERATION, "the key is empty: a key has at least one byte"));
@@ -57,11 +65,11 @@ impl Register {
             return Err(Error::cancelled(OPERATION));
         }
         let (report, status) = watch::channel(Status::Pending(None));
-        let (client, closed) = (caller.uncancelled(), caller.shared().claims.ended().child_token());
+        let (client, closed) = (caller.uncancelled(), caller.shared().claims.closing().child_token());
         let registration = Registration { client, key, value: watch::Sender::default(), status, closed };
         registration.update(value)?;
         let Registration { client, key, value, closed, .. } = &registration;
-        let registrar = Registrar::new(client.clone(), key.clone(), ttl, value.subscribe(), report);
+        let registrar = Registrar::new(client.clone(), key.clone(), ttl, if_absent, value.subscribe(), report);
         client.shared().network.tasks.spawn(registrar.run(closed.clone()));
 
         let mut outage = None;
@@ -227,7 +235,7 @@ impl Registration {
 
     fn closed_error(&self) -> Error {
         let (shared, error) = (self.client.shared(), Error::closed(OPERATION));
-        match shared.claims.ended().is_cancelled() {
+        match shared.claims.closing().is_cancelled() {
             true => shared.explain(error),
             false => error.with_message("the registration was closed"),
         }
@@ -262,6 +270,6 @@ impl Client {
     pub fn register(&self, key: impl IntoBytes, value: impl IntoBytes) -> Register {
         let (key, value) = (key.into_bytes(), value.into_bytes());
         let ttl = Duration::from_millis(defaults::CLIENT_LOCK_TTL_MS);
-        Register { client: self.clone(), key, value, ttl, timeout: None }
+        Register { client: self.clone(), key, value, ttl, timeout: None, if_absent: false }
     }
 }

@@ -31,6 +31,8 @@ use crate::types::{Error, ErrorKind, HoldState, LossReason, Outcome};
 const RESYNC_PERIOD: Duration = Duration::from_secs(60);
 /// A key that was left alone for this long counts as settled: earlier rounds no longer lengthen the backoff.
 const SETTLED_AFTER: Duration = Duration::from_secs(1);
+/// A registration that has failed to reach the cluster for this long logs a warning. A failover is shorter.
+const WARN_AFTER: Duration = Duration::from_secs(4);
 /// How many different writes with an unknown outcome are remembered. A read precedes each, and shows whether the earlier
 /// ones were applied by then.
 const UNCONFIRMED_MAX: usize = 8;
@@ -41,6 +43,8 @@ pub(super) struct Registrar {
     key: Bytes,
     /// The key with the prefix of the namespace.
     full_key: Bytes,
+    /// Whether the first write, too, leaves another owner's version alone.
+    if_absent: bool,
     value: watch::Receiver<Bytes>,
     status: watch::Sender<Status>,
     lease: Arc<SharedLease>,
@@ -76,28 +80,31 @@ impl Registrar {
         client: Client,
         key: Bytes,
         ttl: Duration,
+        if_absent: bool,
         value: watch::Receiver<Bytes>,
         status: watch::Sender<Status>,
     ) -> Self {
         let (full_key, lease) = (client.scope().namespace.join(&key), SharedLease::of(&client, ttl));
         let (hold, written, unconfirmed) = (None, Revision(0), VecDeque::new());
-        Self { client, key, full_key, value, status, lease, hold, written, unconfirmed }
+        Self { client, key, full_key, if_absent, value, status, lease, hold, written, unconfirmed }
     }
 
     /// Keeps the key present until `closed` is cancelled, and then deletes it. A client that is being closed ends this
     /// at any point, and revokes the lease instead.
     pub(super) async fn run(mut self, closed: CancellationToken) {
-        let client_closed = self.client.shared().claims.ended().clone();
+        let client_closed = self.client.shared().claims.closing().clone();
         closed.run_until_cancelled(self.maintain()).await;
         let result = client_closed.run_until_cancelled(self.withdraw()).await;
         self.status.send_replace(Status::Closed(result.unwrap_or(Ok(()))));
     }
 
     async fn maintain(&mut self) {
-        let (mut retries, mut is_recovering) = (0, false);
+        let (mut retries, mut is_recovering, mut failing_since) = (0, false, None);
         loop {
             let generation = self.client.shared().generation();
+            let begun = failing_since.unwrap_or_else(Instant::now);
             let reconciled = self.reconcile(is_recovering).await;
+            failing_since = reconciled.is_err().then_some(begun);
             is_recovering = true;
             // Updates do not shorten the backoff after an error.
             let (mut value, follows_updates) = (self.value.clone(), reconciled.is_ok());
@@ -110,7 +117,7 @@ impl Registrar {
                             retries = 0;
                         }
                     }
-                    Err(error) if self.is_temporary(&error, generation) => self.report_outage(error),
+                    Err(error) if self.is_temporary(&error, generation) => self.report_outage(error, begun),
                     Err(error) => {
                         self.report(Status::Failed(error.for_operation(OPERATION, &self.describe("cannot register"))));
                         let period = FAILED_PERIOD.min(self.lease.ttl);
@@ -145,7 +152,7 @@ impl Registrar {
             self.recognize(&found);
             self.verify_lease(&found);
             // An older version is no rival's: a restore has brought it back.
-            if self.written != Revision(0) && found.mod_revision() > self.written {
+            if (self.if_absent || self.written != Revision(0)) && found.mod_revision() > self.written {
                 self.report(Status::Superseded(self.superseded()));
                 return Ok(found.revision);
             }
@@ -306,8 +313,11 @@ impl Registrar {
     }
 
     /// Records why a pending registration makes no progress. An outage changes no other state.
-    fn report_outage(&self, cause: Error) {
+    fn report_outage(&self, cause: Error, since: Instant) {
         if self.status.borrow().state() == RegistrationState::Pending {
+            if since.elapsed() >= WARN_AFTER && cause.kind() != ErrorKind::Closed {
+                self.client.shared().warn(&self.describe("waiting for the cluster to register"), &cause.cause());
+            }
             self.report(Status::Pending(Some(cause)));
         }
     }
@@ -316,15 +326,11 @@ impl Registrar {
     fn report(&self, status: Status) {
         let previous = self.status.send_replace(status.clone());
         match (previous, status) {
-            (Status::Failed(_), Status::Failed(_))
-            | (Status::Superseded(_), Status::Superseded(_))
-            | (Status::Pending(Some(_)), Status::Pending(_)) => {}
+            (Status::Failed(_), Status::Failed(_)) | (Status::Superseded(_), Status::Superseded(_)) => {}
             // Before the first write, the caller of `register` gets the error.
-            (_, Status::Failed(error) | Status::Superseded(error)) if self.written != Revision(0) => {
+            (_, Status::Failed(_)) if self.written == Revision(0) && !self.if_absent => {}
+            (_, Status::Failed(error) | Status::Superseded(error)) => {
                 self.client.shared().notice(&Notice::Registration(error));
-            }
-            (_, Status::Pending(Some(error))) if error.kind().is_transient() => {
-                tracing::warn!(cause = error.message(), "{}", self.describe("waiting for the cluster to register"));
             }
             _ => {}
         }

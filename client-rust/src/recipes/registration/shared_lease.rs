@@ -61,7 +61,7 @@ impl SharedLease {
         let hold = Arc::clone(keeper.hold());
         hold.defer_expiry(Duration::MAX);
         // Closing the client revokes the leases of its claims. The lost lease is left to expire: keys are still on it.
-        if let Some((_, lost)) = current.replace((keeper, shared.claims.add(Arc::clone(&hold)))) {
+        if let Some((_, lost)) = current.replace((keeper, shared.claims.add_registration(Arc::clone(&hold)))) {
             shared.claims.remove(lost);
         }
         Ok(hold)

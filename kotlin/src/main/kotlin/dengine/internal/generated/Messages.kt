@@ -667,6 +667,8 @@ internal class NoticedMessage(reader: Reader) {
         private set
     var text = ""
         private set
+    var warning = false
+        private set
 
     init {
         while (reader.next()) {
@@ -677,6 +679,7 @@ internal class NoticedMessage(reader: Reader) {
                 4 -> term = reader.number
                 5 -> lease = reader.number
                 6 -> text = reader.text()
+                7 -> warning = reader.flag
             }
         }
     }

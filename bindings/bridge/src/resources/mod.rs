@@ -1,6 +1,8 @@
 //! The resources that a host has opened and uses by handles: watches, leases that are kept alive, locks, leaderships,
 //! runs of jobs, observers of elections, caches and registrations.
 
+mod lifetime;
+
 use std::collections::HashMap;
 use std::panic::resume_unwind;
 use std::pin::Pin;
@@ -20,6 +22,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, watch};
 use tokio::task::JoinSet;
 
+use self::lifetime::Usage;
 use crate::codes;
 use crate::messages::{
     Claim, ClientReply, ClientRequest, Done, FinishRun, Found, Handle, Leader, NextState, OpenWatch, Opened, Proclaim,
@@ -36,18 +39,23 @@ pub(crate) struct Handles {
     notices: Notices,
     /// True once the client begins to close. Each pending claim of a lock or a leadership has a receiver.
     closing: watch::Sender<bool>,
-    /// Cancelled when the client was closed.
-    ended: CancellationToken,
     /// The latest handle. None is used twice, as a host may be late to forget one.
     last: AtomicU64,
 }
 
+impl Drop for Handles {
+    fn drop(&mut self) {
+        self.notices.end();
+    }
+}
+
 /// The resource behind a handle.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 struct Entry {
     resource: Resource,
     /// Cancelled when the handle is forgotten, which ends all waits for the resource.
     gone: CancellationToken,
+    usage: Usage,
 }
 
 /// Time for a release, unless the host sets a timeout.
@@ -196,23 +204,13 @@ impl Handles {
     }
 
     pub(crate) fn new(notices: Notices) -> Self {
-        Self {
-            entries: Mutex::default(),
-            notices,
-            closing: watch::Sender::new(false),
-            ended: CancellationToken::new(),
-            last: AtomicU64::new(0),
-        }
+        Self { entries: Mutex::default(), notices, closing: watch::Sender::new(false), last: AtomicU64::new(0) }
     }
 
     /// Withdraws all pending claims of locks and leaderships, and refuses new ones.
     pub(crate) async fn leave_queues(&self) {
         self.closing.send_replace(true);
         self.closing.closed().await;
-    }
-
-    pub(crate) fn end(&self) {
-        self.ended.cancel();
     }
 
     /// Serves a request. The calls of `client` are cancelled by `cancel`.
@@ -281,18 +279,23 @@ impl Handles {
 
     fn opened(&self, resource: Resource, opened: Opened) -> ClientReply {
         let handle = self.last.fetch_add(1, Ordering::Relaxed) + 1;
-        self.entries.lock().insert(handle, Entry { resource, gone: CancellationToken::new() });
+        self.entries.lock().insert(handle, Entry { resource, gone: CancellationToken::new(), usage: Usage::Open });
         ClientReply::Opened(Opened { handle, ..opened })
     }
 
-    fn find(&self, handle: u64) -> Result<Entry, ResourceError> {
-        self.entries.lock().get(&handle).cloned().ok_or(ResourceError::UnknownHandle)
+    /// The resource, and the token that is cancelled when its handle is forgotten.
+    fn find(&self, handle: u64) -> Result<(Resource, CancellationToken), ResourceError> {
+        let entries = self.entries.lock();
+        let entry = entries.get(&handle).ok_or(ResourceError::UnknownHandle)?;
+        Ok((entry.resource.clone(), entry.gone.clone()))
     }
 
     /// Forgets a handle, which ends its resource and all waits for it. A lock or a leadership is released in the
     /// background, by the runtime that the caller is in.
     pub(crate) fn forget(&self, handle: u64) {
-        let Some(Entry { resource, gone }) = self.entries.lock().remove(&handle) else { return };
+        let Some(Entry { resource, gone, usage: _until_released }) = self.entries.lock().remove(&handle) else {
+            return;
+        };
         if resource.is_claimed() || matches!(resource, Resource::Registration(_)) {
             // Dropping it here might not release it yet: a wait for its loss may refer to it a moment longer.
             release_in_background(resource);
@@ -301,11 +304,11 @@ impl Handles {
     }
 
     pub(crate) fn hold_state(&self, handle: u64) -> HoldState {
-        self.find(handle).map_or(HoldState::Released, |entry| entry.resource.hold_state())
+        self.find(handle).map_or(HoldState::Released, |(resource, _)| resource.hold_state())
     }
 
     pub(crate) fn hold_error(&self, handle: u64) -> Option<Error> {
-        let resource = self.find(handle).ok()?.resource;
+        let (resource, _) = self.find(handle).ok()?;
         match resource {
             Resource::Registration(registration) => registration.error(),
             _ if resource.hold_state().loss().is_none() => None,
@@ -318,14 +321,14 @@ impl Handles {
     }
 
     pub(crate) fn cache(&self, handle: u64) -> Option<Cache> {
-        match self.find(handle).map(|entry| entry.resource) {
+        match self.find(handle).map(|(resource, _)| resource) {
             Ok(Resource::Cache(cache)) => Some(cache),
             _ => None,
         }
     }
 
     pub(crate) fn registration(&self, handle: u64) -> Option<Arc<Registration>> {
-        match self.find(handle).map(|entry| entry.resource) {
+        match self.find(handle).map(|(resource, _)| resource) {
             Ok(Resource::Registration(registration)) => Some(registration),
             _ => None,
         }
@@ -333,7 +336,7 @@ impl Handles {
 
     /// The revision up to which a watch was delivered.
     pub(crate) fn cursor(&self, handle: u64) -> Option<Revision> {
-        match self.find(handle).map(|entry| entry.resource) {
+        match self.find(handle).map(|(resource, _)| resource) {
             Ok(Resource::Watch(_, cursor)) => Some(Revision(cursor.load(Ordering::Relaxed))),
             _ => None,
         }
@@ -559,7 +562,7 @@ impl Handles {
         client: &Client,
         Proclaim { handle, value }: Proclaim,
     ) -> Result<ClientReply, ResourceError> {
-        match self.find(handle)?.resource {
+        match self.find(handle)?.0 {
             Resource::Leadership(leadership) => leadership.proclaim_by(client, value).await.map(drop)?,
             Resource::Registration(registration) => registration.update(value)?,
             _ => return Err(ResourceError::UnknownHandle),
@@ -577,8 +580,10 @@ impl Handles {
         cancel: &CancellationToken,
     ) -> Result<ClientReply, ResourceError> {
         // An unknown handle was released before.
-        let Ok(Entry { resource, .. }) = self.find(handle) else { return Ok(ClientReply::Done(Done {})) };
+        let Some((resource, usage)) = self.begin_release(handle) else { return Ok(ClientReply::Done(Done {})) };
+        let was_released = resource.hold_state() == HoldState::Released;
         let mut release = Box::pin(async move {
+            let _until_released = usage;
             match (&resource, result, timeout) {
                 (Resource::Run(run), Some(result), None) => run.finish(result).await.map_err(ResourceError::Call),
                 (Resource::Run(run), Some(result), Some(budget)) => {
@@ -597,14 +602,20 @@ impl Handles {
                 Err(ResourceError::ReleaseUnfinished)
             }
         };
-        released?;
-        self.forget(handle);
+        match released {
+            Err(ResourceError::Call(error)) if was_released && error.kind() == ErrorKind::Closed => {}
+            released => released?,
+        }
+        // A run that has finished while its client closes keeps the reason of its loss.
+        if self.hold_state(handle).loss().is_none() {
+            self.forget(handle);
+        }
         Ok(ClientReply::Done(Done {}))
     }
 
     async fn lost(&self, handle: u64) -> Result<ClientReply, ResourceError> {
         // An unknown handle was released, and so is lost, too.
-        if let Ok(Entry { resource, gone }) = self.find(handle) {
+        if let Ok((resource, gone)) = self.find(handle) {
             let lost = async {
                 match resource {
                     Resource::Lock(lock) => lock.lost().await,
@@ -624,7 +635,7 @@ impl Handles {
     }
 
     async fn next_update(&self, handle: u64) -> Result<ClientReply, ResourceError> {
-        let Entry { resource, gone } = self.find(handle)?;
+        let (resource, gone) = self.find(handle)?;
         if let Resource::CacheChanges(changes, cache) = resource {
             let batch = gone.run_until_cancelled(async { changes.lock().await.next_batch().await }).await.flatten();
             let failure = || self.cache(cache).and_then(|cache| cache.last_error()).map(ResourceError::Call);
@@ -637,7 +648,7 @@ impl Handles {
     }
 
     async fn next_leader(&self, handle: u64) -> Result<ClientReply, ResourceError> {
-        let Entry { resource: Resource::Observer(observer), gone } = self.find(handle)? else {
+        let (Resource::Observer(observer), gone) = self.find(handle)? else {
             return Err(ResourceError::UnknownHandle);
         };
         let leader = gone.run_until_cancelled(observer.next()).await.ok_or(ResourceError::UnknownHandle)??;
@@ -645,7 +656,7 @@ impl Handles {
     }
 
     async fn reach(&self, Reach { handle, revision }: Reach) -> Result<ClientReply, ResourceError> {
-        let Entry { resource: Resource::Cache(cache), gone } = self.find(handle)? else {
+        let (Resource::Cache(cache), gone) = self.find(handle)? else {
             return Err(ResourceError::UnknownHandle);
         };
         gone.run_until_cancelled(cache.wait_for(Revision(revision))).await.ok_or(ResourceError::UnknownHandle)??;
@@ -653,7 +664,7 @@ impl Handles {
     }
 
     async fn next_notice(&self) -> Result<ClientReply, ResourceError> {
-        self.ended.run_until_cancelled(self.notices.next()).await.map(ClientReply::Noticed).ok_or(ResourceError::Closed)
+        self.notices.next().await.map(ClientReply::Noticed).ok_or(ResourceError::Closed)
     }
 }
 

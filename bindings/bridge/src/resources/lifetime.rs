@@ -1,0 +1,91 @@
+//! What keeps a resource alive besides the host's reference to it: a running block, a hold, a subscription.
+
+use std::sync::Arc;
+
+use d_engine_client::{HoldState, RegistrationState, WorkGuard};
+use futures_util::FutureExt;
+
+use super::{Entry, Handles, Resource, release_in_background};
+
+/// How far the host has come with something that it holds.
+#[derive(Debug)]
+pub(super) enum Usage {
+    Open,
+    Working(WorkGuard),
+    Released,
+}
+
+impl Handles {
+    /// Returns whether the block may run.
+    pub(crate) fn begin_work(&self, handle: u64) -> bool {
+        let mut entries = self.entries.lock();
+        let Some(entry) = entries.get_mut(&handle) else { return false };
+        let work = match &entry.resource {
+            Resource::Lock(lock) => lock.begin_work(),
+            Resource::Run(run) => run.begin_work(),
+            Resource::Leadership(leadership) => leadership.begin_work(),
+            Resource::Lease(lease) => lease.begin_work(),
+            _ => return false,
+        };
+        work.map(|work| entry.usage = Usage::Working(work)).is_ok()
+    }
+
+    pub(crate) fn end_work(&self, handle: u64) {
+        if let Some((resource, usage @ (Usage::Open | Usage::Working(_)))) = self.begin_release(handle) {
+            release_in_background(resource);
+            // Only now, or a closing client might not wait for the release.
+            drop(usage);
+        }
+    }
+
+    /// Records that a release begins. Closing the client waits for a block until the returned usage is dropped.
+    pub(super) fn begin_release(&self, handle: u64) -> Option<(Resource, Usage)> {
+        let mut entries = self.entries.lock();
+        let entry = entries.get_mut(&handle)?;
+        Some((entry.resource.clone(), std::mem::replace(&mut entry.usage, Usage::Released)))
+    }
+
+    pub(crate) fn abandon_work(&self) {
+        for entry in self.entries.lock().values_mut().filter(|entry| matches!(entry.usage, Usage::Working(_))) {
+            entry.usage = Usage::Open;
+        }
+    }
+
+    pub(crate) fn skip_wait(&self, blocks: &[u64]) {
+        let entries = self.entries.lock();
+        for entry in blocks.iter().filter_map(|handle| entries.get(handle)) {
+            if let Usage::Working(work) = &entry.usage {
+                work.skip_wait();
+            }
+        }
+    }
+
+    pub(crate) fn detach(self: &Arc<Self>, handle: u64) {
+        let handles = Arc::clone(self);
+        let mut forget = Box::pin(async move {
+            handles.unneeded(handle).await;
+            handles.forget(handle);
+        });
+        if forget.as_mut().now_or_never().is_none() {
+            tokio::spawn(forget);
+        }
+    }
+
+    async fn unneeded(&self, handle: u64) {
+        if self.hold_state(handle) == HoldState::Held {
+            let _ = self.lost(handle).await;
+        } else if let Some(registration) = self.registration(handle) {
+            let mut state = registration.state();
+            while state != RegistrationState::Closed {
+                state = registration.next_state(state).await;
+            }
+        } else if self.cache(handle).is_some() {
+            let follows =
+                |entry: &&Entry| matches!(entry.resource, Resource::CacheChanges(_, cache) if cache == handle);
+            let subscription = || self.entries.lock().values().find(follows).map(|entry| entry.gone.clone());
+            while let Some(gone) = subscription() {
+                gone.cancelled().await;
+            }
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! Closes a client, in every language: deregister, tell running work to stop, wait for it and for requests, release.
+//!
+//! A lock is left to expire if its work is still running, or if an interrupted write may still be applied. Several
+//! callers may close one client at the same time. The one with the earliest deadline ends the waits of the others.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::join;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::shared::Shared;
+
+/// The time for releases in the background, and for closing the session.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time for releases, even if the deadline has passed.
+const RELEASE_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+/// How long a deregistration may delay telling work to stop. In an outage, it would use up the time of the work.
+const DEREGISTRATION_LEAD_MAX: Duration = Duration::from_secs(1);
+/// How long work has to end after the client was closed without a timeout.
+const WORK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Until when closing a client waits.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CloseBy {
+    /// For work and requests.
+    pub(crate) work: Instant,
+    /// For deregistrations and releases, if that is later.
+    pub(crate) releases: Instant,
+}
+
+impl Shared {
+    /// Closes the client. Returns true if all work and all requests have finished.
+    pub(crate) async fn close_gracefully(self: &Arc<Self>, by: CloseBy) -> bool {
+        let left = |until: Instant| until.saturating_duration_since(Instant::now());
+        if self.closed().is_cancelled() {
+            self.close();
+            return self.in_flight.end(left(by.work)).await;
+        }
+        let release_by = || by.work.max(by.releases).max(Instant::now() + RELEASE_TIMEOUT_MIN);
+        self.claims.closing().cancel();
+        let deregistered = self.deregister(release_by()).boxed().shared();
+        let drained = async {
+            let working = self.work.holds();
+            // Requests are accepted meanwhile: work may need them to wind down, and a job to record its result.
+            if !working.is_empty() {
+                let _ = timeout(DEREGISTRATION_LEAD_MAX.min(left(by.work) / 2), deregistered.clone()).await;
+                working.iter().for_each(|hold| hold.stop_work());
+                self.wait_for_work(by.work).await;
+            }
+            self.in_flight.released(left(by.releases)).await;
+            self.in_flight.end(left(by.work)).await
+        };
+        let (is_drained, ()) = join(drained, deregistered.clone()).await;
+        if !is_drained || !self.work.holds().is_empty() {
+            self.has_interrupted.store(true, Ordering::SeqCst);
+        }
+        if (is_drained || !self.in_flight.has_writes()) && !self.closed().is_cancelled() {
+            self.end_claims(release_by()).await;
+            self.close_session(by.work.min(Instant::now() + RELEASE_TIMEOUT)).await;
+        }
+        self.warn_of_running_work();
+        self.close();
+        !self.has_interrupted.load(Ordering::SeqCst)
+    }
+
+    /// Closes the client without waiting. `client` keeps it open for the releases in the background.
+    pub(crate) fn close_in_background(self: &Arc<Self>, client: impl Send + 'static) {
+        let has_writes = self.in_flight.has_writes();
+        let has_releases = if has_writes { self.claims.has_registrations() } else { !self.claims.is_empty() };
+        // If the claims have ended, this interrupts a graceful close that is releasing them.
+        if !has_releases || self.claims.ended().is_cancelled() {
+            return self.close();
+        }
+        self.claims.ended().cancel();
+        let shared = Arc::clone(self);
+        self.network.tasks.spawn(async move {
+            let (_keeps_open, begun) = (client, Instant::now());
+            shared.deregister(begun + RELEASE_TIMEOUT).await;
+            if !has_writes {
+                shared.wait_for_work(begun + WORK_TIMEOUT).await;
+                shared.end_claims(begun + RELEASE_TIMEOUT).await;
+                shared.warn_of_running_work();
+            }
+            shared.close();
+        });
+    }
+
+    async fn wait_for_work(&self, deadline: Instant) {
+        let _ = timeout_at(deadline, self.closed().run_until_cancelled(self.work.ended())).await;
+    }
+
+    /// One record for all of it, because a host may read no further one from a closed client.
+    fn warn_of_running_work(&self) {
+        let holds = self.work.holds();
+        let Some((first, others)) = holds.split_first() else { return };
+        let others = if others.is_empty() { String::new() } else { format!(" (and {} more)", others.len()) };
+        let subject = format!("the client was closed while work was running under {}{others}", first.describe());
+        self.warn(&subject, "it is not released, and expires after its TTL");
+    }
+}

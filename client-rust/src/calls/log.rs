@@ -1,0 +1,130 @@
+//! The client's log. Each record is worded and rate-limited here, and goes to `tracing` and to the observers, through
+//! which it reaches the loggers of the other languages.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::hold::Hold;
+use super::shared::{Shared, State};
+use crate::observe::{LogRecord, Notice};
+use crate::types::LossReason;
+
+/// A warning about one subject is not repeated within this time.
+const REPEAT_AFTER: Duration = Duration::from_secs(60);
+/// The most warnings within that time. One outage may cost a client thousands of leases.
+const WARNINGS_MAX: usize = 32;
+/// A cluster that is unavailable for this long has an outage. A failover is much shorter.
+const OUTAGE_AFTER: Duration = Duration::from_secs(10);
+
+/// When each recent warning was logged, by subject.
+#[derive(Debug, Default)]
+pub(super) struct RecentWarnings(BTreeMap<String, Instant>);
+
+impl RecentWarnings {
+    /// Returns what to append to a warning, or `None` if it is suppressed.
+    fn admit(&mut self, subject: &str, now: Instant) -> Option<&'static str> {
+        self.0.retain(|_, logged| now < *logged + REPEAT_AFTER);
+        if self.0.len() == WARNINGS_MAX || self.0.contains_key(subject) {
+            return None;
+        }
+        self.0.insert(subject.to_owned(), now);
+        Some(if self.0.len() == WARNINGS_MAX { " (further warnings are suppressed for up to a minute)" } else { "" })
+    }
+}
+
+/// Since when the cluster has been unavailable, and after how many leader changes.
+pub(super) type Outage = Option<(Instant, u64)>;
+
+/// Observers are called here, so the caller must hold no lock.
+impl Shared {
+    /// Reports an event that belongs to no call, to observers and the log.
+    pub(crate) fn notice(&self, notice: &Notice) {
+        let info = |text: &str| self.log(&LogRecord { is_warning: false, text, notice: Some(notice) });
+        match notice {
+            Notice::Leader(leader) => {
+                let (id, address, term) = (leader.id, &leader.client_address, leader.term);
+                info(&format!("new leader: the leader is node {id} at {address}, in term {term}"));
+            }
+            Notice::Session(session) => tracing::debug!(%session, "registered a new session for writes"),
+            Notice::WatchResumed => info("a watch resumed after an interruption; no event was lost"),
+            Notice::Registration(error) => self.log_warning(error.message(), &error.cause(), Some(notice)),
+            // `notice_loss` has logged it, with the key and the reason.
+            Notice::LeaseLost(_) => {}
+        }
+        self.settings.observers.notice(notice);
+    }
+
+    /// Reports the current leader, after it has changed.
+    pub(crate) fn notice_leader(&self) {
+        let leader = self.state.lock().topology.leader().cloned();
+        if let Some(leader) = leader {
+            self.notice(&Notice::Leader(leader));
+        }
+    }
+
+    pub(crate) fn notice_loss(&self, hold: &Hold, reason: LossReason) {
+        let (notice, text) = (Notice::LeaseLost(hold.lease), format!("{} was lost: {reason}", hold.describe()));
+        self.log_warning(&text, &text, Some(&notice));
+        self.notice(&notice);
+    }
+
+    /// Logs "subject: cause", unless a recent warning had the same subject.
+    pub(crate) fn warn(&self, subject: &str, cause: &str) {
+        self.log_warning(subject, &format!("{subject}: {cause}"), None);
+    }
+
+    /// To be called every few seconds. Watches, caches and waiters outlast an outage without an error, so only this tells
+    /// the application of one.
+    pub(super) fn warn_of_outage(&self, outage: &mut Outage) {
+        let cause = {
+            let State { topology, control, .. } = &*self.state.lock();
+            let is_led = topology.leader_is_usable() || control.open.as_ref().is_some_and(|member| member.knows_leader);
+            // An embedded engine logs its own state.
+            if is_led || self.settings.in_process.is_some() {
+                *outage = None;
+                return;
+            }
+            outage.take_if(|(_, changes)| *changes != topology.leader_changes());
+            if outage.get_or_insert((Instant::now(), topology.leader_changes())).0.elapsed() < OUTAGE_AFTER {
+                return;
+            }
+            let mut problems = topology.problems();
+            if problems.is_empty() {
+                problems.extend(topology.addresses().iter().map(|address| format!("{address}: no leader was named")));
+            }
+            topology.refusal().map_or_else(|| problems.join("; "), |refusal| refusal.message.clone())
+        };
+        self.warn("the client cannot reach a leader, and keeps trying", &cause);
+    }
+
+    fn log_warning(&self, subject: &str, text: &str, notice: Option<&Notice>) {
+        let Some(suffix) = self.warnings.lock().admit(subject, Instant::now()) else { return };
+        self.log(&LogRecord { is_warning: true, text: &format!("{text}{suffix}"), notice });
+    }
+
+    fn log(&self, record: &LogRecord<'_>) {
+        if record.is_warning {
+            tracing::warn!("{}", record.text);
+        } else {
+            tracing::info!("{}", record.text);
+        }
+        self.settings.observers.log(record);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn warnings_are_rate_limited_by_subject_and_in_total() {
+        let (mut recent, now) = (RecentWarnings::default(), Instant::now());
+        assert_eq!([recent.admit("a", now), recent.admit("a", now + REPEAT_AFTER / 2)], [Some(""), None]);
+        let admitted: Vec<_> = (0..1000).filter_map(|lease| recent.admit(&lease.to_string(), now)).collect();
+        assert_eq!(admitted.len(), WARNINGS_MAX - 1);
+        assert!(admitted.last().unwrap().contains("suppressed"));
+        assert_eq!(recent.admit("a", now + REPEAT_AFTER), Some(""));
+    }
+}
