@@ -1,6 +1,7 @@
 package dengine
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"runtime"
@@ -41,9 +42,7 @@ func New(config Config) (*Client, error) {
 	if client.callTimeout <= 0 {
 		client.callTimeout = defaultCallTimeout
 	}
-	if config.Logger != nil {
-		go queue.log(config.Logger)
-	}
+	go queue.log(config.Logger)
 	// A client that was not closed is closed by the garbage collector.
 	runtime.AddCleanup(client, closeForgotten, queue)
 	return client, nil
@@ -56,30 +55,53 @@ func (c *Client) Namespace(prefix string) *Client {
 	return &Client{queue: c.queue, callTimeout: c.callTimeout, logger: c.logger, namespace: c.namespace + prefix, parent: c}
 }
 
-// Close closes the client at once. Requests in flight fail with ErrClosed and report their outcome; later requests
-// fail, too. Locks and leaderships that are still held are lost to their holders, and then released. But if a write was
-// interrupted, they last until their leases expire, since it may still be applied. The keys of a [KeptLease] always
-// stay until its TTL has passed. Close waits for up to five seconds for releases, and for leaving the queue for a lock
-// or a leadership. Registered keys are deleted. Close is idempotent. The error is always nil.
-//
-// Wait for the goroutines that work under a lock or a leadership first, or a successor may start while they still run.
+// Close is [Client.Shutdown] without time for work and requests. Requests in flight fail with ErrClosed and report their
+// outcome. It still waits up to five seconds for deregistrations and releases. Close is idempotent. The error is always
+// nil.
 func (c *Client) Close() error {
-	_ = c.queue.close(expired)
+	c.queue.close(0)
 	return nil
 }
 
-// Shutdown closes the client like Close, but lets requests in flight finish as long as the context allows. It returns
-// the context's error if some were interrupted, or ErrClosed if Close or another Shutdown interrupted them.
+// Shutdown closes the client. It deletes registered keys, cancels the work under [Lock.Do] and its like, and waits for
+// that work and then for requests in flight, as long as the context allows. Locks and leaderships are then lost to their
+// holders, and released. A lock expires instead if its work is still running, or if a write was interrupted. The keys of
+// a [KeptLease] stay until its TTL has passed.
+//
+// If work or a request has not finished, Shutdown returns the context's error, or else ErrClosed.
+//
+// Work that shuts down its own client must pass its own context, or one derived from it, so that it is not waited for.
+// Only the deadline of that context applies.
 func (c *Client) Shutdown(ctx context.Context) error {
-	return c.queue.close(ctx)
+	if inside := c.queue.workOf(ctx); len(inside) > 0 {
+		for _, held := range inside {
+			held.native.skipWait()
+		}
+		var cancel context.CancelFunc
+		ctx, cancel = onlyDeadline(ctx)
+		defer cancel()
+	}
+	timeout := time.Duration(0)
+	if ctx.Err() == nil {
+		timeout = shutdownTimeoutMax
+		defer context.AfterFunc(ctx, func() { c.queue.close(0) })()
+	}
+	if c.queue.close(timeout) {
+		return nil
+	}
+	return cmp.Or(ctx.Err(), error(ErrClosed))
 }
 
-// A context that has ended.
-var expired = func() context.Context {
-	ctx, cancel := context.WithCancel(context.Background())
-	cancel()
-	return ctx
-}()
+// The library needs a timeout, but it is the context that ends a shutdown.
+const shutdownTimeoutMax = 365 * 24 * time.Hour
+
+// A context that ends with the deadline of ctx, but not with its cancellation.
+func onlyDeadline(ctx context.Context) (context.Context, context.CancelFunc) {
+	if deadline, ok := ctx.Deadline(); ok {
+		return context.WithDeadline(context.WithoutCancel(ctx), deadline)
+	}
+	return context.WithoutCancel(ctx), func() {}
+}
 
 // Stats holds the counters of a client since it was created.
 type Stats struct {
@@ -113,6 +135,6 @@ func closeForgotten(q *queue) {
 	defer q.mu.Unlock()
 	// The channels of a closed client may belong to a testing/synctest bubble, and cleanups run outside of it.
 	if !q.closed {
-		go q.close(expired)
+		go q.close(0)
 	}
 }

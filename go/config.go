@@ -35,10 +35,8 @@ type Config struct {
 	// Password is the user's password. By default, it is read from the file D_ENGINE_PASSWORD_FILE or from
 	// D_ENGINE_PASSWORD.
 	Password string
-	// Logger logs events that concern operators: a new leader, a watch that resumed at another node, the loss of a
-	// lease that was kept alive, a registration that is superseded or has failed. Request errors are only returned to
-	// their callers. If nil, nothing is logged, except that reading a [Cache] that an error has ended logs to
-	// [slog.Default].
+	// Logger receives the client's log: warnings, such as a lost lock or an unreachable cluster, and at the level Info
+	// events such as a new leader. If nil, warnings go to [slog.Default]. To turn them off, use [slog.DiscardHandler].
 	Logger *slog.Logger
 	// Span returns the span of a request's context. The spans of the servers become its children. It is called for
 	// every request, possibly concurrently. If nil, requests are not part of the application's traces. With

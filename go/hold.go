@@ -39,7 +39,7 @@ const (
 	LossClusterRestored LossReason = "cluster_restored"
 )
 
-// How often the state is checked while the queue takes no wait for a loss, because it is full or shutting down.
+// How often the state is checked while the queue takes no wait for a loss, because it is full.
 const holdPollInterval = 50 * time.Millisecond
 
 // A lease, a lock or a leadership. Only the library knows its state: channels and contexts follow it.

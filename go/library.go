@@ -132,6 +132,8 @@ func openLibrary(config Config) (library, error) {
 		user:               text(config.User),
 		password:           text(config.Password),
 		follow_restore:     C.bool(config.FollowRestore),
+		// The log comes through the queue.
+		quiet: true,
 	}
 	var opened library
 	var answer *C.d_engine_answer
@@ -229,9 +231,12 @@ func (l library) stats() Stats {
 	}
 }
 
-// Refuses new calls, and ends those in flight after patience.
-func (l library) close(patience time.Duration) {
-	C.d_engine_client_close(l.client, C.uint64_t(milliseconds(patience)))
+// Closes the client, and returns whether all work and all calls have finished in time. It blocks the thread.
+func (l library) close(timeout time.Duration) bool {
+	return C.d_engine_client_close(l.client, C.uint64_t(milliseconds(timeout))) == C.D_ENGINE_OK
+}
+
+func (l library) closeQueue() {
 	C.d_engine_queue_close(l.queue)
 }
 
@@ -278,6 +283,20 @@ func (n *nativeHold) err() error {
 	code := C.d_engine_lock_error(n.lock, &answer)
 	defer C.d_engine_answer_free(answer)
 	return errorOf(code, answer)
+}
+
+// Makes closing the client wait until it is released.
+func (n *nativeHold) beginWork() error {
+	defer runtime.KeepAlive(n)
+	var answer *C.d_engine_answer
+	code := C.d_engine_lock_begin_work(n.lock, &answer)
+	defer C.d_engine_answer_free(answer)
+	return errorOf(code, answer)
+}
+
+func (n *nativeHold) skipWait() {
+	defer runtime.KeepAlive(n)
+	C.d_engine_lock_skip_wait(n.lock)
 }
 
 // Releases it without the queue, which blocks the thread.

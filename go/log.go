@@ -1,49 +1,42 @@
 package dengine
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
 	"time"
 )
 
-// An event that concerns no single call.
-type notice struct {
-	kind    uint64
-	node    uint64
-	address string
-	term    uint64
-	lease   LeaseID
-	text    string
+// How long closing a client waits for its logger, which may be what closes it.
+const lastRecordTimeout = time.Second
+
+// A line of the client's log.
+type record struct {
+	text      string
+	isWarning bool
 }
 
-// Logs the notices of the client until it is closed.
+// Passes the log of the client on until it is closed. Without a logger, only warnings are logged.
 func (q *queue) log(logger *slog.Logger) {
+	defer close(q.logged)
 	for {
-		var happened notice
-		err := q.call(context.Background(), operation{tag: operationNextNotice, request: nothing{}}, &happened)
-		if errors.Is(err, ErrQueueFull) {
+		var next record
+		switch err := q.call(context.Background(), operation{tag: operationNextNotice, request: nothing{}}, &next); {
+		case errors.Is(err, ErrQueueFull):
 			time.Sleep(queueFullPause)
-			continue
-		} else if err != nil {
+		case err != nil:
 			return
-		}
-		switch happened.kind {
-		case noticeKindLeader:
-			logger.Info("d-engine: new leader", "node", happened.node, "address", happened.address, "term", happened.term)
-		case noticeKindWatchResumed:
-			logger.Info("d-engine: a watch resumed after an interruption; no event was lost")
-		case noticeKindLeaseLost:
-			logger.Warn("d-engine: a lease was lost, and with it any lock or leadership", "lease", uint64(happened.lease))
-		case noticeKindRegistration:
-			logger.Warn("d-engine: " + happened.text)
+		case next.isWarning:
+			cmp.Or(logger, slog.Default()).Warn("d-engine: " + next.text)
+		case logger != nil:
+			logger.Info("d-engine: " + next.text)
 		}
 	}
 }
 
-func (n *notice) read(b []byte) error {
+func (r *record) read(b []byte) error {
 	m, err := readNoticed(b)
-	*n = notice{kind: m.kind, node: m.node, address: string(m.address), term: m.term, lease: LeaseID(m.lease)}
-	n.text = string(m.text)
+	*r = record{string(m.text), m.warning}
 	return err
 }

@@ -3,6 +3,7 @@ package dengine
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"time"
 )
@@ -142,16 +143,19 @@ func (r *JobRun) Finish(ctx context.Context, failure error) error {
 	}
 	request := appending(func(b []byte) []byte { return appendFinishRun(b, uint64(r.held.handle), failure != nil, text) })
 	// The context may be that of the run, which ends as soon as the library has the request.
-	detached := context.WithoutCancel(ctx)
-	if deadline, ok := ctx.Deadline(); ok && ctx.Err() == nil {
-		var cancel context.CancelFunc
-		detached, cancel = context.WithDeadline(detached, deadline)
-		defer cancel()
+	if ctx.Err() != nil {
+		ctx = context.WithoutCancel(ctx)
 	}
-	err := r.held.client.call(detached, operationFinish, request, nothing{})
-	if r.IsHeld() {
+	ctx, cancel := onlyDeadline(ctx)
+	defer cancel()
+	defer r.held.ask()
+	err := r.held.client.call(ctx, operationFinish, request, nothing{})
+	if err == nil {
+		return nil
+	}
+	if r.IsHeld() || errors.Is(err, ErrQueueFull) {
 		// The queue has not taken the call.
-		_ = r.Release(detached)
+		_ = r.Release(ctx)
 	}
 	return cmp.Or(r.held.native.err(), err)
 }

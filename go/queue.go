@@ -24,6 +24,8 @@ type queue struct {
 	events *os.File
 	// Closed when every call has been answered.
 	ended chan struct{}
+	// Closed when the last record has been logged.
+	logged chan struct{}
 	// Calls for reuse. Clients do not share them: a channel that was made inside testing/synctest is fatal outside.
 	pool sync.Pool
 
@@ -34,17 +36,10 @@ type queue struct {
 	spare   []byte
 	sending bool
 	closed  bool
-	// Number of calls in flight that do not wait for others.
-	busy int
-	// Closed when the queue is closed and none of those calls is left.
-	idle chan struct{}
-
-	// Closes the library once. `cut` tells whether that cut calls off.
-	end sync.Once
-	cut bool
 
 	// Held by callers while they use the library, so that it is not freed meanwhile.
 	libraryMu sync.RWMutex
+	free      sync.Once
 	freed     bool
 }
 
@@ -59,8 +54,8 @@ type operation struct {
 	budget time.Duration
 }
 
-// Whether the call waits for events or for others: closing the client does not wait for such a call. Filling a cache
-// and reading a snapshot have no timeout either, but only take long.
+// Whether the call waits for events or for others. Filling a cache and reading a snapshot have no timeout either, but
+// only take long.
 func (o operation) waits() bool {
 	return o.budget == 0 && o.tag != operationCache && o.tag != operationWatchFromSnapshot
 }
@@ -68,7 +63,6 @@ func (o operation) waits() bool {
 // A call in flight.
 type call struct {
 	answer message
-	waits  bool
 	err    error
 	done   chan struct{}
 }
@@ -87,7 +81,7 @@ func openQueue(library library, spanOf func(context.Context) Span) (*queue, erro
 		spanOf:   spanOf,
 		events:   os.NewFile(uintptr(fd), "d-engine"),
 		ended:    make(chan struct{}),
-		idle:     make(chan struct{}),
+		logged:   make(chan struct{}),
 		pool:     sync.Pool{New: func() any { return &call{done: make(chan struct{}, 1)} }},
 		calls:    make(map[uint64]*call),
 	}
@@ -113,9 +107,9 @@ func (q *queue) call(ctx context.Context, asked operation, answer message) error
 		span = q.spanOf(ctx)
 	}
 	c := q.pool.Get().(*call)
-	c.answer, c.waits = answer, asked.waits()
+	c.answer = answer
 	inLibrary := false
-	if !c.waits {
+	if !asked.waits() {
 		var begun time.Time
 		begun, inLibrary = q.sequence.begin()
 		defer q.sequence.end(begun)
@@ -145,9 +139,6 @@ func (q *queue) call(ctx context.Context, asked operation, answer message) error
 	}
 	q.buffer = endMessage(encoded, begun)
 	q.calls[id] = c
-	if !c.waits {
-		q.busy++
-	}
 	if inLibrary && !q.sending {
 		q.sendAndWait()
 	} else {
@@ -344,15 +335,7 @@ func notTaken(code Code) *Error {
 // Removes a call from those in flight. The queue is locked.
 func (q *queue) take(id uint64) *call {
 	c := q.calls[id]
-	if c == nil {
-		return nil
-	}
 	delete(q.calls, id)
-	if !c.waits {
-		if q.busy--; q.closed && q.busy == 0 {
-			close(q.idle)
-		}
-	}
 	return c
 }
 
@@ -399,7 +382,7 @@ func (q *queue) drain() {
 func (q *queue) failAll(code Code) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.shut()
+	q.closed = true
 	for id := range q.calls {
 		q.take(id).end(&Error{Code: code, Outcome: Unknown, Message: "the library returned no response"})
 	}
@@ -438,54 +421,31 @@ func (q *queue) answer(batch []byte, room []answeredCall) ([]answeredCall, error
 	return room, all.err
 }
 
-// Refuses further calls. The queue is locked.
-func (q *queue) shut() {
-	if q.closed {
-		return
+// Closes the client and frees the library. Returns whether all work and all calls have finished within the timeout. If
+// it is called several times at once, the timeout that ends first counts for all.
+func (q *queue) close(timeout time.Duration) bool {
+	q.libraryMu.RLock()
+	if q.freed {
+		q.libraryMu.RUnlock()
+		return true
 	}
-	q.closed = true
-	if q.busy == 0 {
-		close(q.idle)
+	finished := q.library.close(timeout)
+	q.libraryMu.RUnlock()
+	select {
+	case <-q.logged:
+	case <-time.After(lastRecordTimeout):
 	}
-}
-
-// Refuses further calls, lets those in flight finish as long as the context allows, and ends the rest. If it is called
-// several times at once, the context that ends first counts for all.
-func (q *queue) close(ctx context.Context) error {
 	q.mu.Lock()
-	q.shut()
+	q.closed = true
 	q.mu.Unlock()
-	select {
-	case <-q.idle:
-	case <-ctx.Done():
-	}
-	q.end.Do(func() { q.finish(ctx) })
-	switch {
-	case !q.cut:
-		return nil
-	case ctx.Err() != nil:
-		return ctx.Err()
-	default:
-		return ErrClosed
-	}
-}
 
-// Closes the library, which ends the calls that are still in flight.
-func (q *queue) finish(ctx context.Context) {
-	select {
-	case <-q.idle:
-	default:
-		q.cut = true
-	}
-	// If time is left, the client closes its session on the servers.
-	patience := time.Duration(0)
-	if ctx.Err() == nil {
-		patience = time.Second
-	}
-	q.library.close(patience)
-	<-q.ended
-	q.libraryMu.Lock()
-	defer q.libraryMu.Unlock()
-	q.freed = true
-	q.library.free()
+	q.free.Do(func() {
+		q.library.closeQueue()
+		<-q.ended
+		q.libraryMu.Lock()
+		defer q.libraryMu.Unlock()
+		q.freed = true
+		q.library.free()
+	})
+	return finished
 }

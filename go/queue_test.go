@@ -7,7 +7,7 @@ func TestAnswersThatCannotBeReadAreNoticed(t *testing.T) {
 	// An answer to call 1, with a length prefix of five bytes, as the library writes it.
 	batch := []byte{0x0a, 0x85, 0x80, 0x80, 0x80, 0x00, 0x08, 1, 0xba, 0x06, 0}
 	for _, damage := range [][]byte{nil, {0x0a, 5, 0x08, 2}} {
-		first := &call{answer: nothing{}, waits: true, done: make(chan struct{}, 1)}
+		first := &call{answer: nothing{}, done: make(chan struct{}, 1)}
 		q := &queue{calls: map[uint64]*call{1: first}}
 		_, err := q.answer(append(batch, damage...), nil)
 		if len(first.done) != 1 || first.err != nil {

@@ -126,6 +126,11 @@ func (l *Locker) acquire(ctx context.Context, name string) (gocron.Lock, error) 
 		return nil, ErrRunning
 	}
 	run, err := l.claim(ctx, name, turn, append(options, l.Options...))
+	if err == nil {
+		if err = run.Begin(); err != nil {
+			_ = run.Release(ctx)
+		}
+	}
 	if err != nil {
 		held.leave()
 		return nil, err

@@ -158,6 +158,12 @@
 // The lock is lost: the cluster was restored from a backup, rolled back or replaced.
 #define D_ENGINE_LOST_CLUSTER_RESTORED 8
 
+// The level of an ordinary event, such as a new leader.
+#define D_ENGINE_LOG_INFO 1
+
+// The level of a problem, such as a lost lock or an unreachable cluster.
+#define D_ENGINE_LOG_WARNING 2
+
 // The key exists and belongs to the registration.
 #define D_ENGINE_REGISTRATION_REGISTERED 1
 
@@ -246,6 +252,10 @@ typedef struct {
   bool prefix;
 } d_engine_keys;
 
+// Receives a line of a client's log, without a newline. The text is valid until it returns. It is called on any thread,
+// one line at a time, until the client and all its handles are freed. It must not block, or call this library.
+typedef void (*d_engine_log)(void *context, int32_t level, const char *text);
+
 // Options of a client. Those that are null or zero are taken from the environment, or else take their defaults.
 typedef struct {
   // sizeof(d_engine_client_options); 0 is rejected
@@ -287,6 +297,12 @@ typedef struct {
   // Continue on a cluster that was restored in place of the client's own, with registrations, caches and new
   // requests. Locks are still lost, and watches and requests in progress still fail.
   bool follow_restore;
+  // Receives the client's log. By default, warnings go to standard error.
+  d_engine_log log;
+  // The first argument of log.
+  void *log_context;
+  // Turns the log off.
+  bool quiet;
 } d_engine_client_options;
 
 // The counters of a client since it was created.
@@ -619,15 +635,16 @@ uint64_t d_engine_client_cursor(const d_engine_client *client, uint64_t handle);
 // unknown handle does nothing.
 void d_engine_client_forget(const d_engine_client *client, uint64_t handle);
 
-// Closes a client. New requests fail at once; requests in flight get up to timeout_ms to finish and then fail, in
-// which case this returns D_ENGINE_DEADLINE_EXCEEDED. Locks that are still held are then lost to their holders,
-// and released. If a write was interrupted, they last until their leases expire, since it may still be applied.
-// Releases, and leaving the queue for a lock, get up to 5 seconds in any case. Calling it again does nothing. The
-// client must still be freed.
-int32_t d_engine_client_close(const d_engine_client *client, uint64_t timeout_ms);
+// Closes a client. Registered keys are deleted. Work that was marked with d_engine_lock_begin_work sees its lock as
+// lost. That work, and then the requests in flight, get up to timeout_ms to finish; otherwise this returns
+// D_ENGINE_DEADLINE_EXCEEDED. Locks are then lost to their holders, and released. A lock expires instead if its work is
+// still running, or if a write was interrupted. Releases get up to 5 seconds in any case. Calling it again does nothing.
+// The client must still be freed.
+int32_t d_engine_client_close(const d_engine_client *client,
+                              uint64_t timeout_ms);
 
-// Frees a client that no thread uses any more. If it was not closed, requests in flight are abandoned. Passing null
-// has no effect.
+// Frees a client that no thread uses any more. Freeing the last of a client, its handles and its queues closes
+// the client as with a timeout of 0, and so waits up to 5 seconds for releases. Passing null has no effect.
 void d_engine_client_free(d_engine_client *client);
 
 // Atomically adds delta, which may be negative, to the counter at key; d_engine_answer_counter returns the new value.
@@ -749,6 +766,16 @@ int32_t d_engine_lock_state(const d_engine_lock *lock);
 // is held or was released. It never waits. answer may be null; otherwise free it.
 int32_t d_engine_lock_error(const d_engine_lock *lock, d_engine_answer **answer);
 
+// Marks work as running under a lock or a run, until it is released, finished or freed. d_engine_client_close waits for
+// that work, and never releases the lock while it runs. Returns D_ENGINE_LEASE_NOT_FOUND if the lock is not held, or the
+// client is closing: the work must not begin then. answer may be null; otherwise free it.
+int32_t d_engine_lock_begin_work(const d_engine_lock *lock,
+                                 d_engine_answer **answer);
+
+// Keeps d_engine_client_close from waiting for the work under a lock. Call it before that work itself closes the
+// client. The lock then expires. Passing null has no effect.
+void d_engine_lock_skip_wait(const d_engine_lock *lock);
+
 // Whether a lock is no longer held: it was lost or released. Waits up to timeout_ms for that, and not at all with 0.
 bool d_engine_lock_lost(const d_engine_lock *lock, uint64_t timeout_ms);
 
@@ -757,8 +784,8 @@ bool d_engine_lock_lost(const d_engine_lock *lock, uint64_t timeout_ms);
 // this function again to retry the release. answer may be null; otherwise free it.
 int32_t d_engine_lock_release(const d_engine_lock *lock, uint64_t timeout_ms, d_engine_answer **answer);
 
-// Frees a lock that no thread uses any more. If it was not released, it is released now, without waiting for the
-// servers. Passing null has no effect.
+// Frees a lock that no thread uses any more. If it was not released, it is released in the background; closing
+// or freeing the client waits for that. Passing null has no effect.
 void d_engine_lock_free(d_engine_lock *lock);
 
 // Claims a job for the time for which it was scheduled, as Unix time in milliseconds. One caller wins that time, and no

@@ -1,6 +1,7 @@
 //! Clients.
 
-use std::ffi::c_char;
+use std::ffi::{c_char, c_void};
+use std::ops::Deref;
 use std::ptr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,11 +15,35 @@ use crate::answer::{D_ENGINE_UNKNOWN, d_engine_answer};
 use crate::code::D_ENGINE_DEADLINE_EXCEEDED;
 use crate::ffi::{deref, ffi_call, free, options, out_pointer, shared_size, text};
 use crate::keys::consistency;
+use crate::log::{Logger, d_engine_log};
 use crate::trace;
 
 /// A client for a d-engine cluster. It is thread-safe.
 #[derive(Debug)]
-pub struct d_engine_client(pub(crate) ForkGuard<Arc<ClientCore>>);
+pub struct d_engine_client(pub(crate) ForkGuard<Arc<Owner>>);
+
+/// What a client shares with its handles and queues. Freeing the last of them closes the client and waits for its
+/// releases, because the process may end right afterwards.
+#[derive(Debug)]
+pub(crate) struct Owner {
+    pub(crate) core: Arc<ClientCore>,
+    logger: Logger,
+}
+
+impl Deref for Owner {
+    type Target = ClientCore;
+
+    fn deref(&self) -> &ClientCore {
+        &self.core
+    }
+}
+
+impl Drop for Owner {
+    fn drop(&mut self) {
+        let _ = run(self.core.close_within(Duration::ZERO));
+        self.logger.end();
+    }
+}
 
 /// Options of a client. Those that are null or zero are taken from the environment, or else take their defaults.
 #[repr(C)]
@@ -63,6 +88,12 @@ pub struct d_engine_client_options {
     /// Continue on a cluster that was restored in place of the client's own, with registrations, caches and new
     /// requests. Locks are still lost, and watches and requests in progress still fail.
     pub follow_restore: bool,
+    /// Receives the client's log. By default, warnings go to standard error.
+    pub log: d_engine_log,
+    /// The first argument of log.
+    pub log_context: *mut c_void,
+    /// Turns the log off.
+    pub quiet: bool,
 }
 
 impl Default for d_engine_client_options {
@@ -86,6 +117,9 @@ impl Default for d_engine_client_options {
             user: none,
             password: none,
             follow_restore: false,
+            log: None,
+            log_context: ptr::null_mut(),
+            quiet: false,
         }
     }
 }
@@ -103,11 +137,13 @@ pub unsafe extern "C" fn d_engine_client_new(
     unsafe {
         ffi_call(answer, || {
             let client = out_pointer(client)?;
-            let notices = Notices::default();
-            let (options, more) = read(self::options(options)?)?;
-            let opened = options.open_with(|builder| more(builder).observer(notices.clone()))?;
-            let core = ClientCore::new(opened, notices);
-            *client = Box::into_raw(Box::new(d_engine_client(ForkGuard::new(Arc::new(core)))));
+            let given = self::options(options)?;
+            let (notices, logger) = (Notices::default(), Logger::new(given.log, given.log_context, given.quiet));
+            let (options, more) = read(given)?;
+            let opened =
+                options.open_with(|builder| more(builder).observer(notices.clone()).observer(logger.clone()))?;
+            let owner = Owner { core: Arc::new(ClientCore::new(opened, notices)), logger };
+            *client = Box::into_raw(Box::new(d_engine_client(ForkGuard::new(Arc::new(owner)))));
             Ok(Box::default())
         })
     }
@@ -249,11 +285,11 @@ pub unsafe extern "C" fn d_engine_client_forget(client: *const d_engine_client, 
     }
 }
 
-/// Closes a client. New requests fail at once; requests in flight get up to timeout_ms to finish and then fail, in
-/// which case this returns D_ENGINE_DEADLINE_EXCEEDED. Locks that are still held are then lost to their holders,
-/// and released. If a write was interrupted, they last until their leases expire, since it may still be applied.
-/// Releases, and leaving the queue for a lock, get up to 5 seconds in any case. Calling it again does nothing. The
-/// client must still be freed.
+/// Closes a client. Registered keys are deleted. Work that was marked with d_engine_lock_begin_work sees its lock as
+/// lost. That work, and then the requests in flight, get up to timeout_ms to finish; otherwise this returns
+/// D_ENGINE_DEADLINE_EXCEEDED. Locks are then lost to their holders, and released. A lock expires instead if its work is
+/// still running, or if a write was interrupted. Releases get up to 5 seconds in any case. Calling it again does nothing.
+/// The client must still be freed.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_client_close(client: *const d_engine_client, timeout_ms: u64) -> i32 {
     // SAFETY: the client was not freed.
@@ -263,14 +299,14 @@ pub unsafe extern "C" fn d_engine_client_close(client: *const d_engine_client, t
             if run(client.close_within(Duration::from_millis(timeout_ms)))? {
                 return Ok(Box::default());
             }
-            let message = "some requests did not finish in time and were aborted".to_owned();
+            let message = "some requests, or work under a lock, did not finish in time".to_owned();
             Err(d_engine_answer::failed(D_ENGINE_DEADLINE_EXCEEDED, message, D_ENGINE_UNKNOWN, 0))
         })
     }
 }
 
-/// Frees a client that no thread uses any more. If it was not closed, requests in flight are abandoned. Passing null
-/// has no effect.
+/// Frees a client that no thread uses any more. Freeing the last of a client, its handles and its queues closes
+/// the client as with a timeout of 0, and so waits up to 5 seconds for releases. Passing null has no effect.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_client_free(client: *mut d_engine_client) {
     // SAFETY: it was made by `d_engine_client_new`, and is used nowhere any more.

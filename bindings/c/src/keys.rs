@@ -209,15 +209,16 @@ pub unsafe extern "C" fn d_engine_range(
             if given.keys_only {
                 range = range.keys_only();
             }
-            run(async {
+            let (revision, kvs) = run(async {
                 let (mut revision, mut kvs) = (0, Vec::new());
                 let mut pages = range.pages();
                 while let Some(page) = pages.next().await? {
                     revision = page.header.revision.get();
                     kvs.extend(page.kvs.into_iter().map(key_value));
                 }
-                Ok(d_engine_answer::default().at(revision, kvs))
-            })?
+                Ok::<_, ::d_engine_client::Error>((revision, kvs))
+            })??;
+            Ok(d_engine_answer::default().at(revision, kvs))
         })
     }
 }

@@ -20,6 +20,7 @@ mod ffi;
 pub mod keys;
 pub mod leases;
 pub mod locks;
+pub mod log;
 pub mod once;
 pub mod queue;
 pub mod registrations;

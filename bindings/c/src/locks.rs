@@ -156,6 +156,33 @@ pub unsafe extern "C" fn d_engine_lock_error(lock: *const d_engine_lock, answer:
     unsafe { ffi_call(answer, || Ok(deref(lock)?.0.get()?.hold_error().map_or_else(Box::default, Into::into))) }
 }
 
+/// Marks work as running under a lock or a run, until it is released, finished or freed. d_engine_client_close waits for
+/// that work, and never releases the lock while it runs. Returns D_ENGINE_LEASE_NOT_FOUND if the lock is not held, or the
+/// client is closing: the work must not begin then. answer may be null; otherwise free it.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn d_engine_lock_begin_work(
+    lock: *const d_engine_lock,
+    answer: *mut *mut d_engine_answer,
+) -> i32 {
+    // SAFETY: the lock was not freed, and the answer has room.
+    unsafe {
+        ffi_call(answer, || {
+            let Resource { core, opened } = deref(lock)?.0.get()?;
+            Ok(core.begin_work(opened.handle).map_or_else(Box::default, Into::into))
+        })
+    }
+}
+
+/// Keeps d_engine_client_close from waiting for the work under a lock. Call it before that work itself closes the
+/// client. The lock then expires. Passing null has no effect.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn d_engine_lock_skip_wait(lock: *const d_engine_lock) {
+    // SAFETY: the lock was not freed.
+    if let Some(Resource { core, opened }) = unsafe { deref(lock) }.ok().and_then(|lock| lock.0.get().ok()) {
+        core.skip_wait(&[opened.handle]);
+    }
+}
+
 /// Whether a lock is no longer held: it was lost or released. Waits up to timeout_ms for that, and not at all with 0.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_lock_lost(lock: *const d_engine_lock, timeout_ms: u64) -> bool {
@@ -182,8 +209,8 @@ pub unsafe extern "C" fn d_engine_lock_release(
     unsafe { ffi_call(answer, || deref(lock)?.0.get()?.ask(ClientRequest::Release, timeout(timeout_ms))) }
 }
 
-/// Frees a lock that no thread uses any more. If it was not released, it is released now, without waiting for the
-/// servers. Passing null has no effect.
+/// Frees a lock that no thread uses any more. If it was not released, it is released in the background; closing
+/// or freeing the client waits for that. Passing null has no effect.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_lock_free(lock: *mut d_engine_lock) {
     // SAFETY: it was made by `d_engine_lock_acquire`, and is used nowhere any more.

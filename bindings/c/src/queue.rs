@@ -10,14 +10,14 @@ use d_engine_bridge::{BridgeError, Drained, ForkGuard, Queue};
 
 use crate::answer::D_ENGINE_OK;
 use crate::bytes::d_engine_bytes;
-use crate::client::d_engine_client;
+use crate::client::{Owner, d_engine_client};
 use crate::code::{D_ENGINE_CLOSED, D_ENGINE_INTERNAL, D_ENGINE_INVALID_ARGUMENT};
 use crate::ffi::{deref, free, out_pointer};
 
 /// A completion queue, for operations that do not block. They are submitted, cancelled and completed as the messages
 /// of proto/d_engine/v1/pipeline.proto. It is thread-safe.
 #[derive(Debug)]
-pub struct d_engine_queue(ForkGuard<Queue>);
+pub struct d_engine_queue(ForkGuard<(Queue, Arc<Owner>)>);
 
 /// The responses drained from a queue. The struct must be zeroed before the first drain.
 #[repr(C)]
@@ -61,7 +61,7 @@ fn guarded(work: impl FnOnce() -> Result<(), i32>) -> i32 {
 unsafe fn queue<'a>(queue: *const d_engine_queue) -> Result<&'a Queue, i32> {
     // SAFETY: as the caller promises.
     let queue = unsafe { deref(queue) }.map_err(|_| D_ENGINE_INVALID_ARGUMENT)?;
-    queue.0.get().map_err(|error| error.code())
+    queue.0.get().map(|(queue, _)| queue).map_err(|error| error.code())
 }
 
 /// Opens a queue for operations of a client, which may be freed before the queue. Free the queue with
@@ -73,7 +73,8 @@ pub unsafe extern "C" fn d_engine_queue_new(client: *const d_engine_client, queu
         unsafe {
             let queue = out_pointer(queue).map_err(|_| D_ENGINE_INVALID_ARGUMENT)?;
             let client = deref(client).map_err(|_| D_ENGINE_INVALID_ARGUMENT)?;
-            let opened = client.0.get().and_then(|client| Queue::open(Arc::clone(client)));
+            let opened =
+                client.0.get().and_then(|owner| Ok((Queue::open(Arc::clone(&owner.core))?, Arc::clone(owner))));
             let opened = opened.map_err(|error: BridgeError| error.code())?;
             *queue = Box::into_raw(Box::new(d_engine_queue(ForkGuard::new(opened))));
         }

@@ -113,7 +113,7 @@ pub unsafe extern "C" fn d_engine_registration_state(
     // SAFETY: the registration was not freed, and the error has room.
     unsafe {
         let resource = deref(registration).ok().and_then(|registration| registration.0.get().ok());
-        state(resource.map(|resource| (&*resource.core, resource.opened.handle)), error)
+        state(resource.map(|resource| (&**resource.core, resource.opened.handle)), error)
     }
 }
 
@@ -125,7 +125,7 @@ pub unsafe extern "C" fn d_engine_client_registration_state(
     error: *mut *mut d_engine_answer,
 ) -> i32 {
     // SAFETY: the client was not freed, and the error has room.
-    unsafe { state(deref(client).ok().and_then(|client| client.0.get().ok()).map(|core| (&**core, handle)), error) }
+    unsafe { state(deref(client).ok().and_then(|client| client.0.get().ok()).map(|core| (&*core.core, handle)), error) }
 }
 
 /// # Safety

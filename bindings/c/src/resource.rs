@@ -5,22 +5,22 @@ use std::time::Duration;
 
 use ::d_engine_client::{Cache, HoldState, Revision};
 use d_engine_bridge::messages::{ClientReply, ClientRequest, Handle, Opened, Reply};
-use d_engine_bridge::{ClientCore, ForkGuard, Request, enter};
+use d_engine_bridge::{ForkGuard, Request, enter};
 use d_engine_proto::v1;
 
 use crate::answer::d_engine_answer;
-use crate::client::{ask, d_engine_client};
+use crate::client::{Owner, ask, d_engine_client};
 use crate::ffi::deref;
 
 /// An open resource of a client, which ends when this is dropped.
 #[derive(Debug)]
 pub(crate) struct Resource {
-    pub(crate) core: Arc<ClientCore>,
+    pub(crate) core: Arc<Owner>,
     pub(crate) opened: Opened,
 }
 
 impl Resource {
-    pub(crate) fn new(core: &Arc<ClientCore>, opened: Opened) -> Self {
+    pub(crate) fn new(core: &Arc<Owner>, opened: Opened) -> Self {
         Self { core: Arc::clone(core), opened }
     }
 
@@ -78,7 +78,7 @@ pub(crate) unsafe fn open<T>(
 
 /// The same with the core of a client, which may have been freed since.
 pub(crate) fn open_in<T>(
-    core: &Arc<ClientCore>,
+    core: &Arc<Owner>,
     operation: ClientRequest,
     timeout: Option<Duration>,
     place: &mut *mut T,

@@ -370,6 +370,7 @@ static struct {
 // The index in `operations` and the client of each id.
 static struct {
     size_t operation, client;
+    bool block;
 } *asked;
 static size_t asked_room;
 
@@ -454,6 +455,7 @@ static void call(json_int_t id, const char *name, size_t client, json_int_t time
     }
     asked[id].operation = i;
     asked[id].client = client;
+    asked[id].block = json_is_true(json_object_get(with, "block"));
     if (operations[i].with) json_object_set_new(with, operations[i].with, json_true());
     int32_t code = submit(client, id, timeout_ms, operations[i].id, encode(with, operations[i].request),
                           json_object_get(with, "traceparent"));
@@ -474,9 +476,20 @@ static void tell(size_t client) {
         len = take_number(&at);
         json_t *answer = json_object();
         decode(answer, at, at + len, failed ? failure : operations[asked[id].operation].answer);
+        if (asked[id].block) begin_block(clients[client].client, answer);
         say(id, failed ? "error" : "answer", answer);
         at = next;
     }
+}
+
+// Never freed, as that would end the handle.
+static const d_engine_lock *lock_of(const d_engine_client *client, uint64_t handle) {
+    return handle < ADDRESSES ? d_engine_lock_of(client, handle) : (const d_engine_lock *)(uintptr_t)handle;
+}
+
+void begin_block(const d_engine_client *client, const json_t *answer) {
+    uint64_t handle = (uint64_t)json_integer_value(json_object_get(answer, "handle"));
+    if (handle) d_engine_lock_begin_work(lock_of(client, handle), NULL);
 }
 
 static json_t *state(const d_engine_client *client, uint64_t handle) {
@@ -490,10 +503,8 @@ static json_t *state(const d_engine_client *client, uint64_t handle) {
         [D_ENGINE_LOST_CLIENT_CLOSED] = "client_closed",
         [D_ENGINE_LOST_CLUSTER_RESTORED] = "cluster_restored",
     };
-    bool of_queue = handle < ADDRESSES;
-    // Never freed, as that would end the handle.
-    const d_engine_lock *lock = of_queue ? d_engine_lock_of(client, handle) : (const d_engine_lock *)(uintptr_t)handle;
-    bool held = of_queue ? d_engine_client_holds(client, handle) : !d_engine_lock_lost(lock, 0);
+    const d_engine_lock *lock = lock_of(client, handle);
+    bool held = handle < ADDRESSES ? d_engine_client_holds(client, handle) : !d_engine_lock_lost(lock, 0);
     return json_pack("{s:s, s:b}", "state", names[d_engine_lock_state(lock)], "held", held);
 }
 
@@ -528,10 +539,9 @@ static void obey(const char *text, size_t len) {
     } else if (!strcmp(verb, "open")) {
         open_client(id, name, with);
     } else if (!strcmp(verb, "close")) {
-        json_int_t within_ms = json_integer_value(json_object_get(with, "within_ms"));
-        // Calls that were cut off report that themselves.
-        d_engine_client_close(clients[client].client, (uint64_t)within_ms);
-        say_code(id, D_ENGINE_OK);
+        uint64_t inside = (uint64_t)json_integer_value(json_object_get(with, "inside"));
+        if (inside) d_engine_lock_skip_wait(lock_of(clients[client].client, inside));
+        call_blocking(id, verb, clients[client].client, 0, with);
     } else if (!strcmp(verb, "cancel")) {
         say_code(id, submit(asked[of].client, of, 0, 4, (struct buffer){0}, NULL));
     } else if (!strcmp(verb, "state")) {

@@ -18,6 +18,9 @@ json_t *text_of(const uint8_t *data, size_t len);
 // Answers a line: `what` is "answer" or "error". Threads may call it.
 void say(json_int_t id, const char *what, json_t *said);
 
+// Marks work as running under the handle of an answer, if it has one.
+void begin_block(const d_engine_client *client, const json_t *answer);
+
 // Whether an operation reads the client's memory, which takes a function even for the handle of a queue.
 bool is_local(const char *name);
 

@@ -316,12 +316,20 @@ static int32_t release(struct task *task, d_engine_answer **answer, json_t *said
     return d_engine_lock_release((const d_engine_lock *)(uintptr_t)number(task, "handle"), task->timeout_ms, answer);
 }
 
+static int32_t close_client(struct task *task, d_engine_answer **answer, json_t *said) {
+    (void)answer, (void)said;
+    // Calls that were cut off report that themselves.
+    d_engine_client_close(task->client, number(task, "within_ms"));
+    return D_ENGINE_OK;
+}
+
 // Everything else goes through the queue: transactions, several keys with their revisions, elections, and renewals, whose answer has more
 // fields.
 static const struct {
     const char *name;
     int32_t (*does)(struct task *task, d_engine_answer **answer, json_t *said);
 } functions[] = {
+    {"close", close_client},
     {"put", put},
     {"get", get},
     {"get_values", get_values},
@@ -356,6 +364,7 @@ static void *run(void *argument) {
     int32_t code = task->does(task, &answer, said);
     json_int_t revision = (json_int_t)d_engine_answer_revision(answer);
     if (code == D_ENGINE_OK) {
+        if (flag(task, "block")) begin_block(task->client, said);
         // The revision of a lock is that of its token. Ranges and values have none in the suite.
         if (!json_object_get(said, "revision") && task->does != range && task->does != get_values) give(said, "revision", (uint64_t)revision);
         say(task->id, "answer", said);

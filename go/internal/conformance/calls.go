@@ -46,6 +46,8 @@ type arguments struct {
 	Previous                     bool
 	NoPuts                       bool `json:"no_puts"`
 	NoDeletes                    bool `json:"no_deletes"`
+	Block                        bool
+	Inside                       uint64
 	Now                          bool
 	Handle                       uint64
 	Delta                        int64
@@ -289,7 +291,7 @@ func (d *driver) call(ctx context.Context, client *dengine.Client, operation str
 			"key_count": found.KeyCount, "keys": keys,
 		}, nil
 	default:
-		return d.use(ctx, client, operation, with)
+		return d.useBlocks(ctx, client, operation, with)
 	}
 }
 

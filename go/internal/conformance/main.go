@@ -26,6 +26,8 @@ type line struct {
 type answer map[string]any
 
 type driver struct {
+	// The running blocks, by handle.
+	blocks sync.Map
 	// Guards the fields below, and the output.
 	mutex   sync.Mutex
 	clients map[string]*dengine.Client
@@ -144,6 +146,9 @@ func (d *driver) execute(ctx context.Context, said *line) (answer, error) {
 		client := d.client(said.Client)
 		if with.WithinMS == 0 {
 			return answer{}, client.Close()
+		}
+		if inside, ok := d.blocks.Load(with.Inside); ok {
+			ctx = inside.(*block).ctx
 		}
 		within, cancel := context.WithTimeout(ctx, time.Duration(with.WithinMS)*time.Millisecond)
 		defer cancel()

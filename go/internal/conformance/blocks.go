@@ -1,0 +1,54 @@
+package main
+
+import (
+	"context"
+	"errors"
+
+	dengine "d-engine.example/d-engine.git/go"
+)
+
+// Work that runs in Do until the runner ends it, even if its context is cancelled.
+type block struct {
+	ctx         context.Context
+	end, result chan error
+}
+
+type doer interface {
+	Do(context.Context, func(context.Context) error) error
+}
+
+// Makes a call that may begin or end a block.
+func (d *driver) useBlocks(ctx context.Context, client *dengine.Client, operation string, with *arguments) (answer, error) {
+	if operation == "release" || operation == "finish" {
+		if running, ok := d.blocks.LoadAndDelete(with.Handle); ok {
+			var failure error
+			if with.Failed {
+				failure = errors.New(with.Error)
+			}
+			running.(*block).end <- failure
+			if err := <-running.(*block).result; err != failure {
+				return nil, err
+			}
+			return answer{}, nil
+		}
+	}
+	found, err := d.use(ctx, client, operation, with)
+	handle, isOpened := found["handle"].(uint64)
+	if !isOpened || !with.Block {
+		return found, err
+	}
+	entered, end, result := make(chan context.Context), make(chan error), make(chan error)
+	go func() {
+		result <- d.find(handle).(doer).Do(context.Background(), func(ctx context.Context) error {
+			entered <- ctx
+			return <-end
+		})
+	}()
+	select {
+	case inside := <-entered:
+		d.blocks.Store(handle, &block{inside, end, result})
+		return found, nil
+	case err := <-result:
+		return nil, err
+	}
+}
