@@ -63,7 +63,8 @@ scenarios:
   - {release: {handle: $it}, for: *all, gives: *loss}
 
 - name: closing the client loses a $form and frees its name, but leaves the keys of a kept lease
-  cases: *forms
+  # closing.yaml has the blocks.
+  cases: [{form: handle, block: false}]
   steps:
   - *lock
   - *permit

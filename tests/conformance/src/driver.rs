@@ -27,6 +27,8 @@ pub struct Driver {
     child: Child,
     lines: SyncSender<String>,
     waiting: Waiting,
+    /// The lines of its standard error, since it was last taken.
+    log: Arc<Mutex<Vec<String>>>,
     last: u64,
 }
 
@@ -50,6 +52,7 @@ impl Drivers {
     /// When it cannot be started.
     pub fn take(&self) -> Result<Driver, String> {
         let free = self.free.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let free = free.inspect(|driver| driver.log().clear());
         free.map_or_else(|| Driver::start(&self.command), Ok)
     }
 
@@ -99,9 +102,11 @@ impl Driver {
     pub fn start(command: &[String]) -> Result<Self, String> {
         let (program, arguments) = command.split_first().ok_or("no command")?;
         let mut process = bound_to_this_thread(&PathBuf::from(program));
-        process.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped());
+        process.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = process.spawn().map_err(|error| format!("cannot start {program}: {error}"))?;
-        let (Some(mut input), Some(output)) = (child.stdin.take(), child.stdout.take()) else {
+        let (Some(mut input), Some(output), Some(errors)) =
+            (child.stdin.take(), child.stdout.take(), child.stderr.take())
+        else {
             return Err("a driver has pipes".to_owned());
         };
         let (lines, to_write) = sync_channel::<String>(LINES_MAX);
@@ -124,7 +129,22 @@ impl Driver {
             // Ends the wait of all callers without an answer.
             lock(&answers).clear();
         });
-        Ok(Self { child, lines, waiting, last: 0 })
+        let log = Arc::<Mutex<Vec<String>>>::default();
+        let logged = Arc::clone(&log);
+        std::thread::spawn(move || {
+            for line in BufReader::new(errors).split(b'\n').map_while(Result::ok) {
+                // It may also tell why the driver has crashed.
+                let line = String::from_utf8_lossy(&line).into_owned();
+                let _ = writeln!(std::io::stderr(), "{line}");
+                logged.lock().unwrap_or_else(PoisonError::into_inner).push(line);
+            }
+        });
+        Ok(Self { child, lines, waiting, log, last: 0 })
+    }
+
+    /// What the driver has written to standard error during this scenario.
+    pub fn log(&self) -> std::sync::MutexGuard<'_, Vec<String>> {
+        self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sends a line to the driver; its answer is awaited later.

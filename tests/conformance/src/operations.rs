@@ -27,7 +27,7 @@ const OPERATIONS: &[Operation] = &[
     ("keep_lease", &["ttl_ms", "block"], false),
     ("lock", &["name", "ttl_ms", "now", "permits", "label", "block"], false),
     ("campaign", &["name", "value", "ttl_ms", "block"], false),
-    ("once", &["name", "scheduled_ms", "ttl_ms", "label", "overlap", "takeover"], false),
+    ("once", &["name", "scheduled_ms", "ttl_ms", "label", "overlap", "takeover", "block"], false),
     ("finish", &["handle", "failed", "error", "block"], false),
     ("proclaim", &["handle", "value"], false),
     ("leader", &["name"], false),

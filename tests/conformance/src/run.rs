@@ -213,7 +213,24 @@ impl<'a> Run<'a> {
             Act::Events(name) => self.events(name, &step.client, gives.as_ref()).await?,
             Act::Converges(keys) => return self.converges(keys, &step.client).await,
             Act::Open(open) => self.open(open).await?,
-            Act::Close(ms) => self.driver.say("close", &step.client, 0, &json!({ "within_ms": ms }))?.answer().await?,
+            Act::Close(ms) => {
+                let pending = self.driver.say("close", &step.client, 0, &json!({ "within_ms": ms }))?;
+                if let Some(name) = &step.begin {
+                    self.begun.insert(name.clone(), pending);
+                    return Ok(());
+                }
+                pending.answer().await?
+            }
+            Act::CloseInside(handle) => {
+                let with = json!({ "within_ms": 600_000, "inside": resolve(handle, &self.kept)? });
+                self.driver.say("close", &step.client, 0, &with)?.answer().await?
+            }
+            Act::Warned(texts) => return self.warned(texts).await,
+            Act::NotWarned(texts) => {
+                let log = self.driver.log();
+                let line = log.iter().find(|line| self.in_log(texts).any(|text| line.contains(&text)));
+                return line.map_or(Ok(()), |line| Err(format!("the client logged: {line}")));
+            }
             Act::Idle(ms) => self.driver.say("idle", &step.client, 0, &json!({ "ms": ms }))?.answer().await?,
             Act::Fork(_) => {
                 (self.forked, self.spent) = (true, true);
@@ -226,6 +243,23 @@ impl<'a> Run<'a> {
         judged(&answer, gives.as_ref())?;
         if let Some(name) = &step.keep {
             self.kept.insert(name.clone(), answer);
+        }
+        Ok(())
+    }
+
+    /// The texts as they appear in the log, which quotes keys.
+    fn in_log(&self, texts: &[String]) -> impl Iterator<Item = String> {
+        texts.iter().map(|text| text.replace("<prefix>", &format!("\"{}", self.prefix)))
+    }
+
+    async fn warned(&self, texts: &[String]) -> Result<(), String> {
+        let texts: Vec<_> = self.in_log(texts).collect();
+        let begun = Instant::now();
+        while !self.driver.log().iter().any(|line| texts.iter().all(|text| line.contains(text))) {
+            if begun.elapsed() >= wait::PATIENCE {
+                return Err(format!("no warning has {texts:?}: {:?}", self.driver.log()));
+            }
+            wait::pass(Duration::from_millis(20)).await;
         }
         Ok(())
     }
@@ -354,6 +388,7 @@ impl<'a> Run<'a> {
                     }
                 }
             }
+            Act::Pass(ms) => wait::pass(Duration::from_millis(*ms)).await,
             Act::Storm(storm) => self.storm(*storm).await?,
             Act::PutInSpan(span) => self.put_in_span(*span).await?,
             other => return Err(format!("{other:?} is done by the driver")),

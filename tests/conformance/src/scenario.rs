@@ -13,7 +13,7 @@ use crate::operations;
 pub const SCHEMA: u32 = 1;
 
 /// The families, in the order of the report. Each is a file in `spec/`.
-pub const FAMILIES: [&str; 19] = [
+pub const FAMILIES: [&str; 21] = [
     "edge_values",
     "kv",
     "consistency",
@@ -31,6 +31,8 @@ pub const FAMILIES: [&str; 19] = [
     "deadlines",
     "errors",
     "lifecycle",
+    "closing",
+    "warnings",
     "backpressure",
     "tls",
 ];
@@ -102,8 +104,16 @@ pub enum Act {
     Converges(BTreeMap<String, String>),
     /// Opens a client. The client `main` is opened automatically, unless this is the first step.
     Open(Open),
-    /// Closes a client, which gives its calls this many milliseconds to end.
+    /// Closes a client, which gives its blocks and calls this many milliseconds to end.
     Close(u64),
+    /// Closes a client from inside the block of this handle, with more time than the runner waits.
+    CloseInside(Value),
+    /// Waits for a line on the driver's standard error that has all these texts. `<prefix>` is that of the scenario's keys.
+    Warned(Vec<String>),
+    /// Expects no line on the driver's standard error that has any of these texts.
+    NotWarned(Vec<String>),
+    /// Lets this many milliseconds pass.
+    Pass(u64),
     /// Forks the driver: the child continues until `exit`.
     Fork(Nothing),
     /// Ends the driver, or its child, as a program would end.

@@ -29,6 +29,8 @@ pub(crate) enum Verb {
     Open(Open),
     Close {
         within_ms: u64,
+        #[serde(default)]
+        inside: u64,
     },
     Cancel {
         id: u64,
@@ -352,9 +354,8 @@ impl From<Transaction> for Txn {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Grant {
-    /// Rust has guards instead of blocks.
-    #[serde(default, rename = "block")]
-    _block: bool,
+    #[serde(default)]
+    pub(crate) block: bool,
     pub(crate) ttl_ms: u64,
     #[serde(default)]
     pub(crate) lease: u64,
@@ -395,9 +396,8 @@ pub(crate) struct Handle {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Claim {
-    /// Rust has guards instead of blocks.
-    #[serde(default, rename = "block")]
-    _block: bool,
+    #[serde(default)]
+    pub(crate) block: bool,
     pub(crate) name: Text,
     #[serde(default)]
     pub(crate) value: Text,
@@ -426,6 +426,7 @@ pub(crate) struct ClaimRun {
     pub(crate) label: String,
     pub(crate) overlap: bool,
     pub(crate) takeover: bool,
+    pub(crate) block: bool,
 }
 
 #[derive(Default, Deserialize)]

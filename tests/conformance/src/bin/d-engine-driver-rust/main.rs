@@ -13,12 +13,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use d_engine::EmbeddedEngine;
-use d_engine_client::{CancellationToken, Client, Error};
+use d_engine_client::{CancellationToken, Client, Error, WorkGuard};
 use serde_json::{Value, json};
 use tokio::sync::OnceCell;
 
 use crate::calls::Resource;
-use crate::lines::{Line, Verb, failure};
+use crate::lines::{Call, Line, Verb, failure};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Flaw {
@@ -35,6 +35,8 @@ struct Driver {
     clients: Mutex<HashMap<String, Client>>,
     cancels: Mutex<HashMap<u64, CancellationToken>>,
     resources: Mutex<HashMap<u64, Resource>>,
+    /// The running blocks, by handle.
+    blocks: Mutex<HashMap<u64, WorkGuard>>,
     /// The last handle that was assigned.
     last: AtomicU64,
     /// Events seen so far.
@@ -43,6 +45,7 @@ struct Driver {
 
 #[tokio::main(worker_threads = 2)]
 async fn main() {
+    tracing_subscriber::fmt().with_env_filter("d_engine_client=warn").with_writer(std::io::stderr).init();
     let flaw = match std::env::args().nth(1).as_deref() {
         Some("retries-writes") => Flaw::RetriesWrites,
         Some("loses-an-event") => Flaw::LosesAnEvent,
@@ -55,6 +58,7 @@ async fn main() {
         clients: Mutex::default(),
         cancels: Mutex::default(),
         resources: Mutex::default(),
+        blocks: Mutex::default(),
         last: AtomicU64::default(),
         events: AtomicU64::default(),
     });
@@ -102,7 +106,10 @@ impl Driver {
                 let client = open.build(&self.engine).await?;
                 lock(&self.clients).insert(line.client, client);
             }
-            Verb::Close { within_ms } => {
+            Verb::Close { within_ms, inside } => {
+                if let Some(work) = lock(&self.blocks).get(&inside) {
+                    work.skip_wait();
+                }
                 let client = self.client(&line.client);
                 if within_ms == 0 {
                     client.close();
@@ -124,7 +131,19 @@ impl Driver {
             Verb::Call(call) => {
                 let client = self.client(&line.client).cancelled_by(cancel);
                 let timeout = (line.timeout_ms != 0).then(|| Duration::from_millis(line.timeout_ms));
-                return calls::call(self, client, timeout, call).await;
+                let (begins_block, _ending_block) = match &call {
+                    Call::Lock(claim) | Call::Campaign(claim) => (claim.block, None),
+                    Call::KeepLease(grant) => (grant.block, None),
+                    Call::Once(claim) => (claim.block, None),
+                    Call::Release(of) => (false, lock(&self.blocks).remove(&of.handle)),
+                    Call::Finish(of) => (false, lock(&self.blocks).remove(&of.handle)),
+                    _ => (false, None),
+                };
+                let answer = calls::call(self, client, timeout, call).await?;
+                if let Some(handle) = answer["handle"].as_u64().filter(|handle| begins_block && *handle != 0) {
+                    self.begin_block(handle)?;
+                }
+                return Ok(answer);
             }
         }
         Ok(json!({}))
@@ -133,6 +152,18 @@ impl Driver {
     #[expect(clippy::panic, reason = "the runner opens a client before it is used")]
     fn client(&self, name: &str) -> Client {
         lock(&self.clients).get(name).cloned().unwrap_or_else(|| panic!("no client is called {name}"))
+    }
+
+    fn begin_block(&self, handle: u64) -> Result<(), Error> {
+        let work = match self.resource(handle) {
+            Resource::Lease(lease) => lease.begin_work()?,
+            Resource::Lock(lock) => lock.begin_work()?,
+            Resource::Run(run) => run.begin_work()?,
+            Resource::Leadership(leadership) => leadership.begin_work()?,
+            _ => return Ok(()),
+        };
+        lock(&self.blocks).insert(handle, work);
+        Ok(())
     }
 
     fn keep(&self, resource: Resource) -> u64 {
