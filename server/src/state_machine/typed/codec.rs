@@ -9,6 +9,8 @@ use rmp_serde::{Deserializer, Serializer};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::strict;
+
 pub(crate) fn write(value: &impl Serialize, output: impl Write) -> io::Result<()> {
     value.serialize(&mut Serializer::new(output).with_struct_map().with_human_readable()).map_err(io::Error::other)
 }
@@ -25,16 +27,5 @@ pub(crate) fn read<T: DeserializeOwned>(input: impl Read) -> io::Result<T> {
 
 /// Decodes a command or a snapshot. A node that ignored an unknown field would diverge from those that know it.
 pub(crate) fn read_strictly<T: DeserializeOwned>(input: impl Read) -> io::Result<T> {
-    let mut unknown = None;
-    let value = serde_ignored::deserialize(&mut Deserializer::new(input).with_human_readable(), |path| {
-        // The rest of the path may contain the application's data, as keys of maps.
-        unknown.get_or_insert_with(|| match path {
-            serde_ignored::Path::Map { key, .. } => key,
-            _ => "?".to_owned(),
-        });
-    });
-    match unknown {
-        Some(field) => Err(io::Error::other(format!("unknown field `{field}`"))),
-        None => value.map_err(io::Error::other),
-    }
+    strict::deserialize(&mut Deserializer::new(input).with_human_readable()).map_err(io::Error::other)
 }

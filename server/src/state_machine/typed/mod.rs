@@ -4,6 +4,7 @@
 mod adapter;
 pub(crate) mod codec;
 pub(crate) mod format;
+mod strict;
 #[cfg(test)]
 mod tests;
 
