@@ -153,6 +153,9 @@ pub(crate) struct Snapshots {
     current: Mutex<Option<Arc<Snapshot>>>,
     /// Replaced, and perhaps still being sent.
     replaced: Mutex<Vec<Arc<Snapshot>>>,
+    /// Found at the start without a readable manifest. One may be the only copy of a state that lives in memory, so they
+    /// stay until [`recover`] knows that the node can do without them.
+    unreadable: Vec<(PathBuf, StorageError)>,
     /// Held while a snapshot is built.
     building: Mutex<()>,
     incoming: Mutex<Option<Incoming>>,
@@ -168,7 +171,7 @@ pub(crate) struct Snapshots {
 
 impl Snapshots {
     /// Opens the directory, creating it if there is none. The newest whole snapshot with a readable manifest becomes
-    /// the current one. The others are removed, and so is one that was being built. What a transfer can go on with
+    /// the current one. Older ones are removed, and so is one that was being built. What a transfer can go on with
     /// stays, and so does anything that somebody else keeps there.
     ///
     /// # Errors
@@ -176,6 +179,7 @@ impl Snapshots {
     pub(crate) fn open(root: &Path, access: FileAccess) -> Result<Self, StorageError> {
         create_durably(root).map_err(|error| io_error("create", root, &error))?;
         let mut newest: Option<Arc<Snapshot>> = None;
+        let mut unreadable = Vec::new();
         // A snapshot of the same entry may have been built during an installation.
         let rank = |manifest: &Manifest, path: &Path| (manifest.position(), path.join(INSTALLING).exists());
         let entries = fs::read_dir(root).map_err(|error| io_error("list", root, &error))?;
@@ -198,10 +202,7 @@ impl Snapshots {
                     }
                 }
                 Ok(_) => remove(&path)?,
-                Err(error) => {
-                    tracing::warn!(%error, "removing a snapshot that cannot be read");
-                    remove(&path)?;
-                }
+                Err(error) => unreadable.push((path, error)),
             }
         }
         Ok(Self {
@@ -209,6 +210,7 @@ impl Snapshots {
             access,
             current: Mutex::new(newest),
             replaced: Mutex::default(),
+            unreadable,
             building: Mutex::new(()),
             incoming: Mutex::new(None),
             rejected: Mutex::default(),

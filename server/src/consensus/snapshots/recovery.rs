@@ -23,7 +23,7 @@ use d_engine_common::{reached, text};
 use d_engine_proto::LogIndex;
 
 use super::manifest::{Manifest, corrupt};
-use super::{INSTALLING, STATE, Snapshot, Snapshots};
+use super::{INSTALLING, STATE, Snapshot, Snapshots, remove};
 use crate::state_machine::StateMachine;
 use crate::state_machine::kv::verify_snapshot;
 use crate::storage::{Durability, LogPosition, StorageEngine, StorageError, StorageOperation, StorageState, io_error};
@@ -44,12 +44,20 @@ pub(crate) fn recover(
     let applied = state_machine.applied().position;
     // If the log ends before the state, openraft purges it up to the state.
     let ends_early = state.last.max(state.purged).map(|end| end.index) < applied.map(|applied| applied.index);
-    let Some(purged) = (if ends_early { applied } else { state.purged }) else { return Ok(()) };
-    if applied.is_none_or(|applied| applied.index < purged.index) {
+    let purged = if ends_early { applied } else { state.purged };
+    if let Some(purged) = purged.filter(|purged| applied.is_none_or(|applied| applied.index < purged.index)) {
+        if let Some((_, error)) = snapshots.unreadable.first() {
+            return Err(error.clone());
+        }
         let message =
             format!("the log begins after entry {}, and no snapshot covers the earlier entries", purged.index);
         return Err(corrupt(&snapshots.root, message));
     }
+    for (directory, error) in &snapshots.unreadable {
+        tracing::warn!(%error, "removing a snapshot that cannot be read");
+        remove(directory)?;
+    }
+    let Some(purged) = purged else { return Ok(()) };
     if snapshots.current().is_none_or(|current| current.position().index < purged.index) {
         reached!("snapshot/rebuilt-at-start");
         tracing::info!(

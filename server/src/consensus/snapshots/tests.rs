@@ -533,6 +533,24 @@ fn a_damaged_snapshot_is_given_up_unless_the_state_needs_it() {
 }
 
 #[test]
+fn snapshot_with_an_unreadable_manifest_is_kept_if_it_is_the_only_copy() {
+    let (disk, opened, snapshot) = built(2);
+    disk.append((1..=2).map(|index| at(1, index)));
+    disk.log.write(&[StorageOperation::PurgeTo(at(1, 2))], Durability::Fsync).unwrap();
+    fs::write(snapshot.directory.join(manifest::FILE), "corrupt").unwrap();
+    let start = |kv: &KvStateMachine| {
+        let snapshots = Snapshots::open(&disk.root(), FileAccess::default()).unwrap();
+        recover(&snapshots, &disk.log, kv)
+    };
+
+    let empty = KvStateMachine::open(&disk.directory.path().join("empty")).unwrap();
+    let error = start(&empty).unwrap_err().to_string();
+    assert!(snapshot.state().exists() && error.contains(manifest::FILE), "{error}");
+    start(&opened.kv).unwrap();
+    assert_eq!(disk.snapshots_there(), 1);
+}
+
+#[test]
 fn a_new_snapshot_replaces_the_old_one_at_once() {
     let disk = Disk::new();
     let Opened { kv, snapshots } = disk.open();
