@@ -48,6 +48,9 @@ impl Target<'_> {
 
     /// As [`force_recover`](super::force_recover). Without a `log`, it uses the one in the survivor's directory.
     pub(crate) fn recover(&self, survivor: &Path, log: Option<&dyn StorageEngine>) -> Result<(), BackupError> {
+        if matches!(survivor.join(SNAPSHOT_DIRECTORY).try_exists(), Ok(false)) {
+            return Err(mismatch(survivor, "it has no directory `snapshots`: pass a member's cluster.db_root_dir"));
+        }
         let _stopped = lock_directory(&survivor.join(SNAPSHOT_DIRECTORY))?;
         self.build(survivor, |scratch| {
             if let Some(log) = log {

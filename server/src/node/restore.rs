@@ -75,6 +75,14 @@ impl Restore {
 
     fn run_checked(self, node: NewNode, machine: &dyn StateMachine) -> Result<(), NodeError> {
         let _lock = lock_data_directory(&node.data_directory)?;
+        let snapshots = node.data_directory.join(SNAPSHOT_DIRECTORY);
+        self.run_locked(node, machine).inspect_err(|_| {
+            // Only if it is empty. The error may recommend the CLI, which needs an empty data directory.
+            let _ = std::fs::remove_dir(&snapshots);
+        })
+    }
+
+    fn run_locked(self, node: NewNode, machine: &dyn StateMachine) -> Result<(), NodeError> {
         self.check_empty(&node.data_directory, machine)?;
         let target = Target { node, machine, log: self.storage.as_ref().map(|log| &*log.0) };
         if !self.is_survivor {

@@ -157,6 +157,8 @@ async fn restore_rejects_what_would_lose_data() {
     let (cut, bytes) = (file.with_extension("cut"), fs::read(&file).unwrap());
     fs::write(&cut, &bytes[..bytes.len() - 1]).unwrap();
     assert_fails(restore(&cut, List::default()), "truncated");
+    assert_fails(Restore::from_survivor(survivor.join("log")).run(config(&fleet, 1), List::default()), "db_root_dir");
+    assert_eq!(fs::read_dir(config(&fleet, 1).cluster.db_root_dir).unwrap().count(), 0);
     let timeless = List { mistake: Some(|applied| applied.store_time = StoreTime::default()), ..List::default() };
     assert_fails(restore(&file, timeless), "`applied().store_time`");
     assert_fails(List::default().start(&fleet, 1).await, "restore again");
