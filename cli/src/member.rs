@@ -180,6 +180,11 @@ async fn replace(client: &Client, id: NodeId, address: Option<&str>, args: &Clie
         }));
     };
     let address = address.unwrap_or(&member.peer_address);
+    if address.is_empty() {
+        return Err(Failure::Usage(format!(
+            "the address of member {id} is unknown. Name the new node: d-engine member replace {id} HOST:PORT"
+        )));
+    }
     if let Some(other) = members.iter().find(|other| other.id != id && other.peer_address == address) {
         return Err(Failure::Usage(format!("{address} is the address of member {}, not of a new node", other.id)));
     }

@@ -131,7 +131,8 @@ fn print_causes(rows: &[Node]) {
             Ok(status) => &status.problem,
             Err(error) => error.message(),
         };
-        output::message(&visible(&format!("d-engine: {}: {cause}", row.address)));
+        let separator = if row.address.is_empty() { "" } else { ": " };
+        output::message(&visible(&format!("d-engine: {}{separator}{cause}", row.address)));
     }
 }
 

@@ -119,6 +119,8 @@ async fn measure(
 ) -> Result<(Vec<TopResponse>, Vec<(String, Error)>), Failure> {
     let members = if args.only_endpoints { Vec::new() } else { client.members().await?.members };
     let mut addresses: Vec<_> = members.iter().map(|member| (Some(member.id), member.client_address.clone())).collect();
+    // A member without a client address has yet to start, or to find its cluster.
+    addresses.retain(|(_, address)| !address.is_empty());
     for endpoint in args.endpoints() {
         if addresses.iter().all(|(_, address)| address != endpoint) {
             addresses.push((None, endpoint.to_owned()));

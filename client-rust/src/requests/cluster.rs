@@ -66,6 +66,12 @@ impl Client {
     /// a load balancer or at a reused address.
     #[doc(hidden)]
     pub async fn ask_member_status(&self, id: NodeId, address: &str) -> Result<v1::StatusResponse, Error> {
+        if address.is_empty() {
+            let message = format!(
+                "the address of member {id} is unknown: start it with the other members' addresses, or remove it"
+            );
+            return Err(Error::new("status", ErrorKind::Unavailable, Outcome::NotApplied, message));
+        }
         let status = self.ask_status(address, v1::StatusRequest::default()).await?;
         let responder = status.header.unwrap_or_default().node_id;
         if responder == id.get() {

@@ -156,7 +156,7 @@ pub(super) fn placement(root: &Path, promises_data: fn(&Path) -> bool) -> Result
     } else if node != root && has_node_data(&node) && etcd_marker::is_deleted(root) {
         (
             "still has the member's data, although member/snap/db was deleted",
-            "to start without that data, delete all of `member`; to keep it, run `mkdir -p member/snap member/wal && \
+            "to start without that data, move `member` aside; to keep it, run `mkdir -p member/snap member/wal && \
              touch member/snap/db` there",
         )
     } else if etcd_marker::is_broken_link(root) && !has_node_data(root) {

@@ -97,7 +97,7 @@ async fn member_that_missed_the_move_of_its_cluster_rejoins_from_where_it_is() {
     let (mut members, _) = formed(&[1, 2, 3]).await;
     let list = start_two_copies(&mut members, &[4, 5]).await;
     let third = members.url(2383);
-    assert!(!peer_urls(&members, 4).await.contains(&third));
+    assert_eq!(peer_urls(&members, 4).await, [members.url(2384), members.url(2385)]);
     members.start(3, &format!("{list} --initial-cluster m1={},m3={third}", members.url(2384)));
     assert_eq!(members.get(3, "key").await[0].value, "copy");
 }

@@ -576,7 +576,8 @@ impl Bootstrap {
                     cluster = format_args!("{:016x}", hello.cluster_id),
                     "a node in cluster.initial_cluster belongs to another cluster, and this node is a single-node \
                      cluster; to make them one cluster, keep the data of one node, move the data directories of the \
-                     other nodes aside, and start those nodes with status = \"joining\""
+                     other nodes aside, and start those nodes with status = \"joining\", or in etcd mode add them with \
+                     `etcdctl member add`"
                 );
             }
         }

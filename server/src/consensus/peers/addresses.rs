@@ -134,9 +134,13 @@ impl KnownAddresses {
         let is_elsewhere = |member: &Member| member.incarnation == hello.incarnation && member.peer_address != address;
         // If one of two voters gives up its move, the other one can neither commit that move nor undo it alone.
         let may_return = latest != self.committed && is_pair(self.membership.get_joint_config(), self.node_id, id);
+        // Its cluster has moved without it (`cluster_move`), and the operator says that it has stayed.
+        let has_stayed = self.record(id).is_some_and(|member| member.client_address.is_empty())
+            && self.configured_move(id) == Some(address);
         self.record(id).is_some_and(is_elsewhere)
             && hello.in_place_at.is_some_and(|position| Some(log_id_from_wire(position)) < latest)
             && !may_return
+            && !has_stayed
             && !without!("left-behind")
     }
 
@@ -278,6 +282,7 @@ mod tests {
         assert!(!is_left_behind(&[1, 2, 3], 5, "old", None), "it moves back");
         assert!(!is_left_behind(&[1, 2, 3], 5, "old", Some(6)), "it has moved back");
         assert!(!is_left_behind(&[1, 2, 3], 5, "new", Some(1)), "it lags");
+        assert!(!is_left_behind(&[1, 2, 3], 5, "configured", Some(1)), "it has never reported from the new address");
     }
 
     #[test]

@@ -18,6 +18,7 @@
 //! - A process that runs where its own log has it has not moved. If a later membership has the member elsewhere, the
 //!   process was left behind. No node accepts it, whatever its configuration says, and it stops once it learns that
 //!   this membership is committed. Only until the member has its vote back may a leader record its return.
+//!   A member that was absent when its cluster moved, and has not reported since, may be configured to stay.
 //! - A leader that has moved records its address before it changes the voters. No leader sends further entries or
 //!   heartbeats to a former address, not even on an open stream.
 //! - A node votes only for a process that it finds at the candidate's address, and once in a term. If its log

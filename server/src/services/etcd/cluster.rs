@@ -224,7 +224,10 @@ impl Etcd {
     fn members<T>(&self, request: &Request<T>, membership: &ReportedMembers) -> Vec<etcd::Member> {
         // The client should connect to the others in the way in which it has connected to this node.
         let speaks_tls = request.extensions().get::<Caller>().is_some_and(|caller| caller.speaks_tls);
-        let url = |is_tls, address: &str| vec![MemberUrl { is_tls, address: address.to_owned() }.to_string()];
+        let url = |is_tls, address: &str| match address {
+            "" => Vec::new(),
+            _ => vec![MemberUrl { is_tls, address: address.to_owned() }.to_string()],
+        };
         let to_etcd = |(id, ReportedMember { member, is_voter, .. }): (&NodeId, &ReportedMember)| {
             let profile = Profile::parse(&member.application_address);
             let is_managed_as_in_etcd = profile.is_some() || !member.has_started();
