@@ -35,6 +35,7 @@ pub(crate) enum KvCommand {
     /// Read a key or a prefix; exits with 1 if it does not exist
     Get(GetArgs),
     /// Delete a key, a prefix or a range of keys
+    #[command(alias = "delete")]
     Del(DelArgs),
     /// Read a prefix or a range of keys in byte order; without bounds, read all keys
     Range(RangeArgs),

@@ -85,6 +85,9 @@ impl OnceArgs {
 pub(crate) struct JobsArgs {
     /// List only the jobs whose names have this prefix
     prefix: Option<String>,
+    /// The same as the argument PREFIX
+    #[arg(long = "prefix", value_name = "PREFIX", conflicts_with = "prefix")]
+    prefix_option: Option<String>,
     /// List the jobs of the clients that use this namespace
     #[arg(long, value_name = "PREFIX")]
     namespace: Option<String>,
@@ -195,7 +198,7 @@ async fn execute(
 
 pub(crate) async fn jobs(jobs: JobsArgs, args: &ClientArgs) -> Result<(), Failure> {
     let client = args.client()?.namespace(args.encoding.decode(jobs.namespace.as_deref().unwrap_or_default())?);
-    let prefix = jobs.prefix.as_deref().unwrap_or_default();
+    let prefix = jobs.prefix.as_deref().or(jobs.prefix_option.as_deref()).unwrap_or_default();
     let found = client.jobs(prefix).await?;
     print_jobs(&found, args)?;
     let Some(limit) = jobs.succeeded_within else { return Ok(()) };

@@ -26,6 +26,9 @@ Leases and TTLs are not exported, and keys that have one are skipped unless you 
 pub(crate) struct ExportArgs {
     /// Prefix of the keys to export [default: all keys]
     prefix: Option<String>,
+    /// The same as the argument PREFIX
+    #[arg(long = "prefix", value_name = "PREFIX", conflicts_with = "prefix")]
+    prefix_option: Option<String>,
     /// Read at this past revision
     #[arg(long, default_value_t = 0, hide_default_value = true, value_parser = trimmed(value_parser!(u64)))]
     revision: u64,
@@ -39,7 +42,8 @@ pub(super) async fn run(export: ExportArgs, args: &ClientArgs) -> Result<(), Fai
         let problem = "`kv export` prints only text. For JSON, use `kv range -o json`, which `kv import` also reads";
         return Err(Failure::Usage(problem.to_owned()));
     }
-    let prefix = args.encoding.decode(export.prefix.as_deref().unwrap_or_default())?;
+    let prefix =
+        args.encoding.decode(export.prefix.as_deref().or(export.prefix_option.as_deref()).unwrap_or_default())?;
     let client = args.client()?;
     let range = client.range(KeyRange::prefix(&prefix));
     let range = range.revision(Revision(export.revision)).min_revision(args.min_revision());

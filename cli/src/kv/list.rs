@@ -17,6 +17,9 @@ const PAGE_KEYS: u64 = 256;
 pub(crate) struct LsArgs {
     /// Directory to list, with or without its trailing `/`, or any other prefix [default: the top level]
     prefix: Option<String>,
+    /// The same as the argument PREFIX
+    #[arg(long = "prefix", value_name = "PREFIX", conflicts_with = "prefix")]
+    prefix_option: Option<String>,
 }
 
 /// The names on one level, in byte order.
@@ -28,7 +31,7 @@ struct Level {
 }
 
 pub(super) async fn run(ls: LsArgs, args: &ClientArgs) -> Result<(), Failure> {
-    let prefix = args.encoding.decode(ls.prefix.as_deref().unwrap_or_default())?;
+    let prefix = args.encoding.decode(ls.prefix.as_deref().or(ls.prefix_option.as_deref()).unwrap_or_default())?;
     let client = args.client()?;
     let mut level = Level::default();
     if prefix.last().is_some_and(|last| *last != b'/') {

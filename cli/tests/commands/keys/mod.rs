@@ -5,6 +5,7 @@ mod counters;
 mod editing;
 mod files;
 mod moving;
+mod prefixes;
 
 use std::process::Output;
 
