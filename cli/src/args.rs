@@ -31,6 +31,7 @@ use crate::member::MemberCommand;
 use crate::once::{JobsArgs, OnceArgs};
 use crate::password;
 use crate::register::RegisterArgs;
+use crate::register::watchdog::WatchdogArgs;
 use crate::server::ServerArgs;
 use crate::snapshot::SnapshotCommand;
 use crate::watch::WatchArgs;
@@ -85,6 +86,9 @@ pub(crate) enum Command {
     /// Run and terminate the command of a lock or an election
     #[command(hide = true)]
     Supervise(SuperviseArgs),
+    /// Stop the command of a `register` that was killed
+    #[command(hide = true)]
+    Watchdog(WatchdogArgs),
     /// Compact the key history before a revision; current values are kept
     Compact(CompactArgs),
     /// Check for corruption by comparing the members' state hashes; a member that has diverged stops
@@ -458,6 +462,13 @@ mod tests {
             "d-engine kv put k",
             "d-engine kv del k --prefix --range-end z",
             "d-engine kv range k --prefix p",
+            "d-engine kv export k --prefix p",
+            "d-engine kv export --prefix",
+            "d-engine kv ls k --prefix p",
+            "d-engine jobs k --prefix p",
+            "d-engine register k v --stop-signals TERM",
+            "d-engine register k v --stop-signals KILL -- c",
+            "d-engine register k v --check-timeout 1s",
             "d-engine kv range --keys-only --count-only",
             "d-engine server --dev --data-dir d",
             "d-engine kv get k --consistency strong",

@@ -74,18 +74,6 @@ impl WorkArgs {
         lost: impl Future<Output = ()>,
         signals: &mut EndSignals,
     ) -> Result<End, Failure> {
-        let token = token.to_string();
-        self.supervise(&[variables, &[("D_ENGINE_FENCING_TOKEN", &token)]].concat(), remaining, lost, signals).await
-    }
-
-    /// The same without a fencing token.
-    pub(crate) async fn supervise(
-        &self,
-        variables: &[(&str, &str)],
-        remaining: impl Fn() -> Duration,
-        lost: impl Future<Output = ()>,
-        signals: &mut EndSignals,
-    ) -> Result<End, Failure> {
         // Before there is a child, so that none of its changes is missed.
         let mut changes = signal(SignalKind::child()).map_err(Failure::io("cannot listen for signals"))?;
         adopt_orphans()?;
@@ -100,7 +88,7 @@ impl WorkArgs {
             .map_err(Failure::io("cannot find the d-engine binary"))?;
         let (mut deadline, channel) = deadline::Sender::open(std::io::stdin(), &remaining)
             .map_err(Failure::io("cannot pass the lock's deadline on"))?;
-        supervisor.envs(variables.iter().copied()).stdin(channel);
+        supervisor.envs(variables.iter().copied()).env("D_ENGINE_FENCING_TOKEN", token.to_string()).stdin(channel);
         if !shares_group {
             supervisor.process_group(0);
         }

@@ -118,6 +118,7 @@ fn run(command: Command, args: &ClientArgs) -> Result<ExitCode, Failure> {
         Command::Once(once) => return block_on(once::once(once, args)),
         Command::Jobs(jobs) => block_on(once::jobs(jobs, args)),
         Command::Supervise(work) => return block_on(async { Ok(supervisor::run(work).await?) }),
+        Command::Watchdog(watchdog) => block_on(register::watchdog::run(watchdog)),
         Command::Compact(compact) => block_on(compact::run(compact, args)).map_err(Failure::after_write),
         Command::Check => block_on(check::run(args)),
         Command::Bench(bench) => block_on(bench::run(bench, args)),

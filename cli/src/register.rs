@@ -2,37 +2,49 @@
 //!
 //! Unlike the command of a lock, this one does not depend on the cluster: it starts at once, and runs through outages.
 
-use std::future::pending;
+mod instance;
+mod service;
+mod signals;
+pub(crate) mod watchdog;
+
+use std::ffi::OsString;
+use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
 use d_engine_cli_common::health::{self, CheckArguments, Health, PaceArguments};
-use d_engine_client::{Error, Register, Registration, RegistrationState};
+use d_engine_cli_common::signals::has_terminal;
 use d_engine_common::text::parse_duration;
-use serde_json::json;
+use rustix::process::Signal;
 use tokio::sync::watch;
+use tokio::time::timeout;
 
-use crate::args::{ClientArgs, OutputFormat};
+use crate::args::ClientArgs;
 use crate::failure::Failure;
-use crate::guarded::{End, WorkArgs};
-use crate::output;
 use crate::signals::EndSignals;
+use instance::Instance;
+use service::Service;
+use signals::{Received, SignalName, Signals};
 
 const EXIT_CODES: &str = "\
 Exit codes:
   the exit code of COMMAND, or 128 + n if signal n terminated it
   0         without COMMAND: after Ctrl-C or SIGTERM
   126, 127  COMMAND could not be run, or was not found
-If the cluster rejects the first registration, COMMAND is terminated, and the exit code is one that `d-engine --help` \
+If the cluster rejects the first registration, COMMAND gets SIGTERM, and the exit code is one that `d-engine --help` \
 lists.";
 
-/// The pause after the cluster has rejected a later registration.
-const RETRY_PAUSE: Duration = Duration::from_secs(3);
+/// The default timeout of a check, as in Consul. Deregistering a busy server would only overload the others.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+const CHECK_TIMEOUT_HELP: &str = "Timeout of each health check [default: 10s, or the interval if that is longer]";
+/// How long a stop signal waits for the deletion of the key, unless --timeout is given. It outlasts a failover, and
+/// leaves the command most of the 10 seconds of `docker stop`.
+const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Args)]
 #[command(after_help = EXIT_CODES)]
-#[command(mut_arg("command", |command| command.help("Command to run and its arguments, after `--`")))]
+#[command(mut_args(|arg| if arg.get_id() == "check_timeout" { arg.help(CHECK_TIMEOUT_HELP) } else { arg }))]
 pub(crate) struct RegisterArgs {
     /// Key of this instance, such as services/api/node1; an existing key is taken over
     key: String,
@@ -48,109 +60,72 @@ pub(crate) struct RegisterArgs {
     check: CheckArguments,
     #[command(flatten)]
     pace: PaceArguments,
-    #[command(flatten)]
-    work: WorkArgs,
+    /// Signals that stop COMMAND: the key is deleted before they are passed on
+    #[arg(long, value_name = "SIGNAL,...", value_delimiter = ',', ignore_case = true, default_value = "TERM,INT,QUIT")]
+    #[arg(requires = "command")]
+    stop_signals: Vec<SignalName>,
+    /// Kill COMMAND and its descendants this long after a stop signal [default: wait until it exits]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    grace: Option<Duration>,
+    /// Command to run and its arguments, after `--`; signals are passed on to it unchanged
+    #[arg(last = true, value_name = "COMMAND")]
+    command: Vec<OsString>,
 }
 
 pub(crate) async fn run(register: RegisterArgs, args: &ClientArgs) -> Result<ExitCode, Failure> {
-    let RegisterArgs { key, value, ttl, follow_restore, check, pace, work } = register;
+    let RegisterArgs { key, value, ttl, follow_restore, check, pace, stop_signals, grace, command } = register;
     let client = args.builder()?.follow_restore(follow_restore).build()?;
     let request = client.register(args.encoding.decode(&key)?, args.encoding.decode(&value)?).ttl(ttl);
-    // Each listener gets every signal, so the key is deleted while the command is still shutting down.
-    let (mut signals, mut command_signals) = (EndSignals::listen()?, EndSignals::listen()?);
-    let health = health::follow("d-engine", check, pace);
-    let mut instance = Instance { request, registration: None, output: work.command.is_empty().then_some(args.output) };
-    let mut result = Ok(());
-    let ended = if work.command.is_empty() {
-        result = instance.serve(health, &mut signals).await;
-        Ok(End::Finished(0))
+    let mut instance = Instance::new(request, command.is_empty().then_some(args.output));
+    let health = health::follow("d-engine", check, pace.with_default_timeout(CHECK_TIMEOUT));
+    let result = if let Some((program, arguments)) = command.split_first() {
+        let at_terminal = has_terminal();
+        let signals = Signals::listen(&stop_signals, at_terminal).map_err(Failure::io("cannot listen for signals"))?;
+        let service = Service::start(program, arguments, grace, at_terminal)?;
+        signals.include_ignored().map_err(Failure::io("cannot listen for signals"))?;
+        serve(&mut instance, health, service, signals, args.timeout.unwrap_or(DEREGISTER_TIMEOUT)).await
     } else {
-        let rejected = async {
-            result = instance.serve(health, &mut signals).await;
-            if result.is_ok() {
-                pending::<()>().await;
-            }
-        };
-        work.supervise(&[], || Duration::MAX, rejected, &mut command_signals).await
+        let mut signals = EndSignals::listen()?;
+        tokio::select! {
+            error = instance.follow(health) => Err(error.into()),
+            _ = signals.next() => Ok(0),
+        }
     };
     instance.deregister().await;
-    result?;
-    Ok(match ended? {
-        End::Finished(code) | End::Interrupted(code) => code.into(),
-        End::Lost => ExitCode::FAILURE,
-    })
+    result.map(ExitCode::from)
 }
 
-struct Instance {
-    request: Register,
-    /// `None` while the application is unhealthy.
-    registration: Option<Registration>,
-    /// How to print states. `None` if the standard output is the command's.
-    output: Option<OutputFormat>,
-}
-
-impl Instance {
-    /// Is registered while the application is healthy, until a signal. Fails only if the first registration is rejected.
-    async fn serve(&mut self, health: watch::Receiver<Health>, signals: &mut EndSignals) -> Result<(), Error> {
-        tokio::select! {
-            error = self.follow(health) => return Err(error),
-            _ = signals.next() => {}
-        }
-        self.deregister().await;
-        Ok(())
-    }
-
-    async fn follow(&mut self, mut health: watch::Receiver<Health>) -> Error {
-        let mut was_registered = false;
+/// Passes signals on until the command exits, and returns its exit code. The instance is registered until a stop signal.
+async fn serve(
+    instance: &mut Instance,
+    health: watch::Receiver<Health>,
+    mut service: Service,
+    mut signals: Signals,
+    deregister_timeout: Duration,
+) -> Result<u8, Failure> {
+    let (stop, rejection) = {
+        let mut rejected = pin!(instance.follow(health));
         loop {
-            // No error: the sender lives as long as this receiver.
-            let _ = health.wait_for(Result::is_ok).await;
-            let rejection = tokio::select! {
-                error = self.register() => Some(error),
-                _ = health.wait_for(Result::is_err) => None,
-            };
-            was_registered |= self.registration.is_some();
-            match rejection {
-                None => self.deregister().await,
-                Some(error) if !was_registered => return error,
-                Some(error) => {
-                    output::message(&format!("d-engine: {error}"));
-                    tokio::time::sleep(RETRY_PAUSE).await;
+            tokio::select! {
+                code = service.exited() => return code,
+                Some(received) = signals.next() => match received.stops {
+                    true => break (received, None),
+                    false => service.forward(received),
+                },
+                error = &mut rejected => {
+                    tracing::warn!("stopping the command, because the cluster has rejected the registration");
+                    break (Received { signal: Signal::TERM, stops: true, is_delivered: false }, Some(error));
                 }
             }
         }
-    }
-
-    /// Registers, and prints every state. Returns only if the registration is rejected. The client logs later problems.
-    async fn register(&mut self) -> Error {
-        let registration = match self.request.clone().await {
-            Ok(registration) => self.registration.insert(registration),
-            Err(error) => return error,
-        };
-        let mut state = registration.state();
-        while state != RegistrationState::Closed {
-            print(state, self.output);
-            state = registration.next_state(state).await;
-        }
-        pending().await
-    }
-
-    /// If the future is dropped, the next call continues to wait.
-    async fn deregister(&mut self) {
-        let Some(registration) = &self.registration else { return };
-        if let Err(error) = registration.close().await {
-            output::message(&format!("d-engine: {}", error.message()));
-        }
-        self.registration = None;
-        print(RegistrationState::Closed, self.output);
-    }
-}
-
-fn print(state: RegistrationState, format: Option<OutputFormat>) {
-    // The instance stays registered if its output is closed.
-    let _ = match format {
-        Some(OutputFormat::Json) => output::json_line(&json!({ "state": state.name() })),
-        Some(OutputFormat::Table) => output::line(state.name()),
-        None => Ok(()),
     };
+    // After the timeout, the deletion continues while the command shuts down.
+    let _ = timeout(deregister_timeout, instance.deregister()).await;
+    service.forward(stop);
+    loop {
+        tokio::select! {
+            code = service.exited() => return rejection.map_or(code, |error| Err(error.into())),
+            Some(received) = signals.next() => service.forward(received),
+        }
+    }
 }

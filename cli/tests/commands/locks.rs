@@ -31,7 +31,7 @@ fn take_away(server: &Server) {
 }
 
 /// Whether the process runs: it exists and is no zombie.
-fn runs(process: &str) -> bool {
+pub(crate) fn runs(process: &str) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
     stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with(['Z', 'X']))
 }
@@ -54,7 +54,7 @@ fn parent(process: &str) -> String {
     stat.rsplit_once(") ").unwrap().1.split(' ').nth(1).unwrap().to_owned()
 }
 
-fn send(signal: &str, process: &str) {
+pub(crate) fn send(signal: &str, process: &str) {
     assert!(std::process::Command::new("kill").args([signal, process]).status().unwrap().success());
 }
 

@@ -89,7 +89,7 @@ pub(crate) fn code_and_message(output: Output) -> (i32, String) {
 /// A command that keeps running. Killed on drop.
 pub(crate) struct Running {
     child: Child,
-    _input: ChildStdin,
+    input: ChildStdin,
     lines: mpsc::Receiver<String>,
 }
 
@@ -119,7 +119,7 @@ impl Server {
         std::thread::spawn(move || {
             BufReader::new(output).lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
         });
-        Running { child, _input: input, lines }
+        Running { child, input, lines }
     }
 
     /// Runs the command again and again until it prints this.
@@ -134,6 +134,11 @@ impl Running {
     /// The next line.
     pub(crate) fn line(&self) -> String {
         self.lines.recv_timeout(PATIENCE).unwrap()
+    }
+
+    /// Writes to its standard input.
+    pub(crate) fn write(&mut self, text: &str) {
+        self.input.write_all(text.as_bytes()).unwrap();
     }
 
     /// Its process id.

@@ -36,16 +36,32 @@ pub struct CheckArguments {
     check_command: Option<String>,
 }
 
-/// How often the check runs, and how many failures count.
+/// How often the check runs, how long it may take, and how many failures count.
 #[derive(Debug, Args)]
 pub struct PaceArguments {
-    /// Interval between health checks, and the timeout of each check
+    /// Interval between health checks
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "500ms", requires = CHECK_GROUP)]
     check_interval: Duration,
+    /// Timeout of each health check [default: the interval]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, requires = CHECK_GROUP)]
+    check_timeout: Option<Duration>,
     /// Number of consecutive failed checks after which the application is unhealthy
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..), default_value = "3")]
     #[arg(requires = CHECK_GROUP)]
     check_failures: u32,
+}
+
+impl PaceArguments {
+    /// Gives each check at least this long, unless the user has set a timeout.
+    #[must_use]
+    pub fn with_default_timeout(mut self, timeout: Duration) -> Self {
+        self.check_timeout.get_or_insert(timeout.max(self.check_interval));
+        self
+    }
+
+    fn timeout(&self) -> Duration {
+        self.check_timeout.unwrap_or(self.check_interval)
+    }
 }
 
 enum Check {
@@ -81,8 +97,7 @@ pub fn follow(binary: &'static str, check: CheckArguments, pace: PaceArguments) 
         CheckArguments { check_tcp: Some(address), .. } => Some(Check::Tcp(address)),
         CheckArguments { check_command, .. } => {
             // The grace period of a check that timed out is taken from the time of the next one.
-            check_command
-                .map(|text| Check::Command(ShellCommand::new(binary, text, GRACE.min(pace.check_interval / 4))))
+            check_command.map(|text| Check::Command(ShellCommand::new(binary, text, GRACE.min(pace.timeout() / 4))))
         }
     };
     let at_first = if check.is_some() { Err("no health check has completed yet".to_owned()) } else { Ok(()) };
@@ -101,7 +116,7 @@ async fn keep_checking(check: &mut Check, pace: &PaceArguments, tx: &watch::Send
     let mut failures = 0;
     loop {
         let next = Instant::now() + pace.check_interval;
-        let health = check.ask(pace.check_interval).await;
+        let health = check.ask(pace.timeout()).await;
         failures = if health.is_ok() { 0 } else { failures + 1 };
         if let Err(problem) = &health
             && failures == pace.check_failures

@@ -87,15 +87,24 @@ impl SuperviseError {
 /// # Errors
 /// If the path of this binary is unknown.
 pub fn command(name: &str, grace: Duration, words: &[impl AsRef<OsStr>]) -> io::Result<Command> {
-    // On Linux this path stays valid if the program's file is replaced while it runs.
-    let program = if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { std::env::current_exe()? };
-    let mut command = Command::new(program);
+    let mut command = own_binary(name)?;
     command
-        .arg0(name)
         .args(["supervise", "--holder", &std::process::id().to_string()])
         .args(["--grace", &format_duration(grace.max(Duration::from_millis(1)))])
         .arg("--")
         .args(words);
+    Ok(command)
+}
+
+/// A command that runs this binary, called `name`.
+///
+/// # Errors
+/// If the path of this binary is unknown.
+pub fn own_binary(name: &str) -> io::Result<Command> {
+    // On Linux this path stays valid if the program's file is replaced while it runs.
+    let program = if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { std::env::current_exe()? };
+    let mut command = Command::new(program);
+    command.arg0(name);
     Ok(command)
 }
 
@@ -204,7 +213,7 @@ fn start(words: &[OsString], input: OwnedFd) -> Result<Pid, SuperviseError> {
 }
 
 /// The exit code that a shell gives to this status.
-fn exit_code(status: WaitStatus) -> u8 {
+pub fn exit_code(status: WaitStatus) -> u8 {
     let code = status.exit_status().or_else(|| status.terminating_signal().map(|signal| 128 + signal));
     code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX)
 }
@@ -237,7 +246,7 @@ fn reap(mut each: impl FnMut(Pid, WaitStatus)) -> bool {
 
 /// Sends a signal to all descendants of this process, parents first, so that none goes on with its next step. Where
 /// the system does not list them, sends it to the command, if it runs.
-fn signal_descendants(signal: Signal, command: Option<Pid>) {
+pub fn signal_descendants(signal: Signal, command: Option<Pid>) {
     for process in descendants().unwrap_or_else(|| command.into_iter().collect()) {
         // An error means that it has ended, or belongs to another user.
         let _ = kill_process(process, signal);
