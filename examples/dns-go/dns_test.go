@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -207,6 +208,45 @@ func TestWildcardsAndLargeSetsAreServed(t *testing.T) {
 			t.Errorf("%s: not %q:\n%.1000s", question, expected, said)
 		}
 	}
+}
+
+func TestANameResolvesToAllItsInstances(t *testing.T) {
+	cluster := denginetest.Start(t)
+	server := start(t, cluster)
+	register := func(instance, record string) (stop func()) {
+		command := exec.CommandContext(t.Context(), cmp.Or(os.Getenv("D_ENGINE_PROGRAM"), "d-engine"),
+			"register", "dns/api.example.test/A/"+instance, record, "--endpoints", cluster.Endpoints[0])
+		if err := command.Start(); err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = command.Wait() })
+		return func() { _ = command.Process.Signal(syscall.SIGTERM) }
+	}
+	stopFirst, stopSecond := register("node1", "5 192.0.2.1"), register("node2", "5 192.0.2.2")
+	server.says(t, "api.example.test A", "192.0.2.1", "192.0.2.2")
+	stopFirst()
+	server.says(t, "api.example.test A", "192.0.2.2")
+	stopSecond()
+	server.says(t, "api.example.test A")
+}
+
+func TestASetHasOneTTLAndNoDuplicates(t *testing.T) {
+	zone := NewZone("example.test")
+	serves := func(expected ...string) {
+		t.Helper()
+		var found []string
+		for _, record := range zone.sets[recordSet{"api.example.test.", dns.TypeA}] {
+			found = append(found, fmt.Sprint(record.Header().Ttl, " ", dns.Field(record, 1)))
+		}
+		if !slices.Equal(found, expected) {
+			t.Errorf("%q instead of %q", found, expected)
+		}
+	}
+	zone.set("dns/api.example.test/A", []byte("60 192.0.2.1\n60 192.0.2.2"))
+	zone.set("dns/api.example.test/A/node2", []byte("5 192.0.2.2"))
+	serves("5 192.0.2.1", "5 192.0.2.2")
+	zone.set("dns/api.example.test/A/node2", nil)
+	serves("60 192.0.2.1", "60 192.0.2.2")
 }
 
 func TestDeletingOneSpellingKeepsTheOther(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -14,6 +15,7 @@ import (
 )
 
 // Where the records are: a key dns/<name>/<type> has a line for each record, with its time to live and its data.
+// Each instance of a service has a key of its own, dns/<name>/<type>/<instance>.
 const prefix = "dns/"
 
 // How long resolvers may cache that a name does not exist, in seconds.
@@ -25,9 +27,9 @@ type Zone struct {
 	soa    dns.RR
 
 	mu sync.RWMutex
-	// The records of each valid key. Several keys can spell one set, such as with and without the final dot.
-	spellings map[recordSet]map[string][]dns.RR
-	// The records that are served: those of the first spelling in byte order, whatever the order of the writes.
+	// The records of each valid key. A set has a key for each instance, and for each spelling of its name.
+	keys map[recordSet]map[string][]dns.RR
+	// The records that are served: those of all keys of the set.
 	sets map[recordSet][]dns.RR
 	// The number of record sets at each name and below it. A name without any does not exist.
 	names map[string]int
@@ -47,7 +49,7 @@ func NewZone(origin string) *Zone {
 	}
 	return &Zone{
 		origin: origin, soa: soa,
-		spellings: map[recordSet]map[string][]dns.RR{}, sets: map[recordSet][]dns.RR{}, names: map[string]int{},
+		keys: map[recordSet]map[string][]dns.RR{}, sets: map[recordSet][]dns.RR{}, names: map[string]int{},
 	}
 }
 
@@ -55,7 +57,7 @@ func NewZone(origin string) *Zone {
 func (z *Zone) Replace(kvs []*dengine.KeyValue) {
 	z.mu.Lock()
 	defer z.mu.Unlock()
-	clear(z.spellings)
+	clear(z.keys)
 	clear(z.sets)
 	clear(z.names)
 	for _, kv := range kvs {
@@ -75,6 +77,7 @@ func (z *Zone) Apply(events []dengine.Event) {
 // Sets the records of a key; an empty value, as after a deletion, removes them. The zone must be locked.
 func (z *Zone) set(key string, value []byte) {
 	name, kind, ok := strings.Cut(strings.TrimPrefix(key, prefix), "/")
+	kind, _, _ = strings.Cut(kind, "/")
 	set := recordSet{dns.CanonicalName(name), dns.StringToType[strings.ToUpper(kind)]}
 	if !ok || set.kind == dns.TypeNone || set.kind == dns.TypeSOA || !dns.IsSubDomain(z.origin, set.name) {
 		return
@@ -83,26 +86,42 @@ func (z *Zone) set(key string, value []byte) {
 	if err != nil {
 		slog.Warn("left out", "key", key, "problem", err)
 	}
-	spellings := z.spellings[set]
-	if spellings == nil {
-		spellings = map[string][]dns.RR{}
+	keys := z.keys[set]
+	if keys == nil {
+		keys = map[string][]dns.RR{}
 	}
 	if len(records) > 0 {
-		spellings[key] = records
+		keys[key] = records
 	} else {
-		delete(spellings, key)
+		delete(keys, key)
 	}
-	z.count(set.name, len(spellings) > 0, len(z.sets[set]) > 0)
-	if len(spellings) == 0 {
-		delete(z.spellings, set)
+	z.count(set.name, len(keys) > 0, len(z.sets[set]) > 0)
+	if len(keys) == 0 {
+		delete(z.keys, set)
 		delete(z.sets, set)
 		return
 	}
-	keys := slices.Sorted(maps.Keys(spellings))
-	if len(keys) > 1 {
-		slog.Warn("several keys name one record set", "served", keys[0], "ignored", keys[1:])
+	z.keys[set], z.sets[set] = keys, merge(set.kind, keys)
+}
+
+// The records of all keys as one set, which has no duplicates and one TTL, the lowest (RFC 2181, section 5).
+func merge(kind uint16, keys map[string][]dns.RR) []dns.RR {
+	var records []dns.RR
+	ttl := uint32(math.MaxUint32)
+	for _, key := range slices.Sorted(maps.Keys(keys)) {
+		for _, record := range keys[key] {
+			records = append(records, dns.Copy(record))
+			ttl = min(ttl, record.Header().Ttl)
+		}
 	}
-	z.spellings[set], z.sets[set] = spellings, spellings[keys[0]]
+	// A name is an alias of at most one other.
+	if kind == dns.TypeCNAME {
+		return records[:1]
+	}
+	for _, record := range records {
+		record.Header().Ttl = ttl
+	}
+	return dns.Dedup(records, nil)
 }
 
 func (z *Zone) count(name string, is, was bool) {
@@ -207,7 +226,7 @@ func (z *Zone) answer(answer *dns.Msg, question dns.Question) {
 		if len(alias) == 0 {
 			break
 		}
-		answer.Answer = appendAs(answer.Answer, name, alias[:1])
+		answer.Answer = appendAs(answer.Answer, name, alias)
 		name = dns.CanonicalName(alias[0].(*dns.CNAME).Target)
 		if !dns.IsSubDomain(z.origin, name) {
 			return
