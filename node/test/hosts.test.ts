@@ -1,8 +1,9 @@
 /** The client under the tools of JavaScript: worker threads, fake timers, file tracers and npm packages. */
 
 import assert from "node:assert/strict";
+import { execSync } from "node:child_process";
 import { once } from "node:events";
-import { cpSync, mkdirSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from "node:fs";
+import { cpSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { describe, type TestContext, test } from "node:test";
@@ -10,6 +11,7 @@ import { Worker } from "node:worker_threads";
 import { Program, sharedCluster } from "./support.js";
 
 const root = dirname(require.resolve("d-engine/package.json"));
+const addon = readdirSync(root).find((name) => name.startsWith(`d-engine.${process.platform}-${process.arch}`)) ?? "";
 const load = `require(${JSON.stringify(root)})`;
 
 /** A temporary directory with these files. */
@@ -25,6 +27,45 @@ function project(t: TestContext, files: Record<string, string>): string {
 
 describe("with one node", () => {
   const cluster = sharedCluster();
+
+  test("after the guide's installation from a checkout, the adapters use the application's frameworks", async (t) => {
+    // The checkout is already built, and has its own copy of each framework.
+    const [checkout, modules] = [project(t, { "scripts/xtask": "#!/bin/sh" }), join(root, "../node_modules")];
+    for (const name of ["dist", "package.json"]) {
+      cpSync(join(root, name), join(checkout, "node", name), { recursive: true });
+    }
+    symlinkSync(modules, join(checkout, "node/node_modules"));
+    // Compressing the real addon would take long.
+    writeFileSync(join(checkout, "node", addon), "");
+    const main = `
+      import { Client } from "d-engine";
+      import { OnceCoordinator } from "d-engine/node-cron";
+      import { RateLimiterDEngine } from "d-engine/rate-limiter-flexible";
+      import cron from "node-cron";
+      import { RateLimiterMemory } from "rate-limiter-flexible";
+      const [limits, storeClient] = [{ points: 5, duration: 60 }, new Client({ callTimeoutMs: 60000 })];
+      await new RateLimiterDEngine({ ...limits, storeClient, insuranceLimiter: new RateLimiterMemory(limits) }).consume("a");
+      cron.createTask("* * * * *", () => {}, { name: "job" });
+      const coordinator = new OnceCoordinator(storeClient, { logger: { warn: console.log } });
+      console.log(await coordinator.shouldRun("job:2020-01-01T00:00:00.000Z", 60000));`;
+    const cwd = project(t, { "package.json": "{}", "main.mjs": main });
+
+    const guide = readFileSync(join(root, "../../docs/guides/node.md"), "utf8");
+    const command = /^\| A checkout \| `(.+?)`/m.exec(guide)?.[1] ?? assert.fail("the guide has no command");
+    const { version } = require("d-engine/package.json");
+    const env = { ...process.env, npm_config_offline: "true", npm_config_cache: join(checkout, "cache") };
+    // A later `npm install` must not turn the copy into a link.
+    const install = `${command.replace("CHECKOUT", checkout).replace("VERSION", version)} && npm install`;
+    execSync(install, { cwd, env, stdio: "pipe" });
+
+    rmSync(join(cwd, "node_modules/d-engine", addon));
+    symlinkSync(join(root, addon), join(cwd, "node_modules/d-engine", addon));
+    for (const name of ["node-cron", "rate-limiter-flexible"]) {
+      cpSync(join(modules, name), join(cwd, "node_modules", name), { recursive: true });
+    }
+    using program = new Program(cluster.endpoints(), join(cwd, "main.mjs"));
+    assert.equal(await program.line(), "true");
+  });
 
   test("a worker thread reads its own TLS settings", async (t) => {
     const env = { D_ENGINE_TLS_CA: join(project(t, {}), "missing.pem") };
@@ -55,7 +96,6 @@ describe("with one node", () => {
 });
 
 test("a file tracer finds the addon, built from source or in its package", async (t) => {
-  const addon = readdirSync(root).find((name) => name.startsWith(`d-engine.${process.platform}-${process.arch}`)) ?? "";
   const own = `node_modules/d-engine-${addon.split(".")[1]}`;
   for (const files of [
     { [`node_modules/d-engine/${addon}`]: "" },

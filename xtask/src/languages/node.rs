@@ -16,7 +16,7 @@ use crate::process::CmdExt as _;
 const SOURCES: [&str; 4] =
     [".", "../examples/service-discovery-typescript", "../bench/languages/calls.mjs", "../bench/limiters/worker.mjs"];
 
-/// The compiled tests, with a copy of the package of their own. `npm install CHECKOUT/node` builds into `node/`, and
+/// The compiled tests, with a copy of the package of their own. `npm pack CHECKOUT/node` builds into `node/`, and
 /// must not replace the files of a running test.
 pub const TESTED: &str = "node/target";
 
@@ -247,10 +247,12 @@ pub fn release(x: &Checkout, release: &Release) -> Result<()> {
     let host = napi_platform(&platform::host(x)?)?[..2].join("-");
     let server = &packages.join(format!("d-engine-server-{host}-{version}.tgz"));
     let (root, packages) = (x.root.display(), packages.display());
+    let packed = x.create_dir(work.join("node-packed"))?;
+    cmd!(x, "npm pack --loglevel=error --pack-destination {packed}").arg(x.root.join("node")).run()?;
     let offline = &["--offline", "--ignore-scripts"][..];
     for (what, options, source) in [
         ("the packages, without a registry or a compiler", offline, format!("{packages}/d-engine-{version}.tgz")),
-        ("a checkout", &[], format!("{root}/node")),
+        ("a checkout", &[], format!("{}/d-engine-{version}.tgz", packed.display())),
         ("a git repository", &[], format!("git+file://{root}#v{version}")),
     ] {
         let project = tempfile::TempDir::with_prefix_in("node-", work)?;
