@@ -11,9 +11,6 @@ import type { Resource } from "./scope.js";
 import { SnapshotWatch } from "./watch.js";
 import { type Bytes, Reader, toBuffer } from "./wire.js";
 
-/** Keeps the cache of each watch from being garbage-collected, which would end both. */
-const watched = new WeakMap<SnapshotWatch, Cache>();
-
 /**
  * A local copy of a range of keys, which other threads keep up to date. Reads are synchronous and send no request, even
  * while no node is reachable. A cache does not keep the process alive.
@@ -79,9 +76,7 @@ export class Cache implements AsyncDisposable {
   async watch(options: CallOptions = {}): Promise<SnapshotWatch> {
     checked(options, "the watch of a cache");
     const opened = await this.#resource.scope.open(pb.requests.watchCache, this.#resource, options);
-    const watch = new SnapshotWatch(...opened, options.signal);
-    watched.set(watch, this);
-    return watch;
+    return new SnapshotWatch(...opened, options.signal);
   }
 
   /** Ends the cache, which is empty from then on. */

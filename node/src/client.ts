@@ -75,7 +75,7 @@ export class Client implements AsyncDisposable {
     }
     checkOptions(options);
     this.#scope = new Scope(new Queue(options));
-    if (options.logger !== undefined) void logNotices(this.#scope.queue, options.logger);
+    void logNotices(this.#scope.queue, options.logger);
   }
 
   /** Creates a client, and waits until a member responds. */
@@ -390,13 +390,14 @@ export class Client implements AsyncDisposable {
   }
 
   /**
-   * Closes the client. Requests in flight get `timeoutMs` to finish, 5 seconds by default, and later requests fail with
-   * `Closed`. Returns true if no request was interrupted.
+   * Closes the client, and returns whether everything finished in time.
    *
-   * Everything that the client holds is lost. Its locks and leaderships are released, unless a write was interrupted.
-   * The keys of a kept lease stay until its TTL has passed. Registered keys are deleted.
-   *
-   * It does not wait for `withLock` or `lead`. Await them first, or a successor may start while their work still runs.
+   * 1. Registered keys are deleted.
+   * 2. Everything that the client holds is lost, and its `signal` aborts. No successor starts yet.
+   * 3. The work of `withLock`, `withLease`, `lead` and `execute`, and then the requests in flight, get `timeoutMs` to
+   *    finish, 5 seconds by default. Work that the caller is part of is not waited for.
+   * 4. Locks and leaderships are released. They expire instead if their work still runs, or if a write was interrupted.
+   *    The keys of a kept lease stay until its TTL has passed.
    */
   async close(options: Pick<CallOptions, "timeoutMs"> = {}): Promise<boolean> {
     const { timeoutMs = 5000 } = checked(options, "close");

@@ -1,5 +1,6 @@
 /** What a process holds until it releases it: a kept lease, a lock or a leadership. */
 
+import { inBlock } from "./blocks.js";
 import { DEngineError, failed, invalid } from "./error.js";
 import * as pb from "./generated/messages.js";
 import { checked } from "./names.js";
@@ -95,7 +96,7 @@ export class Held implements AsyncDisposable {
   constructor(resource: Resource) {
     this.#resource = resource;
     // This wait aborts the signal, and keeps the process alive. Without it, the holder would not learn of a loss.
-    whenAccepted(() => this.lost()).catch(() => this.#abandon());
+    whenAccepted(() => this.lost()).catch(() => this.#endWork());
   }
 
   /** Aborts once this is no longer held. Its reason is a `DEngineError`: `LeaseNotFound` if lost, or else `Closed`. */
@@ -149,11 +150,28 @@ export class Held implements AsyncDisposable {
     try {
       await request();
     } catch (error) {
-      this.#abandon();
       const loss = native.holdError(handle);
       if (loss !== null) throw failed(pb.readOperationError(new Reader(loss), loss.length));
       if (wasHeld || (error as DEngineError).code !== "Closed") throw error;
+    } finally {
+      this.#endWork();
     }
+  }
+
+  /** @internal Makes closing the client wait until this is released. It throws if this is no longer held. */
+  beginWork(): void {
+    const { native, handle, scope } = this.#resource;
+    if (!native.beginWork(handle)) {
+      this.#endWork();
+      throw this.signal.reason;
+    }
+    scope.queue.blocks.add(handle);
+  }
+
+  /** @internal Runs the body of a block. The caller releases this afterwards. */
+  async runWork<T>(work: Work<this, T>): Promise<T> {
+    this.beginWork();
+    return await inBlock(this.#resource, () => work(this));
   }
 
   /**
@@ -181,9 +199,11 @@ export class Held implements AsyncDisposable {
     return reason;
   }
 
-  /** Ends this after a request that was not even sent. The handle of what is lost stays open, for its reason. */
-  #abandon(): void {
-    if (this.#resource.native.holdState(this.#resource.handle) === "held") this.#resource.close();
+  /** Ends the block, and releases this in the background if no request has done so. */
+  #endWork(): void {
+    const { native, handle, scope } = this.#resource;
+    scope.queue.blocks.delete(handle);
+    native.endWork(handle);
     this.#refresh();
   }
 }
@@ -203,7 +223,7 @@ export type Work<H, T> = (held: H) => T | PromiseLike<T>;
 export async function during<H extends Held, T>(held: H, work: Work<H, T>): Promise<T> {
   let result: T;
   try {
-    result = await work(held);
+    result = await held.runWork(work);
   } catch (cause) {
     await held[Symbol.asyncDispose]().catch(({ code, outcome, message }: DEngineError) => {
       throw new DEngineError(code, outcome, message, { cause });

@@ -35,9 +35,13 @@ export type LossReason = "expired" | "revoked" | "keyDeleted" | "permissionLost"
 
 export interface NativeClient {
   submit(operations: Uint8Array, size: number): void;
-  close(timeoutMs: number): void;
+  close(timeoutMs: number, inside: number[]): void;
   interrupted(): boolean;
   forget(handle: number): void;
+  detach(handle: number): void;
+  beginWork(handle: number): boolean;
+  endWork(handle: number): void;
+  takeNotice(): Buffer | null;
   holdState(handle: number): string;
   holdError(handle: number): Buffer | null;
   registrationState(handle: number): number;

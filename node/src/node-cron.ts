@@ -75,6 +75,7 @@ export class OnceCoordinator implements RunCoordinator {
     const claim = this.#claim(task, name, new Date(time), ttlMs).then((run) => {
       if (run.record.warning) this.#warn(key, run.record.warning);
       if (!run.won) return false;
+      run.beginWork();
       this.#running.set(key, { run, task });
       if (child?.connected === false) this.#abandon(key, "the task's process has ended");
       return this.#running.has(key);

@@ -63,6 +63,8 @@ export class JobRun extends Lock {
   /** The record of this run as it started. */
   readonly record: RunRecord;
   readonly #resource: Resource;
+  /** A run that was recorded while its client was closing still counts as lost, but has not failed. */
+  #isFinished = false;
 
   /** @internal */
   constructor(resource: Resource, opened: pb.Opened, record: RunRecord) {
@@ -97,10 +99,17 @@ export class JobRun extends Lock {
    * With takeover, the default timeout is an hour. After a timeout, the client keeps trying to record the result.
    */
   async finish(error?: unknown, options: CallOptions = {}): Promise<void> {
+    if (this.#isFinished) return;
     const { scope, handle } = this.#resource;
     const failed = error !== undefined && error !== null;
     const request = { handle, failed, error: failed ? String(error).toWellFormed() : "" };
     await this.endWith(() => scope.call(pb.requests.finish, request, done, checked(forRelease(options))));
+    this.#isFinished = true;
+  }
+
+  /** Abandons the run unless it has finished. It fails with `LeaseNotFound` if the run was lost before that. */
+  override async [Symbol.asyncDispose](): Promise<void> {
+    if (!this.#isFinished) await super[Symbol.asyncDispose]();
   }
 }
 

@@ -47,7 +47,7 @@ export interface ClientOptions {
   readonly callsInFlightMax?: number | undefined;
   /** The maximum total size of the requests in flight. Further requests wait. Default: 64 MiB. */
   readonly bytesInFlightMax?: number | undefined;
-  /** Logs new leaders, resumed watches, lost leases, and registrations that are superseded or have failed. */
+  /** Gets warnings, and events such as a new leader as `info`. By default, only warnings go to `console.warn`. */
   readonly logger?: Logger | undefined;
 }
 

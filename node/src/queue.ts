@@ -6,6 +6,7 @@
 import type { Buffer } from "node:buffer";
 import timers from "node:timers";
 import { MessageChannel } from "node:worker_threads";
+import { enclosingBlocks } from "./blocks.js";
 import { cancelled, codeOf, DEngineError, failed } from "./error.js";
 import * as pb from "./generated/messages.js";
 import { addon, type NativeClient } from "./native.js";
@@ -43,6 +44,8 @@ interface Call {
 /** The native client, and its requests in flight. */
 export class Queue {
   readonly native: NativeClient;
+  /** The handles of the running blocks. */
+  readonly blocks = new Set<number>();
   readonly #writer = new Writer();
   readonly #calls = new Map<number, Call>();
   #lastId = 0;
@@ -50,6 +53,7 @@ export class Queue {
   #submittedId = 0;
   #isScheduled = false;
   #reasonsToLive = 0;
+  #isClosed = false;
   #closed: Promise<boolean> | undefined;
   #onClosed: ((finished: boolean) => void) | undefined;
 
@@ -70,7 +74,7 @@ export class Queue {
   }
 
   get isClosed(): boolean {
-    return this.#closed !== undefined;
+    return this.#isClosed;
   }
 
   /** Once `close` was called, resolves when the client is closed. */
@@ -140,7 +144,9 @@ export class Queue {
     this.#closed ??= new Promise((resolve) => {
       this.#onClosed = resolve;
     });
-    this.native.close(timeoutMs);
+    // Blocks may still send requests. Without any, a request must not overtake the library, which closes on its threads.
+    this.#isClosed ||= this.blocks.size === 0;
+    this.native.close(timeoutMs, enclosingBlocks(this.native));
     return this.#closed;
   }
 
@@ -194,6 +200,7 @@ export class Queue {
 
   #receive(answers: Buffer | null): void {
     if (answers === null) {
+      this.#isClosed = true;
       this.#letExit();
       this.#onClosed?.(!this.native.interrupted());
       return;

@@ -35,7 +35,6 @@ export interface RegisterOptions extends CallOptions {
  */
 export class Registration implements AsyncDisposable {
   readonly #scope: Scope;
-  /** Not a `Resource`, which would end when it is garbage-collected. */
   readonly #handle: number;
   #keepsAlive = true;
 

@@ -24,9 +24,9 @@ export class Scope {
   }
 }
 
-const abandoned = new FinalizationRegistry<[NativeClient, number]>(([native, handle]) => native.forget(handle));
+const abandoned = new FinalizationRegistry<[NativeClient, number]>(([native, handle]) => native.detach(handle));
 
-/** A resource of the library. It ends when it is closed or garbage-collected. */
+/** A resource of the library. It ends when it is closed, or garbage-collected and no longer needed. */
 export class Resource {
   readonly native: NativeClient;
 

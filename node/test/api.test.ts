@@ -428,6 +428,17 @@ describe("with one node", () => {
     await assert.rejects(client.get("key"), { code: "Closed", outcome: "notApplied" });
   });
 
+  test("a job that closing aborts can be taken over", async () => {
+    const options = { endpoints: cluster.endpoints(), callTimeoutMs: 60_000 };
+    await using client = new Client(options);
+    await using other = new Client(options);
+    const run = await client.once("aborted", new Date(1), { ttlMs });
+    assert.ok(run.won);
+    const work = run.execute(({ signal }) => once(signal, "abort").then(() => signal.throwIfAborted()));
+    await Promise.all([assert.rejects(work, { code: "LeaseNotFound" }), client.close({ timeoutMs: 60_000 })]);
+    assert.ok((await other.once("aborted", new Date(1), { takeover: true, timeoutMs: 60_000 })).won);
+  });
+
   test("the client reports its cluster", async () => {
     const { promise, info } = logged();
     const [address = ""] = cluster.endpoints();

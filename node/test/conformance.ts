@@ -1,5 +1,6 @@
 /** The driver for the conformance suite, which `tests/conformance/README.md` describes. */
 
+import { AsyncResource } from "node:async_hooks";
 import { once } from "node:events";
 import { createInterface } from "node:readline";
 import { context, trace } from "@opentelemetry/api";
@@ -13,7 +14,9 @@ const clients = new Map<string, d.Client>();
 const calls = new Map<number, AbortController>();
 const opened: Json[] = [undefined];
 /** What ends the block of something that is held, and returns the outcome of the block. */
-const blocks = new Map<d.Held, () => Promise<void>>();
+const blocks = new Map<d.Held, (failure?: Error) => Promise<void>>();
+/** Continues the body of a block. */
+const bodies = new Map<d.Held, AsyncResource>();
 
 const bytes = (text = ""): Buffer => Buffer.from(text, "latin1");
 const big = (number?: number | string): bigint | undefined => (number === undefined ? undefined : BigInt(number));
@@ -37,10 +40,12 @@ function enter<H extends d.Held>(block: (work: d.Work<H, void>) => Promise<void>
   return new Promise((entered, failed) => {
     const outcome = block(
       (held) =>
-        new Promise((leave) => {
-          blocks.set(held, () => {
+        new Promise((leave, fail) => {
+          bodies.set(held, new AsyncResource("block"));
+          blocks.set(held, (failure) => {
             blocks.delete(held);
-            leave();
+            if (failure) fail(failure);
+            else leave();
             return outcome;
           });
           entered(held);
@@ -173,6 +178,7 @@ async function request(client: d.Client, name: string, args: Json, call: d.CallO
     },
     once: async () => {
       const result = await client.once(args.name, new Date(args.scheduled_ms), options);
+      if (result.won && args.block) await enter<d.JobRun>((work) => result.execute(work));
       const { scheduled, started, ended = 0, token, ...rest } = result.record;
       const times = { scheduledMs: Number(scheduled), startedMs: Number(started), endedMs: Number(ended) };
       const run = { ...rest, ...times, revision: token.revision, skipReason: result.won ? "" : result.reason };
@@ -180,9 +186,10 @@ async function request(client: d.Client, name: string, args: Json, call: d.CallO
     },
     finish: async () => {
       const failure = args.failed ? new Error(args.error) : undefined;
-      if (!args.block) return await resource.finish(failure, call);
+      const leave = blocks.get(resource);
+      if (!args.block && !leave) return await resource.finish(failure, call);
       try {
-        await resource.execute(() => failure && Promise.reject(failure));
+        await (leave?.(failure) ?? resource.execute(() => failure && Promise.reject(failure)));
       } catch (error) {
         if (error !== failure) throw error;
       }
@@ -228,7 +235,8 @@ async function execute({ id, do: name, client: clientName, timeout_ms, with: arg
     const [callTimeoutMs, followRestore] = [call_timeout_ms || undefined, args.follow_restore];
     clients.set(clientName, new d.Client({ ...options, callTimeoutMs, followRestore }));
   } else if (name === "close") {
-    await client.close({ timeoutMs: args.within_ms });
+    const close = (): Promise<boolean> => client.close({ timeoutMs: args.within_ms });
+    await (bodies.get(opened[args.inside])?.runInAsyncScope(close) ?? close());
   } else if (name === "cancel") {
     calls.get(args.id)?.abort();
   } else if (name === "idle") {

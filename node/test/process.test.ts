@@ -82,11 +82,14 @@ describe("with one node", () => {
     }
   });
 
-  test("the lock of a terminated worker thread is released", async () => {
+  test("the locks of a terminated worker thread are released", async () => {
     await using client = connect();
-    const thread = await worker('await client.lock("worker", { ttlMs: 600000 });');
+    const thread = await worker(`
+      await client.lock("worker", { ttlMs: 600000 });
+      await new Promise((entered) => client.withLock("block", () => new Promise(() => entered()), { ttlMs: 600000 }));`);
     await thread.terminate();
-    await client.withLock("worker", () => {}, { ttlMs: 600_000, timeoutMs: 120_000 });
+    for (const name of ["worker", "block"])
+      await client.withLock(name, () => {}, { ttlMs: 600_000, timeoutMs: 120_000 });
   });
 
   test("an abandoned client is collected", async () => {

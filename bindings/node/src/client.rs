@@ -94,12 +94,13 @@ impl NativeClient {
         self.shared.queue.submit(operations).map_err(|error| rejected(&error))
     }
 
-    /// Begins to close the client. Requests in flight get up to `timeout_ms` to finish.
+    /// Begins to close the client. `inside` has the handles of the blocks that the caller is in.
     #[napi]
-    pub fn close(&self, timeout_ms: f64) {
+    pub fn close(&self, timeout_ms: f64, inside: Vec<i64>) {
+        let inside: Vec<u64> = inside.into_iter().map(i64::cast_unsigned).collect();
         let shared = Arc::clone(&self.shared);
         let close = async move {
-            let finished = shared.core.close_within(duration(timeout_ms)).await;
+            let finished = shared.core.close_inside(duration(timeout_ms), &inside).await;
             shared.interrupted.fetch_or(!finished, Ordering::SeqCst);
             shared.queue.close();
         };
@@ -118,6 +119,32 @@ impl NativeClient {
     #[napi]
     pub fn forget(&self, handle: i64) {
         let _ = enter(|| self.shared.core.forget(handle.cast_unsigned()));
+    }
+
+    /// Ends a resource whose object was garbage-collected, once nothing else needs it.
+    #[napi]
+    pub fn detach(&self, handle: i64) {
+        let _ = enter(|| self.shared.core.detach(handle.cast_unsigned()));
+    }
+
+    /// Begins a block, for which closing the client waits. False if the resource is no longer held.
+    #[must_use]
+    #[napi]
+    pub fn begin_work(&self, handle: i64) -> bool {
+        self.shared.core.begin_work(handle.cast_unsigned()).is_none()
+    }
+
+    /// Ends the block, if there is one, and releases in the background what is not released yet.
+    #[napi]
+    pub fn end_work(&self, handle: i64) {
+        let _ = enter(|| self.shared.core.end_work(handle.cast_unsigned()));
+    }
+
+    /// Takes the next log record, an encoded `Noticed`. It also works after the queue has closed.
+    #[must_use]
+    #[napi]
+    pub fn take_notice(&self) -> Option<Buffer> {
+        self.shared.core.notices().take().map(|notice| notice.encode_to_vec().into())
     }
 
     /// The state of a lease, a lock or a leadership: "held", "released", or the name of the reason for its loss.
@@ -206,8 +233,10 @@ impl NativeClient {
 impl Drop for NativeClient {
     /// Releases the locks of a terminated worker thread, and ends the thread that delivers the responses.
     fn drop(&mut self) {
+        // No JavaScript runs any more, so its blocks would never end.
+        let _ = enter(|| self.shared.core.abandon_work());
         // With no time for its requests, they would be interrupted, and the locks kept until they expire.
-        self.close(5000.0);
+        self.close(5000.0, Vec::new());
     }
 }
 
