@@ -1,6 +1,7 @@
 """The `with` blocks of something that is held; `d_engine.aio` has its own kind."""
 
 import inspect
+import logging
 import threading
 import time
 from abc import ABC, abstractmethod
@@ -17,6 +18,25 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
+class Decorator:
+    """Makes each call of a function run in a `with` block of what `acquire` returns."""
+
+    def __init__(self, acquire: Callable[[], AbstractContextManager[Any, None]]) -> None:
+        self._acquire = acquire
+
+    def __call__(self, function: Callable[P, T]) -> Callable[P, T]:
+        runs_later = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
+        if not callable(function) or any(check(function) for check in runs_later):
+            raise TypeError("this decorates only plain functions: use d_engine.aio for async, `with` in a generator")
+
+        @wraps(function)
+        def holding(*args: P.args, **kwargs: P.kwargs) -> T:
+            with self._acquire():
+                return function(*args, **kwargs)
+
+        return holding
+
+
 class Usage(ABC):
     """What the blocking client's locks, leaderships and kept leases support besides `with`.
 
@@ -30,22 +50,20 @@ class Usage(ABC):
     def __call__(self, function: Callable[P, T]) -> Callable[P, T]:
         """Decorates a function, so that each call of it runs in a `with` block of this.
 
-        `@client.lock("job")` acquires the lock once when the function is defined, waiting for it like any other call of
-        `lock`, and releases it at once.
+        Use `Client.locked` instead. `@client.lock("job")` also waits for the lock when the function is defined.
         """
         held = cast("AbstractContextManager[Any, None]", self)
         # The end of a block waits for the release, so the first call of the function finds the lock free.
         with held:
             pass
-        runs_later = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
-        if not callable(function) or any(check(function) for check in runs_later):
-            raise TypeError("this decorates only plain functions: use d_engine.aio for async, `with` in a generator")
-
-        @wraps(function)
-        def holding(*args: P.args, **kwargs: P.kwargs) -> T:
-            with held:
-                return function(*args, **kwargs)
-
+        holding = Decorator(lambda: held)(function)
+        # Not `warnings.warn`, which would fail the applications that turn warnings into errors.
+        logging.getLogger("d_engine").warning(
+            "the decorator of %s acquires its lock or lease when the function is defined, so an import can hang or "
+            "fail: use `@client.locked(name)`, or a `with` block inside the function",
+            holding.__qualname__,
+            stacklevel=2,
+        )
         return holding
 
     # Hidden from type checkers, so that they still report the mistake.

@@ -1,8 +1,14 @@
 """Matches the end of a block with its beginning, for an object that several threads or tasks enter at once."""
 
+from contextvars import ContextVar
 from typing import Generic, TypeVar
 
+from d_engine import _native
+
 T = TypeVar("T")
+
+enclosing_blocks: ContextVar[tuple[_native.Handle, ...]] = ContextVar("enclosing_blocks", default=())
+"""The blocks that the caller is in, or that have started its task. They may be waiting for it, so `close` must not."""
 
 
 class Entered(Generic[T]):

@@ -31,6 +31,7 @@ from apscheduler.util import iscoroutinefunction_partial
 from d_engine import Client, Duration, Error, JobRun, Skipped, aio
 from d_engine._outages import DELAYED, FAILOVER_SECONDS, OUTAGE, claim_timeout, if_delayed
 from d_engine._timetable import Due, Timetable, check, logger
+from d_engine.aio._calls import threaded_runs
 
 __all__ = ["AsyncOnceExecutor", "OnceExecutor", "current_run"]
 
@@ -178,6 +179,9 @@ class AsyncOnceExecutor(_Executor, AsyncIOExecutor):
 async def _run_in_thread(*arguments: Any) -> Any:
     """Ignores the cancellation by a shutdown: the thread cannot be stopped, so its run must stay held."""
     done = asyncio.get_running_loop().run_in_executor(None, copy_context().run, partial(run_job, *arguments))
+    handle = current_run.get()._own.handle
+    threaded_runs[handle] = done
+    done.add_done_callback(lambda _: threaded_runs.pop(handle))
     while not done.done():
         with suppress(asyncio.CancelledError):
             await asyncio.shield(done)

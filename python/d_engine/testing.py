@@ -19,6 +19,7 @@ import socket
 import subprocess
 import sysconfig
 import tempfile
+from contextlib import nullcontext
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
@@ -26,6 +27,7 @@ from unittest import mock
 
 import d_engine
 from d_engine import aio
+from d_engine.aio._blocks import AsyncDecorator
 from d_engine.aio._opening import opening
 
 PATIENCE = 60
@@ -130,6 +132,7 @@ def mock_aio_client() -> Any:
     _mock_opening(client.keep_lease, aio.KeptLease)
     _mock_opening(client.lock, aio.LockGuard)
     _mock_opening(client.lock_now, aio.LockGuard)
+    client.locked.return_value = AsyncDecorator(nullcontext)
     _mock_opening(client.register, aio.Registration)
     _mock_opening(client.semaphore, aio.LockGuard)
     _mock_opening(client.watch, aio.Watch)

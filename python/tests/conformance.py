@@ -12,6 +12,7 @@ import sys
 import threading
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractContextManager, AsyncExitStack, nullcontext, suppress
+from contextvars import Context, copy_context
 from inspect import isawaitable
 from typing import Any, TypeAlias
 
@@ -146,15 +147,28 @@ class Driver:
         self.opened: dict[int, Any] = {}
         # By guard.
         self.blocks: dict[Any, AsyncExitStack] = {}
+        self.contexts: dict[Any, Context] = {}
 
     async def acquire(self, called: Any, args: Json) -> Any:
         """The guard of a call. With `block`, it is that of a `with` or `async with` block, which `release` ends."""
         if not args.get("block"):
             return await done(called)
-        block = AsyncExitStack()
-        guard = await block.enter_async_context(called) if isawaitable(called) else block.enter_context(called)
-        self.blocks[guard] = block
+        block, is_async = AsyncExitStack(), self.client is d_engine.aio.Client
+        guard = await block.enter_async_context(called) if is_async else block.enter_context(called)
+        self.blocks[guard], self.contexts[guard] = block, copy_context()
         return guard
+
+    async def finish(self, run: Any, args: Json) -> None:
+        """Ends a run, through the end of a block if it is in one or `block` is set."""
+        if run not in self.blocks:
+            await self.acquire(run, args)
+        if (block := self.blocks.pop(run, None)) is None:
+            await done(run.finish(args["error"] if args.get("failed") else None))
+            return
+        with suppress(EOFError):
+            async with block:
+                if args.get("failed"):
+                    raise EOFError(args["error"])
 
     def keep(self, resource: Any) -> int:
         """Keeps an open resource, and gives it a handle."""
@@ -187,6 +201,10 @@ class Driver:
                 client = self.client(*args["endpoints"], call_timeout=timeout, tls=tls, sessions=sessions, **more)
                 self.clients[line["client"]] = client
             case "close":
+                if "inside" in args:
+                    # This thread or task continues the body of that block.
+                    for variable, value in self.contexts[self.opened[args["inside"]]].items():
+                        variable.set(value)
                 await done(self.clients[line["client"]].close(timeout=args["within_ms"] / 1000))
             case "token":
                 return tokens(args)
@@ -250,9 +268,11 @@ class Driver:
             case "once":
                 more = chosen(args, "label", "overlap", "takeover") | seconds(args) | timeout
                 run = await done(client.once(args["name"], args["scheduled_ms"] / 1000, **more))
+                if run:
+                    await self.acquire(run, args)
                 return (self.held(run) if run else {"handle": 0, "lease": 0}) | {"run": last_run(run)}
             case "finish":
-                await finish(self.opened[args["handle"]], args)
+                await self.finish(self.opened[args["handle"]], args)
                 return {}
             case _:
                 return await self.last(client, name, args, timeout)
@@ -346,17 +366,6 @@ def last_run(run: Any) -> Json:
     said = {name: round(time.timestamp() * 1000) if time else 0 for name, time in times.items()}
     same = {name: getattr(last, name) for name in ("holder", "attempt", "status", "error")}
     return {**said, **same, "skip_reason": "" if run else run.reason, "revision": last.token.revision}
-
-
-async def finish(run: Any, args: Json) -> None:
-    if not args.get("block"):
-        await done(run.finish(args["error"] if args.get("failed") else None))
-        return
-    with suppress(EOFError):
-        async with AsyncExitStack() as block:
-            await done(block.enter_context(run) if isinstance(run, d_engine.JobRun) else block.enter_async_context(run))
-            if args.get("failed"):
-                raise EOFError(args["error"])
 
 
 def tokens(args: Json) -> Json:

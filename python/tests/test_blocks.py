@@ -3,7 +3,7 @@
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
 import pytest
 from patience import PATIENCE
@@ -99,3 +99,62 @@ def test_closing_the_client_fails_a_block_unless_it_has_released(prefix: str) ->
             client.close()
     assert (caught.value.outcome, held.state, held.loss_reason) == ("unknown", "lost", "client_closed")
     assert (released.state, released.loss_reason) == ("released", None)
+
+
+def test_failed_nested_block_keeps_the_lock_of_a_closing_client(client: d_engine.Client, prefix: str) -> None:
+    own = d_engine.Client(call_timeout=PATIENCE).namespace(prefix)
+    with ThreadPoolExecutor() as thread, suppress(d_engine.LeaseNotFound), own.lock("job", ttl=TTL) as guard:
+        closed = thread.submit(own.close, timeout=PATIENCE)
+        guard.lost(timeout=PATIENCE)
+        with pytest.raises(d_engine.LeaseNotFound), guard:
+            pass
+        own.put("still", "open")
+        assert client.try_lock("job") is None
+    assert closed.result()
+    client.lock_now("job").release()
+
+
+@pytest.mark.parametrize("cause", ["revoke", "close", "revoke and cancel"])
+def test_cancel_on_loss_interrupts_only_its_block(prefix: str, cause: str) -> None:
+    async def work(guard: aio.LockGuard) -> int:
+        task = asyncio.current_task()
+        assert task is not None
+        with suppress(d_engine.LeaseNotFound):
+            async with guard, guard.cancel_on_loss():
+                try:
+                    await asyncio.Event().wait()
+                finally:
+                    if cause == "revoke and cancel":
+                        task.cancel()
+                        await asyncio.Event().wait()
+        return task.cancelling()
+
+    async def main() -> None:
+        async with aio.Client(call_timeout=PATIENCE) as client, asyncio.timeout(PATIENCE):
+            guard = await client.lock(prefix, ttl=TTL)
+            worker = asyncio.create_task(work(guard))
+            await client.get(prefix)
+            await (client.close(timeout=PATIENCE) if cause == "close" else client.revoke_lease(guard))
+            await asyncio.wait([worker])
+            assert worker.cancelled() if cause == "revoke and cancel" else worker.result() == 0
+
+    asyncio.run(main())
+
+
+def test_cancel_on_loss_ignores_a_release_and_a_later_loss(prefix: str) -> None:
+    async def main() -> None:
+        async with aio.Client(call_timeout=PATIENCE) as client:
+            async with client.lock(prefix, ttl=TTL) as guard, guard.cancel_on_loss():
+                await guard.release()
+                await client.get(prefix)
+            guard = await client.lock(prefix, ttl=TTL)
+            async with guard.cancel_on_loss():
+                await client.get(prefix)
+            await client.revoke_lease(guard)
+            await guard.lost(timeout=PATIENCE)
+            await client.get(prefix)
+            with pytest.raises(d_engine.LeaseNotFound):
+                async with guard.cancel_on_loss():
+                    pytest.fail("the lock is lost")
+
+    asyncio.run(main())

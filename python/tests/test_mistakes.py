@@ -37,11 +37,30 @@ def test_plain_with_on_an_asyncio_lock_releases_it(prefix: str) -> None:
     asyncio.run(work())
 
 
-def test_decorator_holds_the_lock_only_during_calls(client: d_engine.Client) -> None:
+def test_locked_does_not_wait_when_the_function_is_defined(client: d_engine.Client) -> None:
+    with client.lock("job"):
+
+        @client.locked("job", timeout=0)
+        def holders(more: int) -> int:
+            return client.count(prefix="job/") + more
+
+        with pytest.raises(d_engine.DeadlineExceeded):
+            holders(0)
+    assert (holders(0), holders(more=10), holders.__name__) == (1, 11, "holders")
+    assert client.count(prefix="job/") == 0
+
+
+def test_locked_needs_a_name(client: Any) -> None:
+    with pytest.raises(TypeError):
+        client.locked(lambda: None)
+
+
+def test_lock_as_a_decorator_works_and_warns(client: d_engine.Client, caplog: pytest.LogCaptureFixture) -> None:
     @client.lock_now("job")
     def holders(more: int) -> int:
         return client.count(prefix="job/") + more
 
+    assert "@client.locked" in caplog.text
     assert client.count(prefix="job/") == 0
     assert (holders(0), holders(more=10), holders.__name__) == (1, 11, "holders")
     assert client.count(prefix="job/") == 0
@@ -59,11 +78,12 @@ def test_decorator_rejects_a_function_that_would_run_after_the_release(client: d
         assert client.count(prefix="job/") == 0
 
 
-def test_asyncio_decorator_holds_the_lock_only_during_calls(prefix: str) -> None:
+@pytest.mark.parametrize("decorator", [aio.Client.locked, aio.Client.lock])
+def test_asyncio_decorator_holds_the_lock_only_during_calls(prefix: str, decorator: Any) -> None:
     async def work() -> None:
         async with aio.Client(call_timeout=PATIENCE) as client:
 
-            @client.lock(f"{prefix}job")
+            @decorator(client, f"{prefix}job")
             async def holders() -> int:
                 return await client.count(prefix=prefix)
 

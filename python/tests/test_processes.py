@@ -65,6 +65,18 @@ def test_a_forked_worker_makes_its_own_client(client: d_engine.Client, prefix: s
     assert [client.get(str(number)).value for number in range(4)] == [b"child"] * 4
 
 
+def test_a_forked_worker_logs_warnings(client: d_engine.Client, prefix: str, caplog: pytest.LogCaptureFixture) -> None:
+    def serve() -> None:
+        with d_engine.Client(call_timeout=PATIENCE) as own, own.register(prefix, "up"):
+            own.put(prefix, "superseded")
+            wait_until(lambda: prefix in caplog.text)
+
+    process = FORK.Process(target=serve)
+    process.start()
+    process.join(2 * PATIENCE)
+    assert process.exitcode == 0
+
+
 def test_a_fork_before_the_first_client_is_no_fork_at_all(prefix: str) -> None:
     program = f"""
         import os, d_engine

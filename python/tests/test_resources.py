@@ -381,12 +381,6 @@ def test_a_leader_is_seen_by_all(client: d_engine.Client) -> None:
 @pytest.mark.usefixtures("_found_by_examples")
 def test_the_log_names_the_leader(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO, "d_engine")
-
-    def named(client: d_engine.Client) -> bool:
-        client.get("key")
-        return "the leader is node 1" in caplog.text
-
     with d_engine.Client(call_timeout=PATIENCE) as client:
-        # The notice comes with the first answer after the client has learned of the leader, which happens in the
-        # background.
-        wait_until(lambda: named(client))
+        client.put("logged", "")
+        wait_until(lambda: "the leader is node 1" in caplog.text)

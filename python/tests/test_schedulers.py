@@ -23,7 +23,7 @@ from celery.schedules import crontab, schedule
 from patience import PATIENCE, wait_until
 
 import d_engine
-from d_engine.apscheduler import AsyncOnceExecutor, OnceExecutor
+from d_engine.apscheduler import AsyncOnceExecutor, OnceExecutor, current_run
 from d_engine.celery import OnceScheduler
 
 NOON = datetime(2020, 1, 1, 12, tzinfo=UTC)
@@ -119,6 +119,30 @@ def test_thread_keeps_its_run_after_an_async_shutdown(prefix: str) -> None:
         assert (await own.once("job", NOON, takeover=True)).record.status == "succeeded"
 
     asyncio.run(main())
+
+
+def test_closing_waits_for_a_job_in_a_thread(client: d_engine.Client, prefix: str) -> None:
+    started, closed = threading.Event(), threading.Event()
+
+    def job() -> None:
+        started.set()
+        wait_until(lambda: not current_run.get().is_held)
+        # Longer than the default timeout of `close`.
+        assert not closed.wait(6)
+
+    async def main() -> None:
+        async with d_engine.aio.Client(call_timeout=PATIENCE) as own:
+            scheduler = AsyncIOScheduler(executors={"default": AsyncOnceExecutor(own.namespace(prefix), ttl=3600)})
+            scheduler.add_listener(errors.append, EVENT_JOB_ERROR)
+            scheduler.add_job(job, "date", run_date=NOON, id="job", misfire_grace_time=None)
+            scheduler.start()
+            assert await asyncio.to_thread(started.wait, PATIENCE)
+            scheduler.shutdown()
+        closed.set()
+
+    errors: list[Any] = []
+    asyncio.run(main())
+    assert (client.once("job", NOON).record.status, errors) == ("succeeded", [])
 
 
 def test_scheduler_works_after_a_fork(client: d_engine.Client, prefix: str) -> None:

@@ -13,7 +13,6 @@ use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyBytes, PyList, PyTuple};
 
 use crate::handle::Handle;
-use crate::log;
 
 /// Functions that load a name from a Python module, once.
 macro_rules! from_python {
@@ -72,13 +71,12 @@ pub(crate) fn object<'py>(
     core: &Arc<ClientCore>,
     reply: &Reply,
 ) -> (PyResult<Object<'py>>, Option<PyErr>) {
-    let forwarded = log::forward_notices(py, core.notices());
     let handle = match reply {
         // Made only once, as its resource ends with it.
         Reply::Client(ClientReply::Opened(opened)) if opened.handle != 0 => {
             match Bound::new(py, Handle::new(core, opened.handle)) {
                 Ok(handle) => Some(handle),
-                Err(error) => return (Err(error), forwarded.err()),
+                Err(error) => return (Err(error), None),
             }
         }
         _ => None,
@@ -88,7 +86,7 @@ pub(crate) fn object<'py>(
         Err(raised) if !is_error || !raised.is_instance_of::<PyException>(py) => {
             (make(py, reply, handle), Some(raised))
         }
-        made => (made, forwarded.err()),
+        made => (made, None),
     }
 }
 
@@ -392,7 +390,7 @@ pub(crate) fn operation_error(error: &v1::OperationError) -> PyErr {
     let revision = (detail.revision != 0).then_some(detail.revision);
     Python::attach(|py| {
         let arguments =
-            (detail.code, &error.message, outcome, codes::remedy(&detail), revision, detail.permission_denied);
+            (detail.code, &error.message, outcome, codes::remedy(error), revision, detail.permission_denied);
         match make_error(py).and_then(|make| make.call1(arguments)) {
             Ok(error) => PyErr::from_value(error),
             Err(error) => error,

@@ -11,6 +11,7 @@ use d_engine_proto::v1;
 use pyo3::prelude::*;
 
 use crate::answers::{self, error};
+use crate::handle::Handle;
 use crate::input::{Data, Number, Seconds};
 use crate::queue::Queue;
 use crate::requests::{self, Request};
@@ -18,6 +19,9 @@ use crate::trace::current_span;
 
 /// How often a waiting thread lets Python handle signals.
 const SIGNALS: Duration = Duration::from_millis(50);
+
+/// The default timeout of `close`.
+const CLOSE: Duration = Duration::from_secs(5);
 
 #[pyclass(frozen, module = "d_engine._native")]
 pub(crate) struct Client(ForkGuard<Inner>);
@@ -66,6 +70,10 @@ impl Client {
 
     fn inner(&self) -> PyResult<&Inner> {
         self.0.get().map_err(error)
+    }
+
+    pub(crate) fn notices(&self) -> PyResult<Notices> {
+        Ok(self.inner()?.core.notices().clone())
     }
 }
 
@@ -163,11 +171,17 @@ impl Client {
         answers::stats(py, &self.inner()?.core.client().stats())
     }
 
-    /// Closes the client. Calls in flight get `timeout` to finish, releases in progress up to 5 seconds in any case.
-    /// True if no call was cut off.
-    fn close(&self, py: Python<'_>, timeout: Seconds) -> PyResult<bool> {
+    /// Whether this client, in any of its namespaces, has opened the resource.
+    fn owns(&self, handle: &Handle) -> PyResult<bool> {
+        Ok(handle.number_in(&self.inner()?.core).is_some())
+    }
+
+    /// Closes the client. `inside` has the blocks that the caller is in, of any client.
+    fn close(&self, py: Python<'_>, timeout: Option<Seconds>, inside: Vec<Bound<'_, Handle>>) -> PyResult<bool> {
         let core = &self.inner()?.core;
-        let (ended, raised) = wait(py, core.close_within(timeout.0), || core.client().close())?;
+        let timeout = timeout.map_or(CLOSE, |Seconds(timeout)| timeout);
+        let inside: Vec<u64> = inside.into_iter().filter_map(|handle| handle.get().number_in(core)).collect();
+        let (ended, raised) = wait(py, core.close_inside(timeout, &inside), || core.client().close())?;
         raised.map_or(Ok(ended), Err)
     }
 }

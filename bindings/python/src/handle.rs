@@ -1,6 +1,7 @@
 //! Handles of open resources: a watch, a lease that is kept alive, a lock, a leadership, a cache, a registration.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use d_engine_bridge::{ClientCore, ForkGuard, codes, enter};
 use d_engine_client::{Cache, CacheState, HoldState, LossReason, RegistrationState};
@@ -10,16 +11,22 @@ use pyo3::types::PyList;
 use crate::answers::{self, error};
 use crate::input::Data;
 
-/// An open resource. It ends with the last Python reference, without waiting for the servers.
+/// An open resource. Unless it is adopted, it ends with the last Python reference, without waiting for the servers.
 #[pyclass(frozen, module = "d_engine._native")]
 pub(crate) struct Handle {
     core: ForkGuard<Arc<ClientCore>>,
     number: u64,
+    is_adopted: AtomicBool,
 }
 
 impl Handle {
     pub(crate) fn new(core: &Arc<ClientCore>, number: u64) -> Self {
-        Self { core: ForkGuard::new(Arc::clone(core)), number }
+        Self { core: ForkGuard::new(Arc::clone(core)), number, is_adopted: AtomicBool::new(false) }
+    }
+
+    /// The handle's number, if it belongs to this client.
+    pub(crate) fn number_in(&self, core: &Arc<ClientCore>) -> Option<u64> {
+        Arc::ptr_eq(self.core.get().ok()?, core).then_some(self.number)
     }
 
     /// The handle's number in messages.
@@ -58,6 +65,29 @@ impl Handle {
     /// The name of a registration's state. `hold_error` returns the cause of a problem.
     fn registration_state(&self) -> &'static str {
         self.core.get().map_or(RegistrationState::Closed, |core| core.registration_state(self.number)).name()
+    }
+
+    /// Begins a block, for which closing the client waits. Returns an error if the block must not run.
+    fn begin_work(&self) -> PyResult<Option<PyErr>> {
+        Ok(self.core.get().map_err(error)?.begin_work(self.number).as_ref().map(answers::operation_error))
+    }
+
+    /// Ends the block, if there is one, and releases in the background what is not released yet.
+    fn end_work(&self) {
+        if let Ok(core) = self.core.get() {
+            let _ = enter(|| core.end_work(self.number));
+        }
+    }
+
+    /// The error of a block that has lost what it held.
+    fn block_error(&self) -> Option<PyErr> {
+        self.core.get().ok()?.block_error(self.number).as_ref().map(answers::operation_error)
+    }
+
+    /// Notes that the application has received the resource, which then outlives this handle while it is needed. The
+    /// result of an interrupted call must not: nothing would ever release it.
+    fn adopt(&self) {
+        self.is_adopted.store(true, Ordering::Relaxed);
     }
 
     /// Ends the resource now.
@@ -110,6 +140,10 @@ impl Handle {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.forget();
+        if !*self.is_adopted.get_mut() {
+            self.forget();
+        } else if let Ok(core) = self.core.get() {
+            let _ = enter(|| core.detach(self.number));
+        }
     }
 }

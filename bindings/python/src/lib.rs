@@ -24,6 +24,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("__version__", env!("CARGO_PKG_VERSION"))?;
     module.add_class::<client::Client>()?;
     module.add_class::<handle::Handle>()?;
+    module.add_class::<log::Log>()?;
     module.add_class::<queue::Queue>()?;
     requests::add(module)
 }

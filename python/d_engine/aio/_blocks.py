@@ -1,20 +1,93 @@
 """The `async with` blocks of something that is held."""
 
 import asyncio
+import inspect
 from abc import ABC, abstractmethod
 from collections import deque
-from typing import TYPE_CHECKING, Any
+from collections.abc import AsyncGenerator, Callable, Coroutine
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from functools import wraps
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
-from d_engine.aio._calls import wait_for_turn
+from d_engine import _native
+from d_engine._calls import Opened
+from d_engine.aio._calls import AsyncCalls, wait_for_turn
+from d_engine.errors import Error
 from d_engine.types import Duration
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class AsyncDecorator:
+    """Makes each call of an async function run in an `async with` block of what `acquire` returns."""
+
+    def __init__(self, acquire: Callable[[], AbstractAsyncContextManager[Any, None]]) -> None:
+        self._acquire = acquire
+
+    def __call__(self, function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
+        if not inspect.iscoroutinefunction(function):
+            raise TypeError("the asyncio client decorates only async functions: use d_engine.Client for others")
+
+        @wraps(function)
+        async def holding(*args: P.args, **kwargs: P.kwargs) -> T:
+            async with self._acquire():
+                result: T = await function(*args, **kwargs)
+                return result
+
+        return holding
 
 
 class AsyncUsage(ABC):
-    """Releases a lock, a leadership or a kept lease that was acquired and is then used in a way that fails."""
+    """What the asyncio client's locks, leaderships and kept leases support besides `async with`."""
+
+    _calls: AsyncCalls
+
+    @property
+    @abstractmethod
+    def _opened(self) -> Opened:
+        """What the caller's block holds."""
 
     @abstractmethod
     def _abandon(self) -> None:
         """Releases it in the background, unless a block uses it."""
+
+    @asynccontextmanager
+    async def cancel_on_loss(self) -> AsyncGenerator[None]:
+        """Cancels an `async with` block once the resource is lost or its client closes, and raises `LeaseNotFound`.
+
+        As with `asyncio.timeout`, the block gets a `CancelledError`, and the code after the block is not cancelled.
+        Use it inside the resource's own block: `async with client.lock("job") as guard, guard.cancel_on_loss():`.
+        """
+        handle, task = self._opened.handle, asyncio.current_task()
+        if task is None:
+            raise RuntimeError("`cancel_on_loss` must be used inside a task")
+        if loss := handle.block_error():
+            raise loss
+
+        async def cancel() -> bool:
+            while handle.hold_state() == "held":
+                with suppress(Error):
+                    await self._calls.call(_native.lost(handle))
+                    break
+                # The application's requests have filled the queue.
+                await asyncio.sleep(0.01)
+            return handle.hold_error() is not None and task.cancel()
+
+        earlier, watcher = task.cancelling(), asyncio.create_task(cancel())
+        cancelled = None
+        try:
+            yield
+        except asyncio.CancelledError as error:
+            cancelled = error
+        finally:
+            watcher.cancel()
+            has_cancelled = watcher.done() and not watcher.cancelled() and watcher.result()
+            is_only_cause = has_cancelled and task.uncancel() <= earlier
+        if is_only_cause and (loss := handle.block_error()):
+            raise loss from cancelled
+        if cancelled is not None:
+            raise cancelled
 
     # Hidden from type checkers, so that they still report the mistake.
     if not TYPE_CHECKING:

@@ -4,8 +4,10 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future
 from contextlib import suppress
+from datetime import timedelta
+from threading import Thread
 from typing import Any, Generic, TypeAlias, TypeVar
 from weakref import WeakKeyDictionary, finalize
 
@@ -15,6 +17,11 @@ from d_engine.errors import DeadlineExceeded, Internal, cancelled_too_late
 from d_engine.types import Duration
 
 T = TypeVar("T")
+
+_NO_LIMIT = timedelta(days=365)
+
+threaded_runs: dict[_native.Handle, asyncio.Future[Any]] = {}
+"""The runs of scheduled jobs in threads. No shutdown can stop them, and the process cannot exit before they end."""
 
 
 class AsyncCalls:
@@ -46,19 +53,39 @@ class AsyncCalls:
         """Identifies the lock or the election that a request acquires; `None` for any other request."""
         return self._client.lock_id(request)
 
-    async def close(self, timeout: Duration) -> bool:
-        """Closes the client, as `Calls.close` does."""
+    async def close(self, timeout: Duration | None, inside: tuple[_native.Handle, ...]) -> bool:
+        """Closes the client, as `Calls.close` does. The default timeout starts when its threaded runs have ended."""
+        loop = asyncio.get_running_loop()
         # For their tasks, the calls of this round of the loop are in flight already.
-        if queue := self._queues.get(asyncio.get_running_loop()):
+        if queue := self._queues.get(loop):
             queue.send()
-        # Not the loop's executor: all of its threads may be waiting for requests that only closing ends.
-        executor = ThreadPoolExecutor(1, "d-engine-close")
-        closing = executor.submit(self._client.close, timeout)
-        executor.shutdown(wait=False)
+        runs = [
+            done
+            for handle, done in threaded_runs.copy().items()
+            if self._client.owns(handle) and handle not in inside and done.get_loop() is loop
+        ]
+        if timeout is None and runs:
+            # The second close shortens this timeout.
+            self._start_closing(_NO_LIMIT, inside)
+            await asyncio.wait(runs)
         # Unshielded, a cancellation before the thread has started would leave the client open, and its locks held.
-        ended = await asyncio.shield(asyncio.wrap_future(closing))
+        ended = await asyncio.shield(asyncio.wrap_future(self._start_closing(timeout, inside)))
         _close(self._queues)
         return ended
+
+    def _start_closing(self, timeout: Duration | None, inside: tuple[_native.Handle, ...]) -> Future[bool]:
+        closing: Future[bool] = Future()
+
+        def close() -> None:
+            try:
+                closing.set_result(self._client.close(timeout, inside))
+            except BaseException as error:
+                closing.set_exception(error)
+
+        # Not the loop's executor: all of its threads may be waiting for requests that only closing ends. If the loop
+        # stops, its blocks never end, so a wait without a limit must not keep the process from exiting.
+        Thread(target=close, name="d-engine-close", daemon=timeout is _NO_LIMIT).start()
+        return closing
 
 
 def async_calls_of(client: _native.Client) -> AsyncCalls:

@@ -8,7 +8,7 @@ from types import TracebackType
 from typing import Any, ParamSpec, TypeVar, cast
 
 from d_engine._entered import Entered
-from d_engine.aio._blocks import AsyncBlocks, AsyncUsage
+from d_engine.aio._blocks import AsyncBlocks, AsyncDecorator, AsyncUsage
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -34,17 +34,7 @@ class Opening(Coroutine[Any, Any, T_co]):
     def __call__(self, function: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
         """Decorates an async function, so that each call of it opens the resource, and closes it at the end."""
         self._opens.close()
-        if not inspect.iscoroutinefunction(function):
-            raise TypeError("the asyncio client decorates only async functions: use d_engine.Client for others")
-
-        @wraps(function)
-        async def holding(*args: P.args, **kwargs: P.kwargs) -> T:
-            opens: Opening[Any] = Opening(self._call)
-            async with opens:
-                result: T = await function(*args, **kwargs)
-                return result
-
-        return holding
+        return AsyncDecorator(lambda: Opening[Any](self._call))(function)
 
     def __await__(self) -> Generator[Any, Any, T_co]:
         return self._open().__await__()

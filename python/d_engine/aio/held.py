@@ -4,36 +4,30 @@ import logging
 from contextlib import suppress
 from types import TracebackType
 from typing import Literal, Self
-from weakref import WeakValueDictionary
 
 from d_engine import _native, op
 from d_engine._calls import Opened
-from d_engine._entered import Entered
+from d_engine._entered import Entered, enclosing_blocks
 from d_engine.aio._blocks import AsyncBlocks, AsyncUsage
 from d_engine.aio._calls import AsyncCalls
 from d_engine.answers import FencingToken
-from d_engine.errors import Closed, Error, LeaseNotFound
+from d_engine.errors import Closed, Error
 from d_engine.types import Duration, LossReason
 
-_all: dict[_native.Handle, "Held"] = {}
-"""Everything that is held, even if no variable refers to it."""
-
-_holders: "WeakValueDictionary[tuple[int, bytes], Held]" = WeakValueDictionary()
-"""The latest holder of each lock and election, by `lock_id`."""
+_holders: dict[tuple[int, bytes], "Held"] = {}
+"""The latest holder of each lock and election, by `lock_id`, to detect deadlocks."""
 
 
 def forget_lost() -> None:
     """Drops the references to what is no longer held."""
-    for handle in _all.copy():
-        if handle.hold_state() != "held":
-            _all.pop(handle, None)
+    for lock_id, holder in _holders.copy().items():
+        if not holder.is_held:
+            _unlist(lock_id, holder)
 
 
-def _let_go(handle: _native.Handle) -> None:
-    """Ends what is still held, without waiting. The handle of what is lost stays open, for its reason."""
-    if handle.hold_state() == "held":
-        handle.forget()
-    _all.pop(handle, None)
+def _unlist(lock_id: tuple[int, bytes] | None, holder: "Held") -> None:
+    if lock_id is not None and _holders.get(lock_id) is holder:
+        _holders.pop(lock_id, None)
 
 
 class Held(AsyncUsage):
@@ -94,17 +88,36 @@ class Held(AsyncUsage):
         # Set once the application has asked for a release or was told of a loss. Only the handle knows what is held.
         self._must_reacquire = False
         self._acquirer = AsyncBlocks.current()
-        if (lock_id := self._calls.lock_id(self._request)) is not None:
-            _holders[lock_id] = self
+        self._lock_id = self._calls.lock_id(self._request)
         # Cleaning up only at sizes of 1, 2, 4, 8 and so on keeps the lost ones few, and looking for them cheap.
-        if len(_all).bit_count() == 1:
+        if len(_holders).bit_count() == 1:
             forget_lost()
-        _all[opened.handle] = self
+        if self._lock_id is not None:
+            _holders[self._lock_id] = self
+        opened.handle.adopt()
+
+    def _begin_work(self) -> None:
+        """Makes closing the client wait for the block. It raises an error if the block must not run."""
+        handle = self._own.handle
+        if loss := handle.begin_work():
+            # An outer block is still running.
+            if self._blocks.depth <= 1:
+                self._must_reacquire = True
+                self._end_work(handle)
+            raise loss
+        # A block that has ended in another thread or task could not remove itself.
+        outer = [other for other in enclosing_blocks.get() if other is not handle and other.hold_state() != "released"]
+        enclosing_blocks.set((*outer, handle))
+
+    def _end_work(self, handle: _native.Handle) -> None:
+        handle.end_work()
+        _unlist(self._lock_id, self)
+        enclosing_blocks.set(tuple(other for other in enclosing_blocks.get() if other is not handle))
 
     def _abandon(self) -> None:
         if self._blocks.depth == 0:
             self._must_reacquire = True
-            _let_go(self._own.handle)
+            self._end_work(self._own.handle)
 
     def _guard(self) -> Self:
         """The guard of the block that the caller is in, or else this one."""
@@ -162,7 +175,7 @@ class Held(AsyncUsage):
                 raise
         finally:
             # The library may have refused the call.
-            _let_go(handle)
+            self._end_work(handle)
 
     async def __aenter__(self) -> Self:
         # In a forked child this fails. The child would wait forever for the blocks of its parent.
@@ -191,12 +204,9 @@ class Held(AsyncUsage):
     async def _begin(self, timeout: Duration | None) -> None:
         """Makes sure that it is held at the beginning of a block."""
         # A loss is reported once, and the next block reacquires. In a nested block, that would hide it from the outer.
-        if self._own.handle.hold_error() and (self._blocks.depth > 1 or not self._must_reacquire):
-            with suppress(Error):
-                await self._release(0)
-            self._check_loss("before the block began")
-        if self._must_reacquire:
+        if self._must_reacquire and not (self._blocks.depth > 1 and self._own.handle.hold_error()):
             self._hold(await self._calls.call(self._request, timeout))
+        self._begin_work()
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -207,20 +217,10 @@ class Held(AsyncUsage):
                 with suppress(Error):
                     await guard._release(None)
             # If the block failed, its own error says more.
-            if error is None:
-                guard._check_loss("before the block ended")
+            if error is None and (loss := guard._own.handle.block_error()):
+                raise loss
         finally:
             guard._blocks.leave()
-
-    def _check_loss(self, when: str) -> None:
-        """Raises a loss as the error of a block. Its outcome is that of the work, which the client cannot know."""
-        handle = self._own.handle
-        if loss := handle.hold_error():
-            raise LeaseNotFound(
-                f"the lock, leadership or lease was lost {when} ({handle.hold_state()}): "
-                "another client may have held it",
-                remedy="Check what other clients have changed in the meantime.",
-            ) from loss
 
 
 class KeptLease(Held):

@@ -11,14 +11,6 @@ from d_engine.aio._calls import AsyncCalls
 from d_engine.errors import Closed, Error
 from d_engine.types import Data, Duration, RegistrationState
 
-_open: set[_native.Handle] = set()
-"""Keeps the registrations that no variable refers to."""
-
-
-def forget_closed() -> None:
-    """Drops the references to the registrations of closed clients."""
-    _open.difference_update([handle for handle in _open.copy() if handle.registration_state() == "closed"])
-
 
 class Registration:
     """Keeps a key present, and writes it again after an outage, a pause of the process or a deletion.
@@ -30,7 +22,7 @@ class Registration:
     def __init__(self, calls: AsyncCalls, opened: Opened) -> None:
         self._calls = calls
         self._handle = opened.handle
-        _open.add(self._handle)
+        self._handle.adopt()
 
     @property
     def state(self) -> RegistrationState:
@@ -75,7 +67,6 @@ class Registration:
                 await self._calls.call(_native.release(self._handle), timeout)
         finally:
             self._handle.forget()
-            _open.discard(self._handle)
 
     async def __aenter__(self) -> Self:
         if self.state == "closed":

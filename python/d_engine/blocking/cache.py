@@ -30,6 +30,7 @@ class Cache(Mapping[bytes, bytes]):
     def __init__(self, calls: Calls, opened: Opened) -> None:
         self._calls = calls
         self._handle = opened.handle
+        self._handle.adopt()
 
     def kv(self, key: Data) -> KeyValue | None:
         """Returns a key with its revisions and lease, or `None` if it does not exist."""
@@ -100,7 +101,7 @@ class Cache(Mapping[bytes, bytes]):
         It sends no request. After a compaction or a restore, or if its reader falls far behind, the watch delivers the
         difference to the new contents. Once the cache has ended, the watch raises its `error`, or else `Closed`.
         """
-        return _CacheWatch(self._calls, self._calls.call(_native.watch_cache(self._handle)), self)
+        return SnapshotWatch(self._calls, self._calls.call(_native.watch_cache(self._handle)), progress=False)
 
     def close(self) -> None:
         """Closes the cache, which is empty afterwards."""
@@ -113,11 +114,3 @@ class Cache(Mapping[bytes, bytes]):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.close()
-
-
-class _CacheWatch(SnapshotWatch):
-    """Keeps its cache from being garbage-collected, which would end both."""
-
-    def __init__(self, calls: Calls, opened: Opened, cache: Cache) -> None:
-        super().__init__(calls, opened, progress=False)
-        self._cache = cache

@@ -8,14 +8,16 @@ from functools import partial
 from types import TracebackType
 from typing import Literal, ParamSpec, Self, cast
 
-from d_engine import _native
+from d_engine import _log, _native
 from d_engine._calls import Opened, unix_ms
+from d_engine._entered import enclosing_blocks
+from d_engine._blocks import Decorator
 from d_engine._calls import calls_of
 from d_engine.blocking.cache import Cache
 from d_engine.blocking.election import Election
 from d_engine.blocking.held import KeptLease, LockGuard, forget_lost
 from d_engine.blocking.once import JobRun
-from d_engine.blocking.registration import Registration, forget_closed
+from d_engine.blocking.registration import Registration
 from d_engine.blocking.watch import SnapshotWatch, Watch
 from d_engine.answers import (
     CompareAndSwapResponse,
@@ -109,7 +111,11 @@ class Client:
         more = (consistency, sessions, monotonic_reads, calls_in_flight_max, bytes_in_flight_max, follow_restore)
         timeouts, login = (call_timeout, connect_timeout), (user, password)
         options = (addresses(endpoints), only_endpoints, *timeouts, tls_options(tls), login, more)
-        self._use(_native.Client(*options), partial(_native.Client, *options))
+
+        def open() -> _native.Client:
+            return _log.followed(_native.Client(*options))
+
+        self._use(open(), open)
 
     def _use(self, native: _native.Client, reopen: Callable[[], _native.Client]) -> None:
         self._native = native
@@ -141,21 +147,21 @@ class Client:
         """The client's counters, such as requests, retries and leader changes."""
         return self._native.stats()
 
-    def close(self, *, timeout: Duration = 5) -> bool:
+    def close(self, *, timeout: Duration | None = None) -> bool:
         """Closes the client, and every other client that shares its connections.
 
-        Requests in flight get `timeout` to finish; then they fail with `Closed` and report their outcome. Closing
-        takes up to `timeout` or 5 s, whichever is longer. Returns whether all requests in flight finished.
+        1. Registered keys are deleted.
+        2. Everything that the client holds is lost, which tells its `with` block to stop. No successor starts yet.
+        3. Those blocks, and then the requests in flight, get `timeout` to finish. The default is 5 s, after the jobs
+           that an `AsyncOnceExecutor` runs in threads have ended. Blocks that the caller is in are not waited for.
+        4. Locks and leaderships are released. They expire instead if their block still runs, or if a write was
+           interrupted and may still be applied. The keys of a kept lease stay until its TTL has passed.
 
-        Everything that the client holds is lost, so a block that still uses it raises `LeaseNotFound`. Locks and
-        leaderships are released, unless a write was interrupted and may still be applied: then they last until their
-        leases expire. The keys of a kept lease stay until its TTL has passed. Registered keys are deleted.
-
-        Closing does not wait for those blocks. End them first, or a successor may start while they still run.
+        Releasing may take up to 5 s, even with a shorter `timeout`. Returns whether everything finished in time.
         """
-        ended = self._calls.close(timeout)
+        ended = self._calls.close(timeout, enclosing_blocks.get())
         forget_lost()
-        forget_closed()
+        _log.flush()
         return ended
 
     def __enter__(self) -> Self:
@@ -449,11 +455,29 @@ class Client:
 
         Other clients can see the holder's host, process ID and `label` (up to 256 bytes). A `value` replaces all three.
 
-        As a decorator, `@client.lock("job")` holds the lock during each call of the function. Locks are not reentrant:
-        waiting without a `timeout` for a lock inside a block that holds it raises `RuntimeError` in a thread. In an
-        asyncio task, which may be cancelled, it logs a warning and waits.
+        Locks are not reentrant: waiting without a `timeout` for a lock inside a block that holds it raises
+        `RuntimeError` in a thread. In an asyncio task, which may be cancelled, it logs a warning and waits.
         """
         return LockGuard.open(self._calls, _native.lock(name, value, ttl, False, permits, label), timeout)
+
+    def locked(
+        self,
+        name: Data,
+        *,
+        ttl: Duration | None = None,
+        value: Data | None = None,
+        label: str = "",
+        permits: int = 1,
+        timeout: Duration | None = None,
+    ) -> Decorator:
+        """Returns a decorator that holds a lock during each call of a function. It has the options of `lock`.
+
+        Defining the function sends no request.
+        """
+        # Rejects invalid arguments now, such as the function itself in `@client.locked` without a name.
+        _native.lock(name, value, ttl, False, permits, label)
+        lock = partial(self.lock, name, ttl=ttl, value=value, label=label, permits=permits, timeout=timeout)
+        return Decorator(lock)
 
     def lock_now(
         self,
@@ -492,7 +516,7 @@ class Client:
         Waiters are served in arrival order. It raises `FailedPrecondition` if the current holders use another number of
         permits. In all else it is like `lock`. To avoid waiting, pass `permits` to `lock_now` or `try_lock`.
 
-        Threads or tasks that share the result, or call a function that it decorates, each get a permit of their own.
+        Threads or tasks that share the result each get a permit of their own.
         """
         return LockGuard.open(self._calls, _native.lock(name, None, ttl, False, permits, label), timeout)
 

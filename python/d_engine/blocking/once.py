@@ -1,7 +1,6 @@
 # Made by python/generate from ../aio: change it there.
 """A run of a scheduled job that this process has won."""
 
-from contextlib import suppress
 from types import TracebackType
 from typing import Literal, NoReturn, Self, cast
 
@@ -21,6 +20,7 @@ class JobRun(LockGuard):
     """
 
     _was_entered = False
+    _is_finished = False
 
     def __bool__(self) -> Literal[True]:
         return True
@@ -43,16 +43,16 @@ class JobRun(LockGuard):
         """
         text = f"{type(error).__name__}: {error}" if isinstance(error, BaseException) else error
         failure = None if text is None else text.encode(errors="backslashreplace")
-        self._release(timeout, _native.finish(self._own.handle, failure))
+        # A run that was recorded while its client was closing still counts as lost.
+        if not self._is_finished:
+            self._release(timeout, _native.finish(self._own.handle, failure))
+            self._is_finished = True
 
     def __enter__(self) -> Self:
         if self._was_entered or self.state == "released":
             raise RuntimeError("a run can be used only once: call `once` again for the next scheduled time")
         self._was_entered = True
-        if self.state == "lost":
-            with suppress(Error):
-                self._release(0)
-            self._check_loss("before the block began")
+        self._begin_work()
         return self
 
     def __exit__(
@@ -66,5 +66,6 @@ class JobRun(LockGuard):
         except Error:
             # If the block failed, its own error says more.
             if error is None:
-                self._check_loss("before the block ended")
+                if loss := self._own.handle.block_error():
+                    raise loss from None
                 raise

@@ -12,14 +12,6 @@ from d_engine._calls import Calls
 from d_engine.errors import Closed, Error
 from d_engine.types import Data, Duration, RegistrationState
 
-_open: set[_native.Handle] = set()
-"""Keeps the registrations that no variable refers to."""
-
-
-def forget_closed() -> None:
-    """Drops the references to the registrations of closed clients."""
-    _open.difference_update([handle for handle in _open.copy() if handle.registration_state() == "closed"])
-
 
 class Registration:
     """Keeps a key present, and writes it again after an outage, a pause of the process or a deletion.
@@ -31,7 +23,7 @@ class Registration:
     def __init__(self, calls: Calls, opened: Opened) -> None:
         self._calls = calls
         self._handle = opened.handle
-        _open.add(self._handle)
+        self._handle.adopt()
 
     @property
     def state(self) -> RegistrationState:
@@ -76,7 +68,6 @@ class Registration:
                 self._calls.call(_native.release(self._handle), timeout)
         finally:
             self._handle.forget()
-            _open.discard(self._handle)
 
     def __enter__(self) -> Self:
         if self.state == "closed":
