@@ -258,6 +258,11 @@ void uniffi_d_engine_uniffi_fn_free_nativeclient(uint64_t handle, RustCallStatus
 uint64_t uniffi_d_engine_uniffi_fn_constructor_nativeclient_new(RustBuffer options, RustCallStatus *_Nonnull out_status
 );
 #endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_BEGIN_WORK
+#define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_BEGIN_WORK
+RustBuffer uniffi_d_engine_uniffi_fn_method_nativeclient_begin_work(uint64_t ptr, uint64_t handle, RustCallStatus *_Nonnull out_status
+);
+#endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_CACHE_STATE
 #define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_CACHE_STATE
 RustBuffer uniffi_d_engine_uniffi_fn_method_nativeclient_cache_state(uint64_t ptr, uint64_t handle, RustCallStatus *_Nonnull out_status
@@ -268,9 +273,14 @@ RustBuffer uniffi_d_engine_uniffi_fn_method_nativeclient_cache_state(uint64_t pt
 uint64_t uniffi_d_engine_uniffi_fn_method_nativeclient_cached(uint64_t ptr, uint64_t handle, ForeignBytes buffer, uint64_t size, RustCallStatus *_Nonnull out_status
 );
 #endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_CLOSE_QUEUE
+#define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_CLOSE_QUEUE
+void uniffi_d_engine_uniffi_fn_method_nativeclient_close_queue(uint64_t ptr, RustCallStatus *_Nonnull out_status
+);
+#endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_CLOSE_WITHIN
 #define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_CLOSE_WITHIN
-int8_t uniffi_d_engine_uniffi_fn_method_nativeclient_close_within(uint64_t ptr, uint64_t patience_ms, RustCallStatus *_Nonnull out_status
+int8_t uniffi_d_engine_uniffi_fn_method_nativeclient_close_within(uint64_t ptr, uint64_t patience_ms, RustBuffer inside, RustCallStatus *_Nonnull out_status
 );
 #endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_CURSOR
@@ -278,9 +288,19 @@ int8_t uniffi_d_engine_uniffi_fn_method_nativeclient_close_within(uint64_t ptr, 
 uint64_t uniffi_d_engine_uniffi_fn_method_nativeclient_cursor(uint64_t ptr, uint64_t handle, RustCallStatus *_Nonnull out_status
 );
 #endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_DETACH
+#define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_DETACH
+void uniffi_d_engine_uniffi_fn_method_nativeclient_detach(uint64_t ptr, uint64_t handle, RustCallStatus *_Nonnull out_status
+);
+#endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_DRAIN
 #define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_DRAIN
 uint64_t uniffi_d_engine_uniffi_fn_method_nativeclient_drain(uint64_t ptr, ForeignBytes answers, uint64_t patience_ms, RustCallStatus *_Nonnull out_status
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_END_WORK
+#define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_END_WORK
+RustBuffer uniffi_d_engine_uniffi_fn_method_nativeclient_end_work(uint64_t ptr, uint64_t handle, RustCallStatus *_Nonnull out_status
 );
 #endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_FORGET
@@ -303,6 +323,11 @@ RustBuffer uniffi_d_engine_uniffi_fn_method_nativeclient_hold_state(uint64_t ptr
 int8_t uniffi_d_engine_uniffi_fn_method_nativeclient_holds(uint64_t ptr, uint64_t handle, RustCallStatus *_Nonnull out_status
 );
 #endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_LOG
+#define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_LOG
+uint64_t uniffi_d_engine_uniffi_fn_method_nativeclient_log(uint64_t ptr, RustCallStatus *_Nonnull out_status
+);
+#endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_REFUSE_ANSWER
 #define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_REFUSE_ANSWER
 void uniffi_d_engine_uniffi_fn_method_nativeclient_refuse_answer(uint64_t ptr, RustBuffer text, RustCallStatus *_Nonnull out_status
@@ -321,6 +346,21 @@ RustBuffer uniffi_d_engine_uniffi_fn_method_nativeclient_stats(uint64_t ptr, Rus
 #ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_SUBMIT
 #define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVECLIENT_SUBMIT
 void uniffi_d_engine_uniffi_fn_method_nativeclient_submit(uint64_t ptr, ForeignBytes operations, RustCallStatus *_Nonnull out_status
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_CLONE_NATIVELOG
+#define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_CLONE_NATIVELOG
+uint64_t uniffi_d_engine_uniffi_fn_clone_nativelog(uint64_t handle, RustCallStatus *_Nonnull out_status
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_FREE_NATIVELOG
+#define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_FREE_NATIVELOG
+void uniffi_d_engine_uniffi_fn_free_nativelog(uint64_t handle, RustCallStatus *_Nonnull out_status
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVELOG_NEXT_RECORD
+#define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_METHOD_NATIVELOG_NEXT_RECORD
+RustBuffer uniffi_d_engine_uniffi_fn_method_nativelog_next_record(uint64_t ptr, RustCallStatus *_Nonnull out_status
 );
 #endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_FN_FUNC_NATIVE_VERSION
@@ -595,6 +635,12 @@ uint16_t uniffi_d_engine_uniffi_checksum_func_native_version(void
     
 );
 #endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_BEGIN_WORK
+#define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_BEGIN_WORK
+uint16_t uniffi_d_engine_uniffi_checksum_method_nativeclient_begin_work(void
+    
+);
+#endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_CACHE_STATE
 #define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_CACHE_STATE
 uint16_t uniffi_d_engine_uniffi_checksum_method_nativeclient_cache_state(void
@@ -604,6 +650,12 @@ uint16_t uniffi_d_engine_uniffi_checksum_method_nativeclient_cache_state(void
 #ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_CACHED
 #define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_CACHED
 uint16_t uniffi_d_engine_uniffi_checksum_method_nativeclient_cached(void
+    
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_CLOSE_QUEUE
+#define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_CLOSE_QUEUE
+uint16_t uniffi_d_engine_uniffi_checksum_method_nativeclient_close_queue(void
     
 );
 #endif
@@ -619,9 +671,21 @@ uint16_t uniffi_d_engine_uniffi_checksum_method_nativeclient_cursor(void
     
 );
 #endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_DETACH
+#define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_DETACH
+uint16_t uniffi_d_engine_uniffi_checksum_method_nativeclient_detach(void
+    
+);
+#endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_DRAIN
 #define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_DRAIN
 uint16_t uniffi_d_engine_uniffi_checksum_method_nativeclient_drain(void
+    
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_END_WORK
+#define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_END_WORK
+uint16_t uniffi_d_engine_uniffi_checksum_method_nativeclient_end_work(void
     
 );
 #endif
@@ -649,6 +713,12 @@ uint16_t uniffi_d_engine_uniffi_checksum_method_nativeclient_holds(void
     
 );
 #endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_LOG
+#define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_LOG
+uint16_t uniffi_d_engine_uniffi_checksum_method_nativeclient_log(void
+    
+);
+#endif
 #ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_REFUSE_ANSWER
 #define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_REFUSE_ANSWER
 uint16_t uniffi_d_engine_uniffi_checksum_method_nativeclient_refuse_answer(void
@@ -670,6 +740,12 @@ uint16_t uniffi_d_engine_uniffi_checksum_method_nativeclient_stats(void
 #ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_SUBMIT
 #define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVECLIENT_SUBMIT
 uint16_t uniffi_d_engine_uniffi_checksum_method_nativeclient_submit(void
+    
+);
+#endif
+#ifndef UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVELOG_NEXT_RECORD
+#define UNIFFI_FFIDEF_UNIFFI_D_ENGINE_UNIFFI_CHECKSUM_METHOD_NATIVELOG_NEXT_RECORD
+uint16_t uniffi_d_engine_uniffi_checksum_method_nativelog_next_record(void
     
 );
 #endif

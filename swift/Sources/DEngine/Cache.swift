@@ -18,7 +18,7 @@ extension Client {
 ///
 /// An error such as a revoked permission stops the updates until its cause is gone. ``error``
 /// then has that error. ``tryGet(_:)`` and ``tryRange(_:)`` throw it. The other reads keep returning the last contents,
-/// and the first such read prints the error to standard error.
+/// and the client logs a warning.
 public final class Cache: Sendable {
     /// Whether a cache is up to date.
     public enum State: Sendable {
@@ -38,7 +38,7 @@ public final class Cache: Sendable {
     fileprivate init(_ client: Client, _ opened: Opened) {
         self.client = client
         handle = opened.handle
-        copy = client.core.calls.library.copy(handle)
+        copy = client.library.copy(handle)
     }
 
     /// The key with its value, or `nil` if it does not exist.
@@ -87,8 +87,9 @@ public final class Cache: Sendable {
     /// After a compaction or a restore, or if its reader falls far behind, the watch delivers the difference to the new
     /// contents. Once the cache has ended, the watch throws its ``error``, or else ``DEngineError/Kind/closed``.
     public func watch() async throws -> (keyValues: [KeyValue], watch: Watch) {
+        defer { withExtendedLifetime(copy) {} }
         let opened: Opened = try await client.call(.watchCache) { $0.handle(handle: handle) }
-        return (opened.keyValues, Watch(client, opened, of: self))
+        return (opened.keyValues, Watch(client, opened))
     }
 
     /// Waits until the cache has all changes up to a revision.

@@ -19,6 +19,7 @@ import Foundation
 /// ``DEngineError/Kind/queueFull``.
 public final class Client: Sendable {
     let core: ClientCore
+    var library: Library { core.calls.library }
     /// The prefix that all keys leave out.
     private let namespace: Data
 
@@ -42,16 +43,19 @@ public final class Client: Sendable {
     ///   - followRestore: Whether registrations, caches and new requests continue on a cluster that was restored from a
     ///     backup. Locks and leases are still lost, and plain watches and requests in flight throw
     ///     ``DEngineError/Kind/wrongCluster``.
-    ///   - logger: Receives events that concern operators. Request errors are only thrown to their callers.
+    ///   - logger: Receives new leaders, resumed watches and lost leases, as values.
     ///   - traceparent: Returns the current span as a W3C `traceparent` header, or `nil` if there is none. The spans of
     ///     the servers become its children. It is called in the task of each request. A malformed header is ignored.
+    ///   - onWarning: Receives each warning, such as for an unreachable cluster or a failed registration, on a thread
+    ///     of the client. By default, warnings are printed to standard error.
     /// - Throws: If the options are invalid.
     public init(
         endpoints: [String] = [], onlyEndpoints: Bool = false, tls: TLS = TLS(), user: String? = nil,
         password: String? = nil, callTimeout: Duration = .seconds(5), connectTimeout: Duration = .zero,
         consistency: Consistency? = nil, monotonicReads: Bool = false, followRestore: Bool = false,
         logger: (@Sendable (Notice) -> Void)? = nil,
-        traceparent: (@Sendable () -> String?)? = nil
+        traceparent: (@Sendable () -> String?)? = nil,
+        onWarning: (@Sendable (String) -> Void)? = nil
     ) throws {
         let library = try Library(
             endpoints: endpoints, onlyEndpoints: onlyEndpoints, tls: tls, user: user, password: password,
@@ -59,9 +63,7 @@ public final class Client: Sendable {
             monotonicReads: monotonicReads, followRestore: followRestore)
         core = ClientCore(Calls(library, traceparent: traceparent))
         namespace = Data()
-        if let logger {
-            core.calls.logNotices(logger)
-        }
+        try library.log { report($0, to: logger, onWarning) }
     }
 
     private init(_ core: ClientCore, namespace: Data) {
@@ -78,18 +80,23 @@ public final class Client: Sendable {
         Client(core, namespace: namespace + prefix.dEngineBytes)
     }
 
-    /// Closes the client. New requests fail at once; requests in flight get up to `patience` to finish and then fail
-    /// with ``DEngineError/Kind/closed`` and report their outcome.
+    /// Closes the client. It deletes registered keys, and tells the closures of `withLock` and its like to stop: what
+    /// they hold is lost with ``LossReason/clientClosed``. Closures and requests then have up to `patience` to finish.
+    /// Other requests fail with ``DEngineError/Kind/closed`` and report their outcome.
     ///
-    /// Locks and leaderships are released, and are lost with ``LossReason/clientClosed``. If a write was interrupted,
-    /// they expire after their TTL instead. A kept lease is lost, too, but its keys stay until its TTL has passed.
-    /// Registered keys are deleted. Closing does not wait for `withLock` or `lead`: await their tasks first, or a
-    /// successor may start while they still run.
+    /// Locks and leaderships are released. They expire after their TTL instead if their closure is still running, as
+    /// one that calls this is, or if a write was interrupted. The keys of a kept lease expire, too.
     ///
-    /// A client closes automatically, without waiting for requests, when the last reference to it is released and it
-    /// holds no lock, leadership, lease or registration.
+    /// A client closes automatically when the last reference to it is released and it holds no lock, leadership, lease
+    /// or registration.
     public func close(within patience: Duration = .zero) async {
-        await core.calls.close(within: patience)
+        let inside = Held.enclosing.filter { $0.client.core === core }.map(\.handle)
+        await withCheckedContinuation { continuation in
+            Thread.detachNewThread {
+                self.library.close(within: patience, inside: inside)
+                continuation.resume()
+            }
+        }
     }
 
     /// The version of the installed library, such as "0.1.0".
@@ -97,7 +104,7 @@ public final class Client: Sendable {
 
     /// The counters of the client since it was created.
     public var stats: Stats {
-        core.calls.library.stats
+        library.stats
     }
 
     /// Makes a call in the client's namespace; see ``Calls/call(_:timeout:namespace:cancellable:late:_:)``.
@@ -123,11 +130,11 @@ public final class Client: Sendable {
     /// nobody else would.
     func hold(_ operation: OperationField, timeout: Duration?, _ request: (inout Writer) -> Void) async throws -> Opened
     {
-        try await call(operation, timeout: timeout, late: { self.core.calls.forget($0.handle) }, request)
+        try await call(operation, timeout: timeout, late: { self.library.forget($0.handle) }, request)
     }
 }
 
-/// What the clients of all namespaces share. The library's client is closed with the last of them.
+/// What the clients of all namespaces share. The library's queue is closed with the last of them.
 final class ClientCore: Sendable {
     let calls: Calls
 
@@ -136,6 +143,6 @@ final class ClientCore: Sendable {
     }
 
     deinit {
-        Task { [calls] in await calls.close(within: .zero) }
+        calls.library.closeQueue()
     }
 }

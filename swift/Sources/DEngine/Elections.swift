@@ -30,18 +30,18 @@ public struct Election: Sendable {
 
     /// Campaigns as ``campaign(_:ttl:timeout:)`` does, runs `body`, and resigns once `body` has ended.
     ///
-    /// A loss does not cancel `body`: to stop early, check ``Leadership/isLeader`` or await ``Leadership/lost()``.
-    ///
+    /// - Parameter cancelOnLoss: Whether to cancel `body` when the leadership is lost or the client closes. An error of
+    ///   `body` is then replaced with that of the loss.
     /// - Returns: What `body` returns, even if no node can be reached to resign. The leadership then ends after `ttl`.
     /// - Throws: What the campaign or `body` throws. After `body` has succeeded, it throws only
     ///   ``DEngineError/Kind/leaseNotFound``, with an unknown outcome: the leadership was lost meanwhile.
     public func lead<Result: Sendable>(
         _ value: some DEngineBytes, ttl: Duration? = nil, timeout: Duration? = nil,
-        isolation: isolated (any Actor)? = #isolation,
+        cancelOnLoss: Bool = false, isolation: isolated (any Actor)? = #isolation,
         _ body: (Leadership) async throws -> Result
     ) async throws -> Result {
         let leadership = try await campaign(value, ttl: ttl, timeout: timeout)
-        return try await leadership.held.release(after: { try await body(leadership) })
+        return try await leadership.held.release(cancelOnLoss: cancelOnLoss, after: { try await body(leadership) })
     }
 
     /// The current leader, or `nil` if there is no leader.
@@ -123,7 +123,7 @@ public final class ElectionLeaders: AsyncSequence, Sendable {
     }
 
     deinit {
-        client.core.calls.forget(handle)
+        client.library.forget(handle)
     }
 
     /// Waits for the next leader, and returns `nil` if there is none. An interrupted wait loses no update.

@@ -29,6 +29,9 @@ public enum LossReason: Sendable, Hashable {
 /// its client closed: Swift may free an object right after its last use, and so in the middle of the work that it is
 /// held for.
 final class Held: Sendable {
+    /// The blocks that a task is inside. Closing their client from there must not wait for them.
+    @TaskLocal static var enclosing: [Held] = []
+
     let client: Client
     let handle: UInt64
     let token: FencingToken
@@ -42,34 +45,27 @@ final class Held: Sendable {
         token = opened.token
         lease = opened.lease
         stillHeld = .createRevision(opened.key, .equal, opened.token.revision)
-        client.core.calls.hold(handle, client.core)
     }
 
     deinit {
-        // The library keeps the handle after a loss or a failed release.
-        if !isHeld {
-            client.core.calls.forget(handle)
-        }
+        client.library.detach(handle)
     }
 
     var isHeld: Bool {
-        client.core.calls.library.holds(handle)
+        client.library.holds(handle)
     }
 
     var state: HoldState {
-        withExtendedLifetime(self) { client.core.calls.library.holdState(handle) }
+        withExtendedLifetime(self) { client.library.holdState(handle) }
     }
 
     private var lossError: DEngineError? {
-        withExtendedLifetime(self) { client.core.calls.library.holdError(handle) }
+        withExtendedLifetime(self) { client.library.holdError(handle) }
     }
 
     func lost() async {
         if isHeld {
             let _: Done? = try? await client.core.calls.wait(for: .lost) { $0.handle(handle: handle) }
-        }
-        if !isHeld {
-            client.core.calls.letGo(handle)
         }
     }
 
@@ -80,13 +76,7 @@ final class Held: Sendable {
     /// Sends a request that releases this.
     func end(with operation: OperationField, _ timeout: Duration?, _ request: (inout Writer) -> Void) async throws {
         let wasReleased = state == .released
-        defer {
-            client.core.calls.letGo(handle)
-            // The library has refused the call.
-            if isHeld {
-                client.core.calls.forget(handle)
-            }
-        }
+        defer { client.library.endWork(handle) }
         do {
             let _: Done = try await client.call(operation, timeout: timeout, cancellable: false, request)
         } catch let error as DEngineError {
@@ -99,25 +89,80 @@ final class Held: Sendable {
 
     /// Runs `body`, and releases this afterwards, even if `body` throws.
     func release<Result: Sendable>(
-        isolation: isolated (any Actor)? = #isolation, after body: () async throws -> Result
+        cancelOnLoss: Bool, isolation: isolated (any Actor)? = #isolation, after body: () async throws -> Result
     ) async throws -> Result {
         let result: Result
         do {
-            result = try await body()
+            result = try await work(cancelOnLoss: cancelOnLoss, body)
         } catch {
-            // The error of `body` says more.
             try? await release()
-            throw error
+            throw blockError(after: error, cancelOnLoss: cancelOnLoss)
         }
         // What cannot be released expires by itself, so only a loss fails the work.
         try? await release()
-        if case .lost(let reason) = state {
-            // The outcome is that of the work, and not of the release.
-            throw DEngineError(
-                .leaseNotFound, .unknown,
-                "the lock, leadership or lease was lost before the block ended (\(reason)): "
-                    + "another client may have held it")
+        if let loss = client.library.endWork(handle) {
+            throw loss
         }
         return result
+    }
+
+    /// The error of a block whose body has thrown. A cancelled body may throw anything, so the loss says more then.
+    func blockError(after error: any Error, cancelOnLoss: Bool) -> any Error {
+        guard let loss = client.library.endWork(handle), cancelOnLoss else { return error }
+        return loss
+    }
+
+    /// Runs the body of a block. Closing the client waits until this is released.
+    func work<Result: Sendable>(
+        cancelOnLoss: Bool, isolation: isolated (any Actor)? = #isolation, _ body: () async throws -> Result
+    ) async throws -> Result {
+        if let loss = client.library.beginWork(handle) {
+            throw loss
+        }
+        return try await withoutActuallyEscaping(body) { body in
+            _ = isolation
+            let lent = LentBody(body)
+            defer { lent.body = nil }
+            return try await run(lent, cancelOnLoss: cancelOnLoss)
+        }
+    }
+
+    private func run<Result: Sendable>(_ lent: LentBody<Result>, cancelOnLoss: Bool) async throws -> Result {
+        try await Held.$enclosing.withValue(Held.enclosing + [self]) {
+            guard cancelOnLoss else { return try await lent.run() }
+            // In a child task, because the caller's task would stay cancelled after the block.
+            return try await withThrowingTaskGroup(of: Result?.self) { group in
+                defer { group.cancelAll() }
+                group.addTask { .some(try await lent.run()) }
+                group.addTask {
+                    await self.lost()
+                    return .none
+                }
+                for try await result in group {
+                    if let result {
+                        return result
+                    }
+                    if case .lost = state {
+                        group.cancelAll()
+                    }
+                }
+                throw CancellationError()
+            }
+        }
+    }
+}
+
+/// Lends the body of a block to a child task. Its caller is suspended meanwhile, and a body switches to its actor by
+/// itself. The caller takes the body back, as a task that has ended may keep what it has captured a moment longer.
+private final class LentBody<Result: Sendable>: @unchecked Sendable {
+    var body: (() async throws -> Result)?
+
+    init(_ body: @escaping () async throws -> Result) {
+        self.body = body
+    }
+
+    func run() async throws -> Result {
+        guard let body else { throw CancellationError() }
+        return try await body()
     }
 }

@@ -65,14 +65,17 @@ extension Client {
     /// Grants a lease, keeps it alive while `body` runs, and revokes it afterwards, which deletes its keys. If no node
     /// can be reached, it expires after its TTL.
     ///
+    /// - Parameter cancelOnLoss: Whether to cancel `body` when the lease is lost or the client closes. An error of
+    ///   `body` is then replaced with that of the loss.
     /// - Throws: What `body` throws, or an error if the lease cannot be granted. After `body` has succeeded, it throws
     ///   only ``DEngineError/Kind/leaseNotFound``, with an unknown outcome: the lease was lost meanwhile.
     public func withLease<Result: Sendable>(
-        _ ttl: Duration, timeout: Duration? = nil, isolation: isolated (any Actor)? = #isolation,
+        _ ttl: Duration, timeout: Duration? = nil, cancelOnLoss: Bool = false,
+        isolation: isolated (any Actor)? = #isolation,
         _ body: (KeptLease) async throws -> Result
     ) async throws -> Result {
         let lease = try await keepLease(ttl, timeout: timeout)
-        return try await lease.held.release(after: { try await body(lease) })
+        return try await lease.held.release(cancelOnLoss: cancelOnLoss, after: { try await body(lease) })
     }
 }
 

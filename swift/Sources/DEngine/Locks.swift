@@ -16,6 +16,8 @@ extension Client {
     ///   - ttl: The TTL after which another client can acquire the lock if this process dies. `nil` means 10 seconds.
     ///     While the process lives the lock is renewed, however busy the process is.
     ///   - timeout: How long to wait for the lock. `nil` means no timeout.
+    ///   - cancelOnLoss: Whether to cancel `body` when the lock is lost or the client closes. An error of `body` is
+    ///     then replaced with that of the loss.
     /// - Returns: What `body` returns, even if no node can be reached to release the lock. The lock is then freed after
     ///   `ttl`.
     /// - Throws: What `body` throws, or an error if the lock cannot be acquired. After `body` has succeeded, it throws
@@ -23,14 +25,14 @@ extension Client {
     ///   client may have held it.
     public func withLock<Result: Sendable>(
         _ name: some DEngineBytes, permits: Int = 1, label: String = "", ttl: Duration? = nil, timeout: Duration? = nil,
-        isolation: isolated (any Actor)? = #isolation,
+        cancelOnLoss: Bool = false, isolation: isolated (any Actor)? = #isolation,
         _ body: (Lock) async throws -> Result
     ) async throws -> Result {
         let lock = try await lock(name, permits: permits, label: label, ttl: ttl, timeout: timeout)
-        return try await lock.held.release(after: { try await body(lock) })
+        return try await lock.held.release(cancelOnLoss: cancelOnLoss, after: { try await body(lock) })
     }
 
-    /// Acquires a lock; see ``withLock(_:permits:label:ttl:timeout:isolation:_:)``. It is renewed until
+    /// Acquires a lock; see ``withLock(_:permits:label:ttl:timeout:cancelOnLoss:isolation:_:)``. It is renewed until
     /// ``Lock/release(timeout:)``, ``Client/close(within:)`` or the end of the process.
     public func lock(
         _ name: some DEngineBytes, permits: Int = 1, label: String = "", ttl: Duration? = nil, timeout: Duration? = nil

@@ -52,25 +52,30 @@ extension Calls {
             }
         }
     }
+}
 
-    /// Passes notices to `logger` until the client is closed.
-    func logNotices(_ logger: @escaping @Sendable (Notice) -> Void) {
-        Task {
-            while let happened: Noticed = try? await wait(for: .nextNotice) {
-                if let notice = happened.notice {
-                    logger(notice)
-                }
-            }
-        }
+/// Passes an encoded record of the library's log to the application.
+func report(_ encoded: Data, to logger: ((Notice) -> Void)?, _ onWarning: ((String) -> Void)?) {
+    guard let record = try? Noticed(reading: encoded) else { return }
+    if let notice = record.notice {
+        logger?(notice)
+    }
+    guard let warning = record.warning else { return }
+    if let onWarning {
+        onWarning(warning)
+    } else {
+        try? FileHandle.standardError.write(contentsOf: Data("d-engine: \(warning)\n".utf8))
     }
 }
 
 private struct Noticed: Message {
     /// `nil` for other kinds: applications switch over `Notice`, so it cannot get a further case.
     let notice: Notice?
+    let warning: String?
 
     init(reading bytes: UnsafeRawBufferPointer) throws(DEngineError) {
         let read = try NoticedMessage(bytes)
+        warning = read.warning ? read.text : nil
         switch NoticeKindValue(rawValue: read.kind) {
         case .leader:
             let leader = Leader(

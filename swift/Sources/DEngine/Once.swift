@@ -65,9 +65,11 @@ public struct JobRun: Sendable {
 
     /// Runs `body`, and finishes the run with its result. If `body` throws in a cancelled task, the run is abandoned.
     ///
+    /// - Parameter cancelOnLoss: Whether to cancel `body` when the run is lost or the client closes. An error of
+    ///   `body` is then replaced with that of the loss.
     /// - Throws: What `body` throws, or the error of ``finish(error:timeout:)``.
     public func execute<Result: Sendable>(
-        isolation: isolated (any Actor)? = #isolation, _ body: () async throws -> Result
+        cancelOnLoss: Bool = false, isolation: isolated (any Actor)? = #isolation, _ body: () async throws -> Result
     ) async throws -> Result {
         guard lock.isHeld else {
             try await lock.release()
@@ -75,11 +77,11 @@ public struct JobRun: Sendable {
         }
         let result: Result
         do {
-            result = try await body()
+            result = try await lock.held.work(cancelOnLoss: cancelOnLoss, body)
         } catch {
-            // The error of `body` says more.
-            try? await Task.isCancelled ? lock.release() : finish(error: "\(error)")
-            throw error
+            // Work that was told to stop has not failed, so another replica may take it over.
+            try? await Task.isCancelled || !lock.isHeld ? lock.release() : finish(error: "\(error)")
+            throw lock.held.blockError(after: error, cancelOnLoss: cancelOnLoss)
         }
         try await finish()
         return result

@@ -60,14 +60,17 @@ public final class Registration: Sendable {
     fileprivate init(_ client: Client, _ opened: Opened) {
         self.client = client
         handle = opened.handle
-        client.core.calls.hold(handle, client.core)
+    }
+
+    deinit {
+        client.library.detach(handle)
     }
 
     /// The current state. Sends no request.
-    public var state: State { client.core.calls.library.registrationState(handle) }
+    public var state: State { client.library.registrationState(handle) }
 
     /// Why the registration is superseded or has failed. It is `nil` in the other states.
-    public var error: DEngineError? { client.core.calls.library.holdError(handle) }
+    public var error: DEngineError? { client.library.holdError(handle) }
 
     /// The current state and then each new one. A brief state may be skipped. The sequence ends after ``State/closed``,
     /// or when the task is cancelled.
@@ -93,7 +96,7 @@ public final class Registration: Sendable {
     ///
     /// - Parameter timeout: How long to wait. `nil` means 5 seconds.
     public func close(timeout: Duration? = nil) async throws {
-        defer { client.core.calls.forget(handle) }
+        defer { client.library.forget(handle) }
         do {
             let _: Done = try await client.call(.release, timeout: timeout, cancellable: false) { request in
                 request.handle(handle: handle)

@@ -110,24 +110,21 @@ public final class Watch: AsyncSequence, Sendable {
     private let lock = AsyncLock()
     /// An update that arrived after its reader was cancelled, for the next reader.
     private let kept = Mutex<Update?>(nil)
-    /// The cache that it follows, which would end with its last reference.
-    private let cache: Cache?
 
-    init(_ client: Client, _ opened: Opened, of cache: Cache? = nil) {
+    init(_ client: Client, _ opened: Opened) {
         self.client = client
-        self.cache = cache
         handle = opened.handle
         delivered = Atomic(opened.revision)
     }
 
     deinit {
-        client.core.calls.forget(handle)
+        client.library.forget(handle)
     }
 
     /// The revision up to which all changes were delivered. It also advances while a reader waits and only other keys
     /// change. To resume later, even in another process, open a watch from the next revision.
     public var revision: UInt64 {
-        Swift.max(delivered.load(ordering: .relaxed), client.core.calls.library.cursor(handle))
+        Swift.max(delivered.load(ordering: .relaxed), client.library.cursor(handle))
     }
 
     /// Waits for the next update. If the wait ends early, no change is lost.

@@ -641,6 +641,11 @@ fileprivate struct FfiConverterData: FfiConverterRustBuffer {
 public protocol NativeClientProtocol: AnyObject, Sendable {
     
     /**
+     * Begins a block, for which closing the client waits. Returns an encoded `OperationError` if it must not run.
+     */
+    func beginWork(handle: UInt64)  -> Data?
+    
+    /**
      * Whether a cache receives changes at the moment, by its handle.
      */
     func cacheState(handle: UInt64)  -> NativeCacheState
@@ -652,9 +657,15 @@ public protocol NativeClientProtocol: AnyObject, Sendable {
     func cached(handle: UInt64, buffer: inout Data, size: UInt64)  -> UInt64
     
     /**
-     * Closes the client. Calls in flight get up to `patience_ms` to finish. Returns true if none was cut off.
+     * For the finalizer of a client: ends `drain`, so that this object can be freed. Detached resources outlive it.
      */
-    func closeWithin(patienceMs: UInt64) throws  -> Bool
+    func closeQueue() 
+    
+    /**
+     * Closes the client. Blocks and calls get up to `patience_ms` to finish, except for the blocks of the handles that
+     * the caller is `inside`. Returns true if all have finished.
+     */
+    func closeWithin(patienceMs: UInt64, inside: [UInt64]) throws  -> Bool
     
     /**
      * The revision up to which a watch has delivered all changes, by its handle; 0: it has ended. It also advances while
@@ -663,11 +674,22 @@ public protocol NativeClientProtocol: AnyObject, Sendable {
     func cursor(handle: UInt64)  -> UInt64
     
     /**
+     * For the finalizer of a resource: ends it once it is not held, registered or followed by a subscription.
+     */
+    func detach(handle: UInt64) 
+    
+    /**
      * Waits up to `patience_ms` for answers, and writes as many as fit to the buffer, as an encoded `AnswerBatch`.
      * Returns its size; 0: there was no answer. A size beyond that of the buffer is that of the next answer alone, and
      * nothing was written. An error: the client was closed, and all operations were answered.
      */
     func drain(answers: inout Data, patienceMs: UInt64) throws  -> UInt64
+    
+    /**
+     * Ends a block, and releases in the background unless a request has done so. After a loss, it returns the encoded
+     * `OperationError` of the block.
+     */
+    func endWork(handle: UInt64)  -> Data?
     
     /**
      * Ends an open resource, without waiting for the servers. An unknown handle does nothing.
@@ -688,6 +710,11 @@ public protocol NativeClientProtocol: AnyObject, Sendable {
      * Whether a lease, a lock or a leadership is still held.
      */
     func holds(handle: UInt64)  -> Bool
+    
+    /**
+     * The log of the client, for one reader.
+     */
+    func log() throws  -> NativeLog
     
     /**
      * Answers the call whose answer comes next with an error instead, since the host has no room for it. `text` says
@@ -781,6 +808,19 @@ public convenience init(options: NativeOptions)throws  {
 
     
     /**
+     * Begins a block, for which closing the client waits. Returns an encoded `OperationError` if it must not run.
+     */
+open func beginWork(handle: UInt64) -> Data?  {
+    return try!  FfiConverterOptionData.lift(try! rustCall() {
+        uniffiCallStatus in
+    uniffi_d_engine_uniffi_fn_method_nativeclient_begin_work(
+            self.uniffiCloneHandle(),
+        FfiConverterUInt64.lower(handle),uniffiCallStatus
+    )
+})
+}
+    
+    /**
      * Whether a cache receives changes at the moment, by its handle.
      */
 open func cacheState(handle: UInt64) -> NativeCacheState  {
@@ -812,14 +852,27 @@ open func cached(handle: UInt64, buffer: inout Data, size: UInt64) -> UInt64  {
 }
     
     /**
-     * Closes the client. Calls in flight get up to `patience_ms` to finish. Returns true if none was cut off.
+     * For the finalizer of a client: ends `drain`, so that this object can be freed. Detached resources outlive it.
      */
-open func closeWithin(patienceMs: UInt64)throws  -> Bool  {
+open func closeQueue()  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_d_engine_uniffi_fn_method_nativeclient_close_queue(
+            self.uniffiCloneHandle(),uniffiCallStatus
+    )
+}
+}
+    
+    /**
+     * Closes the client. Blocks and calls get up to `patience_ms` to finish, except for the blocks of the handles that
+     * the caller is `inside`. Returns true if all have finished.
+     */
+open func closeWithin(patienceMs: UInt64, inside: [UInt64])throws  -> Bool  {
     return try  FfiConverterBool.lift(try rustCallWithError(FfiConverterTypeNativeError_lift) {
         uniffiCallStatus in
     uniffi_d_engine_uniffi_fn_method_nativeclient_close_within(
             self.uniffiCloneHandle(),
-        FfiConverterUInt64.lower(patienceMs),uniffiCallStatus
+        FfiConverterUInt64.lower(patienceMs),
+        FfiConverterSequenceUInt64.lower(inside),uniffiCallStatus
     )
 })
 }
@@ -839,6 +892,18 @@ open func cursor(handle: UInt64) -> UInt64  {
 }
     
     /**
+     * For the finalizer of a resource: ends it once it is not held, registered or followed by a subscription.
+     */
+open func detach(handle: UInt64)  {try! rustCall() {
+        uniffiCallStatus in
+    uniffi_d_engine_uniffi_fn_method_nativeclient_detach(
+            self.uniffiCloneHandle(),
+        FfiConverterUInt64.lower(handle),uniffiCallStatus
+    )
+}
+}
+    
+    /**
      * Waits up to `patience_ms` for answers, and writes as many as fit to the buffer, as an encoded `AnswerBatch`.
      * Returns its size; 0: there was no answer. A size beyond that of the buffer is that of the next answer alone, and
      * nothing was written. An error: the client was closed, and all operations were answered.
@@ -853,6 +918,20 @@ open func drain(answers: inout Data, patienceMs: UInt64)throws  -> UInt64  {
         FfiConverterUInt64.lower(patienceMs),uniffiCallStatus
     )
         }
+})
+}
+    
+    /**
+     * Ends a block, and releases in the background unless a request has done so. After a loss, it returns the encoded
+     * `OperationError` of the block.
+     */
+open func endWork(handle: UInt64) -> Data?  {
+    return try!  FfiConverterOptionData.lift(try! rustCall() {
+        uniffiCallStatus in
+    uniffi_d_engine_uniffi_fn_method_nativeclient_end_work(
+            self.uniffiCloneHandle(),
+        FfiConverterUInt64.lower(handle),uniffiCallStatus
+    )
 })
 }
     
@@ -903,6 +982,18 @@ open func holds(handle: UInt64) -> Bool  {
     uniffi_d_engine_uniffi_fn_method_nativeclient_holds(
             self.uniffiCloneHandle(),
         FfiConverterUInt64.lower(handle),uniffiCallStatus
+    )
+})
+}
+    
+    /**
+     * The log of the client, for one reader.
+     */
+open func log()throws  -> NativeLog  {
+    return try  FfiConverterTypeNativeLog_lift(try rustCallWithError(FfiConverterTypeNativeError_lift) {
+        uniffiCallStatus in
+    uniffi_d_engine_uniffi_fn_method_nativeclient_log(
+            self.uniffiCloneHandle(),uniffiCallStatus
     )
 })
 }
@@ -1003,6 +1094,135 @@ public func FfiConverterTypeNativeClient_lift(_ handle: UInt64) throws -> Native
 #endif
 @Sendable public func FfiConverterTypeNativeClient_lower(_ value: NativeClient) -> UInt64 {
     return FfiConverterTypeNativeClient.lower(value)
+}
+
+
+
+
+
+
+/**
+ * The log of a client. It does not keep the client alive, and goes on while a detached lock or registration does.
+ */
+public protocol NativeLogProtocol: AnyObject, Sendable {
+    
+    /**
+     * Waits for the next record, an encoded `Noticed`. There is none once the client has ended and all were taken.
+     */
+    func nextRecord()  -> Data?
+    
+}
+/**
+ * The log of a client. It does not keep the client alive, and goes on while a detached lock or registration does.
+ */
+open class NativeLog: NativeLogProtocol, @unchecked Sendable {
+    fileprivate let handle: UInt64
+
+    /// Used to instantiate a [FFIObject] without an actual handle, for fakes in tests, mostly.
+#if swift(>=5.8)
+    @_documentation(visibility: private)
+#endif
+    public struct NoHandle {
+        public init() {}
+    }
+
+    // TODO: We'd like this to be `private` but for Swifty reasons,
+    // we can't implement `FfiConverter` without making this `required` and we can't
+    // make it `required` without making it `public`.
+#if swift(>=5.8)
+    @_documentation(visibility: private)
+#endif
+    required public init(unsafeFromHandle handle: UInt64) {
+        self.handle = handle
+    }
+
+    // This constructor can be used to instantiate a fake object.
+    // - Parameter noHandle: Placeholder value so we can have a constructor separate from the default empty one that may be implemented for classes extending [FFIObject].
+    //
+    // - Warning:
+    //     Any object instantiated with this constructor cannot be passed to an actual Rust-backed object. Since there isn't a backing handle the FFI lower functions will crash.
+#if swift(>=5.8)
+    @_documentation(visibility: private)
+#endif
+    public init(noHandle: NoHandle) {
+        self.handle = 0
+    }
+
+#if swift(>=5.8)
+    @_documentation(visibility: private)
+#endif
+    public func uniffiCloneHandle() -> UInt64 {
+        return try! rustCall { uniffi_d_engine_uniffi_fn_clone_nativelog(self.handle, $0) }
+    }
+    // No primary constructor declared for this class.
+
+    deinit {
+        if handle == 0 {
+            // Mock objects have handle=0 don't try to free them
+            return
+        }
+
+        try! rustCall { uniffi_d_engine_uniffi_fn_free_nativelog(handle, $0) }
+    }
+
+    
+
+    
+    /**
+     * Waits for the next record, an encoded `Noticed`. There is none once the client has ended and all were taken.
+     */
+open func nextRecord() -> Data?  {
+    return try!  FfiConverterOptionData.lift(try! rustCall() {
+        uniffiCallStatus in
+    uniffi_d_engine_uniffi_fn_method_nativelog_next_record(
+            self.uniffiCloneHandle(),uniffiCallStatus
+    )
+})
+}
+    
+
+    
+}
+
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public struct FfiConverterTypeNativeLog: FfiConverter {
+    typealias FfiType = UInt64
+    typealias SwiftType = NativeLog
+
+    public static func lift(_ handle: UInt64) throws -> NativeLog {
+        return NativeLog(unsafeFromHandle: handle)
+    }
+
+    public static func lower(_ value: NativeLog) -> UInt64 {
+        return value.uniffiCloneHandle()
+    }
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> NativeLog {
+        let handle: UInt64 = try readInt(&buf)
+        return try lift(handle)
+    }
+
+    public static func write(_ value: NativeLog, into buf: inout [UInt8]) {
+        writeInt(&buf, lower(value))
+    }
+}
+
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+public func FfiConverterTypeNativeLog_lift(_ handle: UInt64) throws -> NativeLog {
+    return try FfiConverterTypeNativeLog.lift(handle)
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+@Sendable public func FfiConverterTypeNativeLog_lower(_ value: NativeLog) -> UInt64 {
+    return FfiConverterTypeNativeLog.lower(value)
 }
 
 
@@ -1675,6 +1895,31 @@ fileprivate struct FfiConverterOptionData: FfiConverterRustBuffer {
         case 1: return try FfiConverterData.read(from: &buf)
         default: throw UniffiInternalError.unexpectedOptionalTag
         }
+    }
+}
+
+#if swift(>=5.8)
+@_documentation(visibility: private)
+#endif
+fileprivate struct FfiConverterSequenceUInt64: FfiConverterRustBuffer {
+    typealias SwiftType = [UInt64]
+
+    public static func write(_ value: [UInt64], into buf: inout [UInt8]) {
+        let len = Int32(value.count)
+        writeInt(&buf, len)
+        for item in value {
+            FfiConverterUInt64.write(item, into: &buf)
+        }
+    }
+
+    public static func read(from buf: inout (data: Data, offset: Data.Index)) throws -> [UInt64] {
+        let len: Int32 = try readInt(&buf)
+        var seq = [UInt64]()
+        seq.reserveCapacity(Int(len))
+        for _ in 0 ..< len {
+            seq.append(try FfiConverterUInt64.read(from: &buf))
+        }
+        return seq
     }
 }
 

@@ -1,24 +1,28 @@
-/// A block such as `withLock`, whose body waits for the `release` command.
+/// A block such as `withLock`, whose body runs the work of commands, and ends only at `leave`.
 struct Block: Sendable {
+    typealias Step = @Sendable () async throws -> Void
+
     let hold: any Sendable
     private let task: Task<Void, any Error>
-    private let end: AsyncStream<Void>.Continuation
+    private let steps: AsyncStream<Step>.Continuation
 
     /// Runs `block` in a task, and returns once its body has begun.
     static func enter<Hold: Sendable>(
-        _ block: @escaping @Sendable (@Sendable (Hold) async -> Void) async throws -> Void
+        _ block: @escaping @Sendable (@Sendable (Hold) async throws -> Void) async throws -> Void
     ) async throws -> (Hold, Block) {
         let (entered, enter) = AsyncStream.makeStream(of: Hold.self)
-        let (ended, end) = AsyncStream.makeStream(of: Void.self)
+        let (work, steps) = AsyncStream.makeStream(of: Step.self)
         let task = Task {
             defer { enter.finish() }
             try await block { hold in
                 enter.yield(hold)
-                for await _ in ended {}
+                for await step in work {
+                    try await step()
+                }
             }
         }
         for await hold in entered {
-            return (hold, Block(hold: hold, task: task, end: end))
+            return (hold, Block(hold: hold, task: task, steps: steps))
         }
         // The block has failed, or this command was cancelled.
         task.cancel()
@@ -26,9 +30,20 @@ struct Block: Sendable {
         throw CancellationError()
     }
 
-    /// Lets the body return, and throws what the block throws.
-    func leave() async throws {
-        end.finish()
+    /// Runs `work` in the body.
+    func inside(_ work: @escaping @Sendable () async -> Void) async {
+        await withCheckedContinuation { (done: CheckedContinuation<Void, Never>) in
+            steps.yield {
+                await work()
+                done.resume()
+            }
+        }
+    }
+
+    /// Lets the body end with `last`, and throws what the block throws.
+    func leave(with last: @escaping Step = {}) async throws {
+        steps.yield(last)
+        steps.finish()
         try await task.value
     }
 }

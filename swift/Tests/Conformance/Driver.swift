@@ -92,7 +92,12 @@ final class Driver: Sendable {
                 followRestore: with.followRestore ?? false, traceparent: { Driver.traceparent })
             state.withLock { $0.clients[line.client] = client }
         case "close":
-            try await client(line.client).close(within: .milliseconds(with.withinMs ?? 0))
+            let (client, timeout) = (try client(line.client), Duration.milliseconds(with.withinMs ?? 0))
+            if let block = find(with.inside ?? 0) as? Block {
+                await block.inside { await client.close(within: timeout) }
+            } else {
+                await client.close(within: timeout)
+            }
         case "cancel":
             state.withLock { $0.tasks[with.id ?? 0] }?.cancel()
         case "token":

@@ -59,7 +59,7 @@ struct Arguments: Decodable {
     var noDeletes: Bool?
     var now, block, overlap, takeover, failed: Bool?
     var scheduledMs: Double?
-    var handle: UInt64?
+    var handle, inside: UInt64?
     var delta, min, max: Int64?
     var permits: Int?
     var label, traceparent, user, password, text, other, error, until: String?

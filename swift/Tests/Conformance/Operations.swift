@@ -114,6 +114,11 @@ extension Driver {
                 label: with.label ?? "", overlap: with.overlap ?? false, takeover: with.takeover ?? false,
                 ttl: with.ttl, timeout: timeout)
             switch result {
+            case .won(let run) where with.block == true:
+                let (lock, block): (Lock, Block) = try await Block.enter { body in
+                    try await run.execute { try await body(run.lock) }
+                }
+                return ["handle": keep(block), "lease": lock.lease, "run": answer(run.record, nil)]
             case .won(let run): return ["handle": keep(run), "lease": run.lock.lease, "run": answer(run.record, nil)]
             case .skipped(let reason, let last): return ["handle": 0, "lease": 0, "run": answer(last, reason)]
             }
@@ -130,9 +135,11 @@ extension Driver {
         let block = found as? Block
         let run = found as? JobRun
         switch (line.do, run?.lock ?? block?.hold ?? found) {
-        case ("finish", _) where with.block == true:
+        case ("finish", _) where with.block == true || block != nil:
+            let work: Block.Step = { if with.failed == true { throw Unknown(what: with.error ?? "") } }
             do {
-                try await run?.execute { if with.failed == true { throw Unknown(what: with.error ?? "") } }
+                try await run?.execute(work)
+                try await block?.leave(with: work)
             } catch is Unknown {}
         case ("finish", _): try await run?.finish(error: with.failed == true ? with.error : nil)
         case ("release", _) where block != nil: try await block?.leave()

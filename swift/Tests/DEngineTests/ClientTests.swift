@@ -65,42 +65,54 @@ struct ClientTests {
     @Test func aForgottenClientEnds() async throws {
         weak var calls: Calls?
         do {
-            let client = try Client(logger: { _ in })
+            let client = try Client(callTimeout: .seconds(60), logger: { _ in })
             _ = try await client.get("a")
             calls = client.core.calls
         }
         try await eventually { calls == nil }
     }
 
-    @Test func aForgottenClientLastsAsLongAsItsLock() async throws {
-        weak var core: ClientCore?
+    @Test func aForgottenClientKeepsItsLockAndRegistrationAndStillWarns() async throws {
+        let (warnings, log) = AsyncStream.makeStream(of: String.self)
+        let (other, name) = (try Client(callTimeout: .seconds(60)), "\(UUID())")
+        weak var calls: Calls?
         do {
-            let client = try Client(callTimeout: .seconds(60))
-            core = client.core
-            _ = try await client.lock("\(UUID())", ttl: .seconds(3600))
+            let client = try Client(callTimeout: .seconds(60), onWarning: { log.yield($0) })
+            calls = client.core.calls
+            _ = try await client.lock(name, ttl: .seconds(3600))
+            _ = try await client.register(name, "up")
         }
-        try await #require(core).calls.close(within: .zero)
-        try await eventually { core == nil }
+        try await eventually { calls == nil }
+        #expect(try await other.tryLock(name) == nil)
+        try await other.put(name, "successor")
+        for await warning in warnings where warning.contains(name) { break }
+    }
+
+    @Test func keysAndValuesPrintAsText() {
+        let keyValue = KeyValue(key: "a\n", value: Data([0xff, 1]))
+        #expect(keyValue.keyText == "a\n")
+        let events: [Watch.Event] = [.delete(key: keyValue.key, revision: 2, previous: keyValue)]
+        let printed = "\(Watch.Update(revision: 2, events: events))"
+        #expect(printed.contains(#"delete(key: "a\n", revision: 2, previous: KeyValue(key: "a\n", value: 0xff01,"#))
     }
 
     @Test func aForgottenCacheEnds() async throws {
         let client = try makeClient()
         let handle = try await client.cache(.all).handle
-        #expect(client.core.calls.library.copy(handle).state == .ended)
+        #expect(client.library.copy(handle).state == .ended)
     }
 
-    /// `release` forgets the lock, too, if the client refuses the call.
     @Test func aForgottenLockIsGivenUp() async throws {
         let (client, name) = (try Client(callTimeout: .seconds(60)), "\(UUID())")
         let lock = try await client.lock(name, ttl: .seconds(3600))
-        client.core.calls.forget(lock.held.handle)
+        client.library.forget(lock.held.handle)
         #expect(!lock.isHeld)
         try await client.lock(name).release()
     }
 
     @Test func aLoggerIsToldOfTheLeader() async throws {
         let (notices, log) = AsyncStream.makeStream(of: Notice.self)
-        let client = try Client(logger: { log.yield($0) })
+        let client = try Client(callTimeout: .seconds(60), logger: { log.yield($0) })
         _ = try await client.get("a")
         for await notice in notices {
             guard case .leader(let leader) = notice else { continue }

@@ -175,10 +175,44 @@ struct ResourcesTests {
         #expect(closed.kind == .leaseNotFound && closed.outcome == .unknown)
     }
 
-    @MainActor @Test func workUnderALockStaysOnItsActor() async throws {
+    @Test func aLossCancelsABlockOnRequestButNotItsCaller() async throws {
+        let client = try makeClient()
+        let lost = try await failure {
+            try await client.election("e").lead("one", cancelOnLoss: true) { leadership in
+                try await client.revokeLease(leadership.lease)
+                try await Task.sleep(for: .seconds(3600))
+            }
+        }
+        #expect(lost.kind == .leaseNotFound && lost.outcome == .unknown && !Task.isCancelled)
+        // A release is no loss.
+        let value = try await client.withLock("l", cancelOnLoss: true) { lock in
+            try await lock.release()
+            return try await client.get("missing").value
+        }
+        #expect(value == nil)
+    }
+
+    @Test func closingCancelsARunOnRequestAndAbandonsIt() async throws {
+        let (client, name, now) = (try Client(callTimeout: .seconds(60)), "\(UUID())", Date())
+        guard case .won(let run) = try await client.once(name, scheduled: now, ttl: .seconds(3600)) else {
+            throw Succeeded(answer: "skipped")
+        }
+        let lost = try await failure {
+            try await run.execute(cancelOnLoss: true) {
+                Task.detached { await client.close(within: .seconds(3600)) }
+                try await Task.sleep(for: .seconds(3600))
+            }
+        }
+        #expect(lost.kind == .leaseNotFound)
+        let next = try await Client(callTimeout: .seconds(60)).once(name, scheduled: now, takeover: true)
+        guard case .won(let second) = next else { throw Succeeded(answer: "\(next)") }
+        try await second.finish()
+    }
+
+    @MainActor @Test(arguments: [false, true]) func workUnderALockStaysOnItsActor(cancelOnLoss: Bool) async throws {
         var done = 0
         let client = try makeClient()
-        try await client.withLock("l") { _ in
+        try await client.withLock("l", cancelOnLoss: cancelOnLoss) { _ in
             MainActor.assertIsolated()
             done += 1
         }

@@ -4,6 +4,7 @@ import dengine.internal.generated.OperationField.REACH
 import dengine.internal.generated.OperationField.WATCH_CACHE
 import dengine.internal.generated.handle
 import dengine.internal.generated.reach
+import java.lang.ref.Reference
 import kotlin.time.Duration
 
 /**
@@ -44,11 +45,14 @@ public class Cache internal constructor(private val resource: Resource) : AutoCl
     /**
      * Returns the current keys, and a watch of the cache's later changes with the previous values. It sends no request. Unlike
      * [Client.watch], it continues after a compaction, with the difference. Changes of a key are merged if the reader falls far
-     * behind. Once the cache has ended, the watch fails with the [error], or with [ErrorKind.CLOSED].
+     * behind. Once the cache has ended, the watch fails with the [error], or with [ErrorKind.CLOSED]. The watch keeps the cache
+     * from being garbage-collected.
      */
     public suspend fun watch(): SnapshotWatch {
         error?.let { throw it }
         return resource.client.open(WATCH_CACHE, null, { handle(resource.handle) }) { changes, opened ->
+            // From here on, the library keeps the cache for the watch.
+            Reference.reachabilityFence(resource)
             SnapshotWatch(opened.revision, opened.kvs, Watch(changes, opened.revision))
         }
     }

@@ -38,11 +38,13 @@ import dengine.internal.generated.openWatch
 import dengine.internal.generated.register
 import dengine.internal.nativeVersion
 import dengine.internal.ownDispatcher
+import kotlinx.coroutines.CoroutineScope
+import kotlinx.coroutines.NonCancellable
 import kotlinx.coroutines.async
-import kotlinx.coroutines.coroutineScope
 import kotlinx.coroutines.flow.Flow
 import kotlinx.coroutines.flow.emitAll
 import kotlinx.coroutines.flow.flow
+import kotlinx.coroutines.withContext
 import java.time.Instant
 import kotlin.time.Duration
 import kotlin.time.Duration.Companion.seconds
@@ -71,9 +73,7 @@ import kotlin.time.Duration.Companion.seconds
  */
 public class Client private constructor(internal val queue: Queue, private val namespace: ByteArray) : AutoCloseable {
     /** Creates a client without waiting for a connection; the first request waits. */
-    public constructor(options: ClientOptions) : this(Queue(options), ByteArray(0)) {
-        if (options.logger != null) queue.startLogging()
-    }
+    public constructor(options: ClientOptions) : this(Queue(options), ByteArray(0))
 
     /** Creates a client for the nodes at [endpoints] (`host:port`). Default: the nodes in `D_ENGINE_ENDPOINTS`. */
     public constructor(vararg endpoints: String, configure: ClientOptions.() -> Unit = {}) :
@@ -519,29 +519,30 @@ public class Client private constructor(internal val queue: Queue, private val n
      */
     public fun namespace(prefix: String): Client = Client(queue, namespace + prefix.encodeToByteArray())
 
-    /**
-     * Closes the client at once. Requests in flight fail and report their outcome; later requests fail, too. Locks and leaderships
-     * are released, which may take five seconds, and are lost with [LossReason.CLIENT_CLOSED]. If a write was interrupted, they
-     * expire after their TTL instead. A kept lease is lost, too, but its keys stay until its TTL has passed. Registered
-     * keys are deleted.
-     *
-     * It does not wait for the blocks of [withLock] and [Election.lead]. Cancel and join them first, or a successor may start
-     * while they still run.
-     */
+    /** Like [shutdown] with a timeout of zero: it waits only for deregistrations and releases, up to five seconds. */
     override fun close() {
+        queue.threadHolds.beginBlocks()
         queue.library.close(Duration.ZERO)
-        Held.forget(queue)
-        Registration.forget(queue)
     }
 
-    /** Closes the client, but lets requests in flight finish for up to [timeout]. Returns true if none was interrupted. */
-    public suspend fun shutdown(timeout: Duration = 5.seconds): Boolean = coroutineScope {
-        val closing = async(ownDispatcher()) { queue.library.close(timeout) }
+    /**
+     * Closes the client. It deletes registered keys, and cancels the blocks of [withLock] and its like. Blocks and requests then
+     * have up to [timeout] to finish, and the result is true if all have. Other requests fail and report their outcome.
+     *
+     * Locks and leaderships are lost with [LossReason.CLIENT_CLOSED], and released. They expire after their TTL instead if their
+     * block is still running, as one that calls this is, or if a write was interrupted. The keys of a kept lease expire, too.
+     */
+    public suspend fun shutdown(timeout: Duration = 5.seconds): Boolean {
+        val blocks = enclosingBlocks().filter { it.resource.client.queue === queue }
+        val inside = (blocks + queue.threadHolds.beginBlocks()).map { it.resource.handle }
+        val closing = CoroutineScope(ownDispatcher()).async { queue.library.close(timeout, inside) }
         try {
-            closing.await()
+            // Closing cancels the caller's own block, which must not end the wait for the others.
+            return if (blocks.isEmpty()) closing.await() else withContext(NonCancellable) { closing.await() }
         } finally {
             // If this coroutine was cancelled, this ends the wait.
             close()
+            withContext(NonCancellable) { closing.join() }
         }
     }
 

@@ -64,8 +64,8 @@ public class ClientOptions {
     public var bytesInFlightMax: Int = 0
 
     /**
-     * Logs new leaders, watches that resumed at another node, lost leases, and registrations that failed or were superseded. By
-     * default, only those registrations are logged, to the logger named `dengine`.
+     * Receives warnings, and events such as a new leader at the level `INFO`. Default: the logger named `dengine`, which receives
+     * those events at the level `DEBUG`.
      */
     public var logger: System.Logger? = null
 

@@ -180,7 +180,8 @@ public class DEngineBlocking private constructor(
     public fun tryLock(name: String): BlockingHold<Lock>? =
         wait { client.tryLock(name, timeout = timeout) }?.let { acquired(name, it) }
 
-    private fun acquired(name: String, lock: Lock): BlockingHold<Lock> = BlockingHold(lock.apply { holder = client.holder(name) })
+    private fun acquired(name: String, lock: Lock): BlockingHold<Lock> =
+        BlockingHold(lock.apply { assignToThread(client.holder(name)) })
 
     /**
      * Waits until this candidate is elected. Other clients can see its [value]. Closing the leadership ends it. If this process
@@ -189,6 +190,7 @@ public class DEngineBlocking private constructor(
     @JvmOverloads
     public fun campaign(election: String, value: String, ttl: Duration? = null): BlockingHold<Leadership> =
         BlockingHold(wait { client.election(election).campaign(value, ttl?.toKotlinDuration(), timeout) })
+            .apply { held.assignToThread() }
 
     /** Publishes a new value of the leader to the observers. */
     public fun proclaim(leadership: BlockingHold<Leadership>, value: String) {
@@ -212,7 +214,7 @@ public class DEngineBlocking private constructor(
         client.close()
     }
 
-    /** Closes the client, but lets requests in flight finish for up to [timeout]. Returns true if none was interrupted. */
+    /** Closes the client, and gives blocks and requests up to [timeout]: see [dengine.javaapi.DEngineClient.shutdown]. */
     public fun shutdown(timeout: Duration): Boolean = wait { client.shutdown(timeout.toKotlinDuration()) }
 }
 

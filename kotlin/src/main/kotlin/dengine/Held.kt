@@ -1,19 +1,17 @@
 package dengine
 
 import dengine.internal.Library
-import dengine.internal.Queue
 import dengine.internal.generated.OperationField.LOST
 import dengine.internal.generated.OperationField.RELEASE
 import dengine.internal.patiently
-import kotlinx.coroutines.CoroutineScope
 import kotlinx.coroutines.CoroutineStart
-import kotlinx.coroutines.Dispatchers
 import kotlinx.coroutines.NonCancellable
-import kotlinx.coroutines.coroutineScope
+import kotlinx.coroutines.currentCoroutineContext
 import kotlinx.coroutines.launch
 import kotlinx.coroutines.withContext
 import java.lang.ref.Reference
-import java.util.concurrent.ConcurrentHashMap
+import kotlin.coroutines.AbstractCoroutineContextElement
+import kotlin.coroutines.CoroutineContext
 import kotlin.time.Duration
 
 /**
@@ -21,13 +19,11 @@ import kotlin.time.Duration
  * however busy this process is. Releasing it after a loss fails with [ErrorKind.LEASE_NOT_FOUND].
  */
 public abstract class Held internal constructor(internal val resource: Resource) : AutoCloseable {
-    /** Set if a blocking method has acquired it. */
+    /** Set once a release or a finish has succeeded. A run that finishes while its client closes still counts as lost. */
     @Volatile
-    internal var holder: Holder? = null
+    private var hasEnded = false
 
-    init {
-        all += this
-    }
+    internal val threadHolds: ThreadHolds get() = resource.client.queue.threadHolds
 
     /** Whether the [state] is [HoldState.HELD]. */
     public val isHeld: Boolean get() = query(Library::holds)
@@ -53,12 +49,12 @@ public abstract class Held internal constructor(internal val resource: Resource)
      * too. This reports no error, not even a loss: prefer [Client.withLock] and its like to `use`.
      */
     override fun close() {
-        all -= this
+        threadHolds.remove(this)
         if (state != HoldState.LOST) {
             resource.close()
         } else if (this !is KeptLease) {
             // Unlike closing the handle, a release keeps the reason for the loss readable.
-            CoroutineScope(Dispatchers.Default).launch(start = CoroutineStart.UNDISPATCHED) { runCatching { giveUp(null) } }
+            endWork()
         }
     }
 
@@ -73,13 +69,12 @@ public abstract class Held internal constructor(internal val resource: Resource)
         val wasReleased = state == HoldState.RELEASED
         try {
             request()
+            hasEnded = true
         } catch (failed: DEngineException) {
-            query(Library::holdError)?.let { throw it }
-            if (!wasReleased || failed.kind != ErrorKind.CLOSED) throw failed
+            lossError?.let { throw it }
+            if (failed.kind != ErrorKind.CLOSED || !wasReleased) throw failed
         } finally {
-            all -= this
-            // The library has refused the call.
-            if (isHeld) resource.close()
+            endWork()
         }
     }
 
@@ -89,32 +84,24 @@ public abstract class Held internal constructor(internal val resource: Resource)
      */
     internal suspend fun giveUpAfterWork() {
         try {
-            giveUp(null)
+            if (!hasEnded) giveUp(null)
         } catch (_: DEngineException) {
-            failWorkIfLost()
+            endWork()?.let { throw it }
         }
     }
 
-    /** The outcome is unknown, since it is that of the work and not of the release. */
-    internal fun failWorkIfLost() {
-        val loss = query(Library::holdError) ?: return
-        val text = "the lock, leadership or lease was lost before the block ended ($lossReason): another client may have held it"
-        throw DEngineException(loss.code, Outcome.UNKNOWN, text).apply { initCause(loss) }
-    }
+    internal val lossError: DEngineException? get() = query(Library::holdError)
+
+    /** Records that the current thread works under it. */
+    internal fun assignToThread(holder: Holder? = null): Unit = threadHolds.add(this, holder)
+
+    internal fun beginWork(): DEngineException? = query(Library::beginWork)
+
+    internal fun endWork(): DEngineException? = query(Library::endWork).also { threadHolds.remove(this) }
 
     /** Asks the library, which forgets the handle once [resource] is garbage-collected. */
     private inline fun <T> query(ask: Library.(Long) -> T): T =
         resource.client.queue.library.ask(resource.handle).also { Reference.reachabilityFence(resource) }
-
-    internal companion object {
-        /** Everything that is held, so that it is not garbage-collected while nobody refers to it. */
-        val all: MutableSet<Held> = ConcurrentHashMap.newKeySet()
-
-        /** Drops the references to what a closed client held. */
-        fun forget(queue: Queue) {
-            all.removeIf { it.resource.client.queue === queue }
-        }
-    }
 }
 
 /** The state of a lock, a permit, a leadership or a kept lease. */
@@ -150,31 +137,32 @@ public enum class LossReason {
     CLUSTER_RESTORED,
 }
 
-/** A thread as the holder of one lock of one client. It serves to detect a thread that waits for itself. */
-internal data class Holder(private val thread: Thread, private val queue: Queue, private val lock: Bytes) {
-    fun holdsAll(permits: Int): Boolean = permits > 0 && Held.all.count { it.holder == this && it.isHeld } >= permits
-
-    val nestingProblem: String
-        get() = "this thread waits for the lock \"$lock\", which it already holds, and locks are not reentrant: " +
-            "pass the lock to the inner code, or set a timeout if another thread will release it"
+/** The blocks that a coroutine is inside. Closing their client from there must not wait for them. */
+private class Blocks(val holds: List<Held>) : AbstractCoroutineContextElement(Blocks) {
+    companion object : CoroutineContext.Key<Blocks>
 }
+
+internal suspend fun enclosingBlocks(): List<Held> = currentCoroutineContext()[Blocks]?.holds.orEmpty()
+
+/** Cancels the work of a block. */
+private class HoldLost(val loss: DEngineException) : Exception(loss)
 
 /** Runs [work] as long as this is held, and releases it afterwards. */
 internal suspend fun <H : Held, T> H.during(work: suspend (H) -> T): T {
     val done = runCatching {
-        coroutineScope {
+        beginWork()?.let { throw it }
+        withContext(Blocks(enclosingBlocks() + this)) {
             val watcher = launch(start = CoroutineStart.UNDISPATCHED) {
                 awaitLost()
-                failWorkIfLost()
+                lossError?.let { throw HoldLost(it) }
             }
             work(this@during).also { watcher.cancel() }
         }
     }
-    val released = runCatching { withContext(NonCancellable) { giveUpAfterWork() } }.exceptionOrNull()
-    done.exceptionOrNull()?.let { failed ->
-        released?.let(failed::addSuppressed)
-        throw failed
+    val lost = withContext(NonCancellable) { runCatching { giveUpAfterWork() } }.exceptionOrNull()
+    throw when (val failed = done.exceptionOrNull()) {
+        null -> lost ?: return done.getOrThrow()
+        is HoldLost -> (lost ?: failed.loss).apply { failed.suppressed.forEach(::addSuppressed) }
+        else -> failed.apply { lost?.let(::addSuppressed) }
     }
-    if (released != null) throw released
-    return done.getOrThrow()
 }

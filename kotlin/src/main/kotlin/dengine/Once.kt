@@ -42,11 +42,19 @@ public class JobRun internal constructor(resource: Resource, opened: Opened, ove
      * Runs [work], and finishes the run with its result. If the run is lost meanwhile, the work is cancelled, and this fails with
      * [ErrorKind.LEASE_NOT_FOUND]. It also fails if a success could not be recorded. Cancelling the coroutine abandons the run.
      */
-    public suspend fun <T> execute(work: suspend (JobRun) -> T): T = during {
-        checkBeforeWork()
-        val done = runCatching { work(this) }
-        if (done.isSuccess || currentCoroutineContext().isActive) withContext(NonCancellable) { finishAfterWork(done) }
-        done.getOrThrow()
+    public suspend fun <T> execute(work: suspend (JobRun) -> T): T {
+        checkNotEnded()
+        var recorded: Result<T>? = null
+        return try {
+            during {
+                val done = runCatching { work(this) }
+                if (done.isSuccess || currentCoroutineContext().isActive) withContext(NonCancellable) { finishAfterWork(done) }
+                done.getOrThrow().also { recorded = done }
+            }
+        } catch (failed: DEngineException) {
+            // A closing client cancels the work, but still records a success.
+            (recorded ?: throw failed).getOrThrow()
+        }
     }
 
     /**
@@ -64,9 +72,8 @@ public class JobRun internal constructor(resource: Resource, opened: Opened, ove
         giveUp(timeout)
     }
 
-    internal fun checkBeforeWork() {
-        failWorkIfLost()
-        check(isHeld) { "this run has ended: call once() again for the next scheduled time" }
+    internal fun checkNotEnded() {
+        check(state != HoldState.RELEASED) { "this run has ended: call once() again for the next scheduled time" }
     }
 
     internal suspend fun finishAfterWork(done: Result<*>) {
@@ -75,8 +82,7 @@ public class JobRun internal constructor(resource: Resource, opened: Opened, ove
             finish(failure?.toString())
         } catch (unrecorded: DEngineException) {
             if (failure != null) return failure.addSuppressed(unrecorded)
-            failWorkIfLost()
-            throw unrecorded
+            throw endWork() ?: unrecorded
         }
     }
 }

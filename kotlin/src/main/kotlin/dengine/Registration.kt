@@ -11,7 +11,6 @@ import dengine.internal.generated.proclaim
 import dengine.internal.patiently
 import kotlinx.coroutines.flow.Flow
 import kotlinx.coroutines.flow.flow
-import java.util.concurrent.ConcurrentHashMap
 import kotlin.time.Duration
 
 /**
@@ -20,11 +19,6 @@ import kotlin.time.Duration
  */
 public class Registration internal constructor(private val resource: Resource) : AutoCloseable {
     private val queue: Queue get() = resource.client.queue
-
-    init {
-        all += this
-        queue.startLogging()
-    }
 
     /** The state, as far as this process knows. Sends no request. */
     public val state: RegistrationState get() = RegistrationState.of(queue.library.registrationState(resource.handle))
@@ -80,7 +74,6 @@ public class Registration internal constructor(private val resource: Resource) :
 
     /** Ends the registration, and deletes the key in the background unless another client has written it since. */
     override fun close() {
-        all -= this
         resource.close()
     }
 
@@ -89,16 +82,6 @@ public class Registration internal constructor(private val resource: Resource) :
         RegistrationState.of(change.state)
     } catch (failed: DEngineException) {
         if (failed.kind == ErrorKind.CLOSED) RegistrationState.CLOSED else throw failed
-    }
-
-    internal companion object {
-        /** The open registrations. Otherwise, the garbage collector could deregister a healthy instance. */
-        private val all: MutableSet<Registration> = ConcurrentHashMap.newKeySet()
-
-        /** Drops the references to the registrations of a closed client. */
-        fun forget(queue: Queue) {
-            all.removeIf { it.queue === queue }
-        }
     }
 }
 

@@ -102,7 +102,7 @@ class JavaTest {
     void aNestedLockWarnsAndWaitsForAnotherThread(DEngineBlocking client) {
         var warning = new CompletableFuture<String>().orTimeout(1, TimeUnit.MINUTES);
         var logger = Logger.getLogger("dengine");
-        logger.setFilter(logged -> !warning.complete(logged.getThrown().getMessage()));
+        logger.setFilter(logged -> logged.getThrown() == null || !warning.complete(logged.getThrown().getMessage()));
         try {
             var outer = client.lock("java/nested");
             warning.whenCompleteAsync((text, error) -> outer.close());

@@ -3,6 +3,10 @@ package dengine
 import dengine.testing.DEngineCluster
 import dengine.testing.DEngineExtension
 import java.lang.ref.WeakReference
+import java.util.concurrent.Executors
+import java.util.concurrent.LinkedBlockingQueue
+import java.util.logging.Logger
+import kotlin.concurrent.thread
 import kotlin.time.Duration.Companion.milliseconds
 import kotlin.time.Duration.Companion.minutes
 import kotlin.time.Duration.Companion.seconds
@@ -20,6 +24,7 @@ import kotlinx.coroutines.flow.toList
 import kotlinx.coroutines.flow.zip
 import kotlinx.coroutines.launch
 import kotlinx.coroutines.runBlocking
+import kotlinx.coroutines.runInterruptible
 import kotlinx.coroutines.withTimeout
 import kotlinx.coroutines.withTimeoutOrNull
 import kotlinx.coroutines.yield
@@ -308,6 +313,40 @@ class ResourcesTest {
         val garbage = WeakReference(Any())
         while (garbage.get() != null) System.gc()
         repeat(20) { assertNull(client.tryLock("forgotten")) }
+    }
+
+    @Test
+    fun `a collected client keeps its lock and its registration, and still warns`(cluster: DEngineCluster) {
+        val lines = LinkedBlockingQueue<String>()
+        val log = Logger.getLogger("collected").apply { setFilter { !lines.add(it.message) } }
+        val library = runBlocking {
+            val client = Client(*cluster.endpoints.toTypedArray()) { logger = System.getLogger(log.name) }
+            client.lock("collected", timeout = PATIENCE)
+            client.register("collected-instance", "up")
+            WeakReference(client.queue.library)
+        }
+        runBlocking {
+            withTimeout(PATIENCE) {
+                while (library.get() != null) System.gc().also { yield() }
+                assertNull(cluster.client().tryLock("collected"))
+                cluster.client().put("collected-instance", "successor")
+                runInterruptible(Dispatchers.IO) { generateSequence(lines::take).first { "collected-instance" in it } }
+            }
+        }
+        log.filter = null
+    }
+
+    @Test
+    fun `closing releases the locks of its own thread and of ended ones, but not of working ones`(cluster: DEngineCluster) {
+        val (client, hour) = DEngineBlocking(*cluster.endpoints.toTypedArray()) to java.time.Duration.ofHours(1)
+        val worker = Executors.newSingleThreadExecutor()
+        client.lock("own", hour)
+        thread { client.lock("of-ended", hour) }.join()
+        worker.submit { client.lock("of-working", hour) }.get()
+        client.close()
+        worker.shutdown()
+        val other = cluster.blockingClient()
+        assertEquals(listOf("of-working"), listOf("own", "of-ended", "of-working").filter { other.tryLock(it) == null })
     }
 
     @Test

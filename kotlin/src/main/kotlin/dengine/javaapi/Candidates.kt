@@ -6,9 +6,7 @@ import dengine.ErrorKind
 import dengine.Held
 import dengine.Leadership
 import dengine.Outcome
-import dengine.internal.defaultLogger
 import dengine.internal.patiently
-import dengine.isOutage
 import kotlinx.coroutines.Job
 import kotlinx.coroutines.coroutineScope
 import kotlinx.coroutines.currentCoroutineContext
@@ -25,46 +23,38 @@ import kotlin.time.Duration.Companion.seconds
 private val FOREVER: Duration = 36_500.days
 
 /**
- * The candidates of [DEngineClient.joinElection], for a client and all of its views. Closing the native client releases every
- * leadership at once, so [stop] comes first. Otherwise, a successor would lead while `onDeposed` still stops the work.
+ * The candidates of [DEngineClient.joinElection], for a client and all of its views. Applications rely on still leading in
+ * `onDeposed`, whereas a closing client counts its leaderships as lost. So [stop] comes before the client closes.
  */
 internal class Candidates {
     private val running = Job()
 
     /** A term is added before [running] is checked, so either [stop] sees the term, or its work never starts. */
-    private val terms: MutableSet<Term> = ConcurrentHashMap.newKeySet()
+    private val terms: MutableSet<Held> = ConcurrentHashMap.newKeySet()
 
     @JvmSynthetic
     fun join(election: Election, value: String, ttl: Duration?, listener: CandidateListener): Subscription = subscribe(listener) {
-        election.warnOfOutage()
         while (running.isActive) patiently { election.win(value, ttl) }.use { lead(HeldLeadership(it), listener) }
         currentCoroutineContext().ensureActive()
         throw DEngineException(ErrorKind.CLOSED, Outcome.NOT_APPLIED, "the client was closed")
     }
 
-    /**
-     * Deposes the leaders, and returns whether they have resigned within [timeout]. It waits neither for a listener that calls
-     * this itself, nor for one whose leadership is lost anyway.
-     */
+    /** Deposes the leaders, and waits up to [timeout] until they have resigned, except for a listener that calls this itself. */
     @JvmSynthetic
-    suspend fun stop(timeout: Duration): Boolean {
+    suspend fun stop(timeout: Duration) {
         running.complete()
-        val others = terms.filter { it.listenerThread !== Thread.currentThread() }.map { it.held }
+        val others = terms.filterNot { it.threadHolds.isOwn(it) }
         withTimeoutOrNull(timeout) { others.forEach { it.awaitLost() } }
-        if (others.none(Held::isHeld)) return true
-        val text = "a CandidateListener has not returned within $timeout: the client closes, and another candidate may lead"
-        defaultLogger.log(System.Logger.Level.WARNING, text)
-        return false
     }
 
     private suspend fun lead(leadership: HeldLeadership, listener: CandidateListener) {
-        val term = Term(leadership.held).also(terms::add)
+        val term = leadership.held.also(terms::add)
         try {
-            if (!running.isActive) return
+            if (!running.isActive || term.beginWork() != null) return
             try {
                 term.call { listener.onElected(leadership) }
                 coroutineScope {
-                    val leading = launch { term.held.awaitLost() }
+                    val leading = launch { term.awaitLost() }
                     val stopping = running.invokeOnCompletion { leading.cancel() }
                     leading.invokeOnCompletion { stopping.dispose() }
                 }
@@ -77,27 +67,12 @@ internal class Candidates {
     }
 }
 
-private class Term(val held: Held) {
-    @Volatile
-    var listenerThread: Thread? = null
-
-    @JvmSynthetic
-    fun call(listener: () -> Unit) {
-        listenerThread = Thread.currentThread()
-        try {
-            listener()
-        } finally {
-            listenerThread = null
-        }
-    }
-}
-
-/** A candidate with wrong endpoints would otherwise wait in silence. The campaign reports all other errors. */
-private suspend fun Election.warnOfOutage() {
+private fun Held.call(listener: () -> Unit) {
+    assignToThread()
     try {
-        leader()
-    } catch (error: DEngineException) {
-        if (error.isOutage) defaultLogger.log(System.Logger.Level.WARNING, "a candidate waits for the cluster: ${error.message}")
+        listener()
+    } finally {
+        threadHolds.remove(this)
     }
 }
 

@@ -27,7 +27,7 @@ import java.util.Optional
 import java.util.stream.Stream
 import kotlin.streams.asStream
 import kotlin.time.Duration.Companion.seconds
-import kotlin.time.measureTimedValue
+import kotlin.time.measureTime
 import kotlin.time.toKotlinDuration
 
 /** Bounded, because a listener may wait for the thread that closes the client, as `System.exit` waits for shutdown hooks. */
@@ -231,7 +231,7 @@ public class DEngineClient internal constructor(
     public fun lock(name: String, options: LockOptions = LockOptions.builder().build()): HeldLock {
         val holder = client.holder(name)
         check(timeout != null || !holder.holdsAll(options.permits)) { "deadlock: ${holder.nestingProblem}" }
-        return wait { options.lock(client, name, timeout) }.also { it.held.holder = holder }
+        return wait { options.lock(client, name, timeout) }.also { it.held.assignToThread(holder) }
     }
 
     /** Returns a reentrant [java.util.concurrent.locks.Lock], without acquiring it. [withTimeout] does not apply to it. */
@@ -242,7 +242,7 @@ public class DEngineClient internal constructor(
     /** Acquires a lock if it is free, and otherwise fails with `LOCKED` and a message that names the holder. */
     @JvmOverloads
     public fun lockNow(name: String, options: LockOptions = LockOptions.builder().build()): HeldLock =
-        wait { options.lockNow(client, name, timeout) }.also { it.held.holder = client.holder(name) }
+        wait { options.lockNow(client, name, timeout) }.also { it.held.assignToThread(client.holder(name)) }
 
     /** Acquires a lock if it is free. The result is empty if the lock is already held. */
     @JvmOverloads
@@ -257,7 +257,7 @@ public class DEngineClient internal constructor(
         options: LockOptions = LockOptions.builder().build(),
     ): Optional<HeldLock> {
         val lock = wait { options.tryLock(client, name, waitTime, timeout) }
-        return Optional.ofNullable(lock?.also { it.held.holder = client.holder(name) })
+        return Optional.ofNullable(lock?.also { it.held.assignToThread(client.holder(name)) })
     }
 
     /**
@@ -269,7 +269,7 @@ public class DEngineClient internal constructor(
      */
     @JvmOverloads
     public fun once(name: String, scheduled: Instant, options: OnceOptions = OnceOptions.builder().build()): RunClaim =
-        wait { options.claim(client, name, scheduled, timeout) }
+        wait { options.claim(client, name, scheduled, timeout) }.apply { run.ifPresent { it.held.assignToThread() } }
 
     /** Waits until this candidate is elected, by default without a timeout. Other clients can see its [value]. */
     @JvmOverloads
@@ -285,7 +285,7 @@ public class DEngineClient internal constructor(
         election: String,
         value: ByteArray,
         options: CampaignOptions = CampaignOptions.builder().build(),
-    ): HeldLeadership = wait { options.campaign(client, election, value, timeout) }
+    ): HeldLeadership = wait { options.campaign(client, election, value, timeout) }.also { it.held.assignToThread() }
 
     /**
      * Campaigns in the background, and again whenever its leadership has ended, until the subscription is closed or a campaign
@@ -318,22 +318,23 @@ public class DEngineClient internal constructor(
     public val stats: Stats get() = client.stats
 
     /**
-     * Closes the client and all of its views. Requests in flight fail and report their outcome. Locks and leaderships are
-     * released, which may take five seconds, and count as lost. The keys of a kept lease stay until its TTL has passed.
-     * Registered keys are deleted.
-     *
-     * Before that, the leaders of [joinElection] have up to 30 seconds to stop their work in [CandidateListener.onDeposed], where
-     * they can still use the client. A listener that calls this is not waited for.
+     * Like [shutdown], but it waits neither for blocks nor for requests. Only the leaders of [joinElection] have up to 30 seconds
+     * to stop their work in [CandidateListener.onDeposed], where they can still use the client.
      */
     override fun close(): Unit = client.use { waitUninterruptibly { candidates.stop(DEPOSE_TIMEOUT) } }
 
     /**
-     * Like [close], but leaders and then requests in flight together have up to [timeout] to finish. Returns true if all have.
+     * Closes the client and all of its views. It deposes the leaders of [joinElection], deletes registered keys, and completes
+     * [Hold.lost]. Leaders, blocks and requests together have up to [timeout] to finish, and the result is true if all have.
+     *
+     * Locks, leaderships and runs are released, unless a write was interrupted or their block is still running: then they expire
+     * after their TTL. A block is a [reentrantLock], [HeldRun.execute], or whatever another live thread has acquired without
+     * [async]. A block or a listener that calls this is not waited for.
      */
     public fun shutdown(timeout: Duration): Boolean = client.use {
         wait {
-            val (haveResigned, elapsed) = measureTimedValue { candidates.stop(timeout.toKotlinDuration()) }
-            client.shutdown(timeout.toKotlinDuration() - elapsed) && haveResigned
+            val elapsed = measureTime { candidates.stop(timeout.toKotlinDuration()) }
+            client.shutdown(timeout.toKotlinDuration() - elapsed)
         }
     }
 

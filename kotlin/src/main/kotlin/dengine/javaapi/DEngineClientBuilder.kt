@@ -61,7 +61,7 @@ public class DEngineClientBuilder internal constructor() {
     /** The maximum total size of the requests in flight. Further requests wait. */
     public fun bytesInFlightMax(bytes: Int): DEngineClientBuilder = apply { options.bytesInFlightMax = bytes }
 
-    /** Logs new leaders, watches that resumed at another node, lost leases, and problems of registrations. */
+    /** Receives warnings, and events such as a new leader. Default: the logger named `dengine`. */
     public fun logger(logger: System.Logger): DEngineClientBuilder = apply { options.logger = logger }
 
     /** Creates the client without waiting for a connection. Fails with `INVALID_ARGUMENT` if an option is invalid. */

@@ -97,12 +97,14 @@ public class DEngineLock internal constructor(
     private fun acquire(fromCluster: () -> HeldLock?): Boolean {
         val entry = find()
         if (entry != null) {
-            entry.lock.held.failWorkIfLost()
+            entry.lock.held.beginWork()?.let { throw it }
             entry.depth++
         } else {
             val lock = fromCluster() ?: return false
             val holder = client.holder(name)
-            lock.held.holder = holder
+            lock.held.assignToThread(holder)
+            // If the lock is already lost, `unlock` reports that.
+            lock.held.beginWork()
             synchronized(entries) { entries[holder] = Entry(lock) }
         }
         return true

@@ -43,7 +43,9 @@ public class HeldRun internal constructor(private val run: JobRun) : Hold(run) {
      * also if a success could not be recorded.
      */
     public fun execute(work: Runnable): Unit = use {
-        run.checkBeforeWork()
+        run.checkNotEnded()
+        run.assignToThread()
+        run.beginWork()?.let { throw it }
         val done = runCatching(work::run)
         waitUninterruptibly { run.finishAfterWork(done) }
         done.getOrThrow()

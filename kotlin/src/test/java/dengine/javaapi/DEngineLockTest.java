@@ -87,6 +87,7 @@ class DEngineLockTest {
             lock.lock();
             lock.unlock();
             assertTrue(lock.tryLock(1, TimeUnit.HOURS));
+            lock.unlock();
             assertTrue(client.shutdown(Duration.ofMinutes(1)));
         } finally {
             proceed.complete(null);

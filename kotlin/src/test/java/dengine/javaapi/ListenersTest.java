@@ -8,6 +8,7 @@ import dengine.DEngineException;
 import dengine.Event;
 import dengine.Keys;
 import dengine.Update;
+import dengine.testing.DEngineCluster;
 import dengine.testing.DEngineExtension;
 import java.time.Duration;
 import java.util.List;
@@ -119,6 +120,17 @@ class ListenersTest {
     }
 
     @Test
+    void aCacheListenerOutlivesTheReferenceToItsCache(DEngineClient client) throws Exception {
+        client.cache(Keys.prefix("unreferenced/")).addListener(new Recorder());
+        expect("initialized");
+        for (int round = 0; round < 3; round++) {
+            System.gc();
+            client.put("unreferenced/" + round, "1");
+            expect("unreferenced/" + round + ": null to 1");
+        }
+    }
+
+    @Test
     void anObserverSeesEachLeader(DEngineClient client) throws Exception {
         client.observe("observed", leader -> calls.add(leader.map(it -> it.getValue().getText()).orElse("none")));
         expect("none");
@@ -173,7 +185,7 @@ class ListenersTest {
     }
 
     @Test
-    void aHungCandidateDoesNotKeepItsClientOpen(DEngineClient client) throws Exception {
+    void aHungCandidateKeepsItsLeadershipButNotItsClient(DEngineClient client, DEngineCluster cluster) throws Exception {
         var proceed = new CompletableFuture<Void>();
         client.joinElection("hung", "one", LONG, new Recorder() {
             @Override
@@ -183,6 +195,7 @@ class ListenersTest {
         });
         expect("elected");
         assertFalse(client.shutdown(Duration.ofMillis(50)));
+        assertEquals("one", cluster.blockingClient().leader("hung").getValue().getText());
         proceed.complete(null);
     }
 

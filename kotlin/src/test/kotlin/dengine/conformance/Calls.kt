@@ -13,6 +13,13 @@ import io.opentelemetry.extension.kotlin.asContextElement
 import java.io.IOException
 import java.time.Instant
 import kotlin.time.Duration
+import kotlinx.coroutines.CompletableDeferred
+import kotlinx.coroutines.CoroutineScope
+import kotlinx.coroutines.Dispatchers
+import kotlinx.coroutines.NonCancellable
+import kotlinx.coroutines.channels.Channel
+import kotlinx.coroutines.completeWith
+import kotlinx.coroutines.launch
 import kotlinx.coroutines.withContext
 import kotlinx.serialization.json.JsonObject
 
@@ -35,6 +42,38 @@ internal inline fun finish(with: Args, directly: (String?) -> Unit, block: (Runn
     done { if (with.flag("block")) block(Runnable { if (error != null) throw IOException(error) }) else directly(error) }
 } catch (_: IOException) {
     answer()
+}
+
+/** The body of a block. It runs the work of commands, and ends only at [leave]. */
+internal class Block {
+    private val steps = Channel<suspend () -> Unit>(Channel.UNLIMITED)
+    private val entered = CompletableDeferred<Any>()
+    private val ended = CompletableDeferred<Unit>()
+
+    /** Starts a [block] that calls [body], and returns what it holds. */
+    suspend fun enter(block: suspend Block.() -> Unit): Any {
+        CoroutineScope(Dispatchers.IO).launch {
+            ended.completeWith(runCatching { block() }.onFailure(entered::completeExceptionally))
+        }
+        return entered.await()
+    }
+
+    suspend fun body(hold: Any) = withContext(NonCancellable) {
+        entered.complete(hold)
+        for (step in steps) step()
+    }
+
+    suspend fun inside(work: suspend () -> Unit) {
+        val done = CompletableDeferred<Unit>()
+        steps.send { done.completeWith(runCatching { work() }) }
+        done.await()
+    }
+
+    /** Lets the body return or throw an [error], and throws what the block throws. */
+    suspend fun leave(error: String? = null) {
+        steps.close(error?.let { IOException(it) })
+        ended.await()
+    }
 }
 
 internal fun Args.scheduled(): Instant = Instant.ofEpochMilli(number("scheduled_ms"))

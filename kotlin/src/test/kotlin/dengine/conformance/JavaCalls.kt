@@ -8,6 +8,8 @@ import dengine.javaapi.DEngineClient
 import dengine.javaapi.DeleteOptions
 import dengine.javaapi.GetOptions
 import dengine.javaapi.HeldLeadership
+import dengine.javaapi.HeldLease
+import dengine.javaapi.HeldLock
 import dengine.javaapi.HeldRun
 import dengine.javaapi.Hold
 import dengine.javaapi.IncrementOptions
@@ -25,9 +27,11 @@ import java.nio.file.Path
 import java.time.Duration
 import java.util.concurrent.CountDownLatch
 import java.util.concurrent.SynchronousQueue
+import kotlin.concurrent.withLock
 import kotlin.jvm.optionals.getOrNull
 import kotlin.time.toJavaDuration
 import kotlinx.coroutines.Dispatchers
+import kotlinx.coroutines.runBlocking
 import kotlinx.coroutines.runInterruptible
 import kotlinx.serialization.json.JsonObject
 
@@ -52,7 +56,11 @@ internal class JavaCalls(private val driver: Driver, options: Args) : Calls {
         }
 
     private fun DEngineClient.call(operation: String, with: Args): JsonObject = when (operation) {
-        "close" -> done { with.time("within_ms")?.let(::shutdown) ?: close() }
+        "close" -> done {
+            val stop: () -> Unit = { with.time("within_ms")?.let(::shutdown) ?: close() }
+            val block = if (with.has("inside")) (driver.find(with.number("inside")) as Kept).block else null
+            if (block == null) stop() else runBlocking { block.inside { stop() } }
+        }
         "put" -> {
             val options = PutOptions.builder().lease(with.number("lease")).returnPrevious(with.flag("return_previous"))
             with.time("ttl_ms")?.let(options::ttl)
@@ -102,34 +110,52 @@ internal class JavaCalls(private val driver: Driver, options: Args) : Calls {
             with.time("ttl_ms")?.let(options::ttl)
             answer("handle" to driver.keep(register(with.bytes("key"), with.bytes("value"), options.build())))
         }
-        "keep_lease" -> keepLease(checkNotNull(with.time("ttl_ms")))
-            .let { answer("handle" to keep(it, with), "lease" to it.id, "ttl_ms" to it.ttl.toMillis()) }
+        "keep_lease" -> keep(acquire(with) { keepLease(checkNotNull(with.time("ttl_ms"))) })
         "lock" -> {
             val options = LockOptions.builder().label(with.text("label"))
             with.time("ttl_ms")?.let(options::ttl)
             with.signed("permits")?.let { options.permits(it.toInt()) }
             val name = with.text("name")
-            val lock = if (with.flag("now")) lockNow(name, options.build()) else lock(name, options.build())
-            // The pool reuses this thread for commands that stand for other threads.
-            lock.held.holder = null
-            held(keep(lock, with), lock.token, lock.lease)
+            if (with.flag("block") && !with.has("permits")) {
+                val lock = reentrantLock(name, options.build())
+                keep(enter { body -> lock.withLock { body(lock.held()) } })
+            } else {
+                keep(acquire(with) { if (with.flag("now")) lockNow(name, options.build()) else lock(name, options.build()) })
+            }
         }
         "once" -> {
             val options = OnceOptions.builder().overlap(with.flag("overlap")).takeover(with.flag("takeover"))
             with.time("ttl_ms")?.let(options::ttl)
             val claim = once(with.text("name"), with.scheduled(), options.label(with.text("label")).build())
             val run = claim.run.getOrNull()
-            claimed(run?.let { keep(it, with) }, run?.lease, claim.skipReason.getOrNull(), claim.record)
+            val kept = run?.let { if (with.flag("block")) enter { body -> it.execute { body(it) } } else acquire(with) { it } }
+            claimed(kept?.let(driver::keep), run?.lease, claim.skipReason.getOrNull(), claim.record)
         }
         "campaign" -> {
             val options = CampaignOptions.builder()
             with.time("ttl_ms")?.let(options::ttl)
-            campaign(with.text("name"), with.bytes("value"), options.build()).let { held(keep(it, with), it.token, it.lease) }
+            keep(acquire(with) { campaign(with.text("name"), with.bytes("value"), options.build()) })
         }
         else -> error("no operation is called $operation")
     }
 
-    private fun keep(hold: Hold, with: Args): Long = driver.keep(Kept(hold, with.flag("block")))
+    private fun acquire(with: Args, acquire: () -> Hold): Kept {
+        if (with.flag("block")) return enter { body -> acquire().use(body) }
+        // The pool reuses this thread for commands that stand for other threads.
+        return Kept(acquire().apply { held.threadHolds.remove(held) }, null)
+    }
+
+    /** Runs [scope] on one thread, whose body waits for commands. */
+    private fun enter(scope: (body: (Hold) -> Unit) -> Unit): Kept = runBlocking {
+        val block = Block()
+        Kept(block.enter { scope { runBlocking { body(it) } } } as Hold, block)
+    }
+
+    private fun keep(kept: Kept): JsonObject = when (val it = kept.hold) {
+        is HeldLease -> answer("handle" to driver.keep(kept), "lease" to it.id, "ttl_ms" to it.ttl.toMillis())
+        is HeldLock -> held(driver.keep(kept), it.token, it.lease)
+        else -> held(driver.keep(kept), (it as HeldLeadership).token, it.lease)
+    }
 
     private fun use(operation: String, with: Args, timeout: Duration?): JsonObject {
         val resource = driver.find(with.number("handle"))
@@ -137,14 +163,15 @@ internal class JavaCalls(private val driver: Driver, options: Args) : Calls {
         if (operation == "cached") return answer("kvs" to (resource as LocalCache).range())
         if (resource is LocalCache) return answer("handle" to driver.keep(Updates().also(resource::addListener)))
         if (resource is ServiceRegistration) return resource.call(operation, with, timeout)
-        val (hold, isBlock) = resource as Kept
+        val (hold, block) = resource as Kept
         return when (operation) {
             "proclaim" -> done { (hold as HeldLeadership).proclaim(with.bytes("value"), timeout) }
-            "finish" -> finish(with, { (hold as HeldRun).finish(it) }) { (hold as HeldRun).execute(it) }
+            "finish" -> finish(with, { if (block == null) (hold as HeldRun).finish(it) else runBlocking { block.leave(it) } }) {
+                (hold as HeldRun).execute(it)
+            }
             "state" -> state(hold.state, hold.lossReason.getOrNull(), !hold.lost().isDone)
             "lost" -> done { hold.lost().get() }
-            // A try-with-resources block ends with `close`.
-            "release" -> done { if (isBlock) hold.close() else hold.release(timeout) }
+            "release" -> done { if (block == null) hold.release(timeout) else runBlocking { block.leave() } }
             else -> error("no operation is called $operation")
         }
     }
@@ -161,7 +188,7 @@ internal class JavaCalls(private val driver: Driver, options: Args) : Calls {
         else -> error("no operation is called $operation")
     }
 
-    private data class Kept(val hold: Hold, val isBlock: Boolean)
+    private data class Kept(val hold: Hold, val block: Block?)
 }
 
 /** Hands each update to one `next` command, and blocks until then, as a slow listener does. */

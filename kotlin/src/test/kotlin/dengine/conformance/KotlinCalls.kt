@@ -11,10 +11,6 @@ import dengine.Registration
 import dengine.Skipped
 import dengine.Watch
 import kotlin.time.Duration
-import kotlinx.coroutines.CompletableDeferred
-import kotlinx.coroutines.CoroutineScope
-import kotlinx.coroutines.Dispatchers
-import kotlinx.coroutines.async
 import kotlinx.coroutines.flow.first
 import kotlinx.coroutines.flow.toList
 import kotlinx.serialization.json.JsonObject
@@ -41,7 +37,10 @@ internal class KotlinCalls(private val driver: Driver, options: Args) : Calls {
         val (minRevision, revision) = with.number("min_revision") to with.number("revision")
         val (lease, ttl) = with.number("lease") to with.duration("ttl_ms")
         return when (operation) {
-            "close" -> done { with.duration("within_ms")?.let { client.shutdown(it) } ?: client.close() }
+            "close" -> done {
+                val close: suspend () -> Unit = { with.duration("within_ms")?.let { client.shutdown(it) } ?: client.close() }
+                if (with.has("inside")) checkNotNull((driver.find(with.number("inside")) as Kept).block).inside(close) else close()
+            }
             "put" ->
                 response(client.put(with.bytes("key"), with.bytes("value"), lease, ttl, with.flag("return_previous"), timeout))
             "get" -> response(client.get(with.bytes("key"), consistency, minRevision, revision, timeout))
@@ -83,7 +82,11 @@ internal class KotlinCalls(private val driver: Driver, options: Args) : Calls {
                 val (overlap, takeover) = with.flag("overlap") to with.flag("takeover")
                 val (name, label) = with.text("name") to with.text("label")
                 when (val it = client.once(name, with.scheduled(), ttl, timeout, label, overlap, takeover)) {
-                    is JobRun -> claimed(driver.keep(Kept(it, it::release)), it.lease, null, it.record)
+                    is JobRun -> {
+                        val block = if (with.flag("block")) Block() else null
+                        block?.enter { it.execute(::body) }
+                        claimed(driver.keep(Kept(it, it::release, block)), it.lease, null, it.record)
+                    }
                     is Skipped -> claimed(null, null, it.reason, it.record)
                 }
             }
@@ -110,23 +113,15 @@ internal class KotlinCalls(private val driver: Driver, options: Args) : Calls {
     /** Enters a block, whose body waits for the `release` command. */
     private suspend fun enter(operation: String, with: Args, timeout: Duration?): Kept {
         val (name, ttl) = with.text("name") to with.duration("ttl_ms")
-        val (entered, leave) = CompletableDeferred<Held>() to CompletableDeferred<Unit>()
-        val body: suspend (Held) -> Unit = {
-            entered.complete(it)
-            leave.await()
-        }
-        val block = CoroutineScope(Dispatchers.Default).async {
+        val block = Block()
+        val held = block.enter {
             when (operation) {
-                "keep_lease" -> client.withLease(checkNotNull(ttl), body)
-                "campaign" -> client.election(name).lead(with.text("value"), ttl, timeout, body)
-                else -> client.withLock(name, ttl, timeout, with.signed("permits")?.toInt() ?: 1, with.text("label"), body)
+                "keep_lease" -> client.withLease(checkNotNull(ttl), ::body)
+                "campaign" -> client.election(name).lead(with.text("value"), ttl, timeout, ::body)
+                else -> client.withLock(name, ttl, timeout, with.signed("permits")?.toInt() ?: 1, with.text("label"), ::body)
             }
         }
-        block.invokeOnCompletion { it?.let(entered::completeExceptionally) }
-        return Kept(entered.await()) {
-            leave.complete(Unit)
-            block.await()
-        }
+        return Kept(held as Held, { block.leave() }, block)
     }
 
     private fun keep(kept: Kept): JsonObject = when (val it = kept.held) {
@@ -138,10 +133,12 @@ internal class KotlinCalls(private val driver: Driver, options: Args) : Calls {
     private suspend fun use(operation: String, with: Args, timeout: Duration?): JsonObject {
         val resource = driver.find(with.number("handle"))
         if (resource is Registration) return resource.call(operation, with, timeout)
-        val (held, release) = resource as Kept
+        val (held, release, block) = resource as Kept
         return when (operation) {
             "proclaim" -> done { (held as Leadership).proclaim(with.bytes("value"), timeout) }
-            "finish" -> finish(with, { (held as JobRun).finish(it) }) { work -> (held as JobRun).execute { work.run() } }
+            "finish" -> finish(with, { block?.leave(it) ?: (held as JobRun).finish(it) }) { work ->
+                (held as JobRun).execute { work.run() }
+            }
             "state" -> state(held.state, held.lossReason, held.isHeld)
             "lost" -> done { held.awaitLost() }
             "release" -> done { release(timeout) }
@@ -157,5 +154,5 @@ internal class KotlinCalls(private val driver: Driver, options: Args) : Calls {
         else -> error("no operation is called $operation")
     }
 
-    private data class Kept(val held: Held, val release: suspend (timeout: Duration?) -> Unit)
+    private data class Kept(val held: Held, val release: suspend (timeout: Duration?) -> Unit, val block: Block? = null)
 }

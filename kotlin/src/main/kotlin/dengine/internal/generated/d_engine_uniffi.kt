@@ -747,15 +747,23 @@ internal object IntegrityCheckingUniffiLib {
     internal fun ensureInitialized() = Unit
     external fun uniffi_d_engine_uniffi_checksum_func_native_version(
     ): Int
+    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_begin_work(
+    ): Int
     external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_cache_state(
     ): Int
     external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_cached(
+    ): Int
+    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_close_queue(
     ): Int
     external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_close_within(
     ): Int
     external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_cursor(
     ): Int
+    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_detach(
+    ): Int
     external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_drain(
+    ): Int
+    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_end_work(
     ): Int
     external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_forget(
     ): Int
@@ -765,6 +773,8 @@ internal object IntegrityCheckingUniffiLib {
     ): Int
     external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_holds(
     ): Int
+    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_log(
+    ): Int
     external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_refuse_answer(
     ): Int
     external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_registration_state(
@@ -772,6 +782,8 @@ internal object IntegrityCheckingUniffiLib {
     external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_stats(
     ): Int
     external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_submit(
+    ): Int
+    external fun uniffi_d_engine_uniffi_checksum_method_nativelog_next_record(
     ): Int
     external fun uniffi_d_engine_uniffi_checksum_constructor_nativeclient_new(
     ): Int
@@ -802,16 +814,24 @@ internal object UniffiLib {
     ): Unit
     external fun uniffi_d_engine_uniffi_fn_constructor_nativeclient_new(`options`: RustBuffer.ByValue,uniffi_out_err: Pointer,
     ): Long
+    external fun uniffi_d_engine_uniffi_fn_method_nativeclient_begin_work(`ptr`: Long,`handle`: Long,uniffi_out_err: Pointer,
+    ): RustBuffer.ByValue
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_cache_state(`ptr`: Long,`handle`: Long,uniffi_out_err: Pointer,
     ): RustBuffer.ByValue
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_cached(`ptr`: Long,`handle`: Long,`buffer`: ForeignBytes.ByValue,`size`: Long,uniffi_out_err: Pointer,
     ): Long
-    external fun uniffi_d_engine_uniffi_fn_method_nativeclient_close_within(`ptr`: Long,`patienceMs`: Long,uniffi_out_err: Pointer,
+    external fun uniffi_d_engine_uniffi_fn_method_nativeclient_close_queue(`ptr`: Long,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_d_engine_uniffi_fn_method_nativeclient_close_within(`ptr`: Long,`patienceMs`: Long,`inside`: RustBuffer.ByValue,uniffi_out_err: Pointer,
     ): Byte
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_cursor(`ptr`: Long,`handle`: Long,uniffi_out_err: Pointer,
     ): Long
+    external fun uniffi_d_engine_uniffi_fn_method_nativeclient_detach(`ptr`: Long,`handle`: Long,uniffi_out_err: Pointer,
+    ): Unit
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_drain(`ptr`: Long,`answers`: ForeignBytes.ByValue,`patienceMs`: Long,uniffi_out_err: Pointer,
     ): Long
+    external fun uniffi_d_engine_uniffi_fn_method_nativeclient_end_work(`ptr`: Long,`handle`: Long,uniffi_out_err: Pointer,
+    ): RustBuffer.ByValue
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_forget(`ptr`: Long,`handle`: Long,uniffi_out_err: Pointer,
     ): Unit
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_hold_error(`ptr`: Long,`handle`: Long,uniffi_out_err: Pointer,
@@ -820,6 +840,8 @@ internal object UniffiLib {
     ): RustBuffer.ByValue
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_holds(`ptr`: Long,`handle`: Long,uniffi_out_err: Pointer,
     ): Byte
+    external fun uniffi_d_engine_uniffi_fn_method_nativeclient_log(`ptr`: Long,uniffi_out_err: Pointer,
+    ): Long
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_refuse_answer(`ptr`: Long,`text`: RustBuffer.ByValue,uniffi_out_err: Pointer,
     ): Unit
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_registration_state(`ptr`: Long,`handle`: Long,uniffi_out_err: Pointer,
@@ -828,6 +850,12 @@ internal object UniffiLib {
     ): RustBuffer.ByValue
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_submit(`ptr`: Long,`operations`: ForeignBytes.ByValue,uniffi_out_err: Pointer,
     ): Unit
+    external fun uniffi_d_engine_uniffi_fn_clone_nativelog(`handle`: Long,uniffi_out_err: Pointer,
+    ): Long
+    external fun uniffi_d_engine_uniffi_fn_free_nativelog(`handle`: Long,uniffi_out_err: Pointer,
+    ): Unit
+    external fun uniffi_d_engine_uniffi_fn_method_nativelog_next_record(`ptr`: Long,uniffi_out_err: Pointer,
+    ): RustBuffer.ByValue
     external fun uniffi_d_engine_uniffi_fn_func_native_version(uniffi_out_err: Pointer,
     ): RustBuffer.ByValue
     external fun ffi_d_engine_uniffi_rustbuffer_alloc(`size`: Long,uniffi_out_err: Pointer,
@@ -1373,6 +1401,11 @@ internal object FfiConverterByteArray: FfiConverterRustBuffer<ByteArray> {
 internal interface NativeClientInterface {
 
     /**
+     * Begins a block, for which closing the client waits. Returns an encoded `OperationError` if it must not run.
+     */
+    fun `beginWork`(`handle`: kotlin.ULong): kotlin.ByteArray?
+
+    /**
      * Whether a cache receives changes at the moment, by its handle.
      */
     fun `cacheState`(`handle`: kotlin.ULong): NativeCacheState
@@ -1384,9 +1417,15 @@ internal interface NativeClientInterface {
     fun `cached`(`handle`: kotlin.ULong, `buffer`: java.nio.ByteBuffer, `size`: kotlin.ULong): kotlin.ULong
 
     /**
-     * Closes the client. Calls in flight get up to `patience_ms` to finish. Returns true if none was cut off.
+     * For the finalizer of a client: ends `drain`, so that this object can be freed. Detached resources outlive it.
      */
-    fun `closeWithin`(`patienceMs`: kotlin.ULong): kotlin.Boolean
+    fun `closeQueue`()
+
+    /**
+     * Closes the client. Blocks and calls get up to `patience_ms` to finish, except for the blocks of the handles that
+     * the caller is `inside`. Returns true if all have finished.
+     */
+    fun `closeWithin`(`patienceMs`: kotlin.ULong, `inside`: List<kotlin.ULong>): kotlin.Boolean
 
     /**
      * The revision up to which a watch has delivered all changes, by its handle; 0: it has ended. It also advances while
@@ -1395,11 +1434,22 @@ internal interface NativeClientInterface {
     fun `cursor`(`handle`: kotlin.ULong): kotlin.ULong
 
     /**
+     * For the finalizer of a resource: ends it once it is not held, registered or followed by a subscription.
+     */
+    fun `detach`(`handle`: kotlin.ULong)
+
+    /**
      * Waits up to `patience_ms` for answers, and writes as many as fit to the buffer, as an encoded `AnswerBatch`.
      * Returns its size; 0: there was no answer. A size beyond that of the buffer is that of the next answer alone, and
      * nothing was written. An error: the client was closed, and all operations were answered.
      */
     fun `drain`(`answers`: java.nio.ByteBuffer, `patienceMs`: kotlin.ULong): kotlin.ULong
+
+    /**
+     * Ends a block, and releases in the background unless a request has done so. After a loss, it returns the encoded
+     * `OperationError` of the block.
+     */
+    fun `endWork`(`handle`: kotlin.ULong): kotlin.ByteArray?
 
     /**
      * Ends an open resource, without waiting for the servers. An unknown handle does nothing.
@@ -1420,6 +1470,11 @@ internal interface NativeClientInterface {
      * Whether a lease, a lock or a leadership is still held.
      */
     fun `holds`(`handle`: kotlin.ULong): kotlin.Boolean
+
+    /**
+     * The log of the client, for one reader.
+     */
+    fun `log`(): NativeLog
 
     /**
      * Answers the call whose answer comes next with an error instead, since the host has no room for it. `text` says
@@ -1569,6 +1624,23 @@ internal open class NativeClient: Disposable, AutoCloseable, NativeClientInterfa
 
 
     /**
+     * Begins a block, for which closing the client waits. Returns an encoded `OperationError` if it must not run.
+     */override fun `beginWork`(`handle`: kotlin.ULong): kotlin.ByteArray? {
+            return FfiConverterOptionalByteArray.lift(
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_d_engine_uniffi_fn_method_nativeclient_begin_work(
+        it,
+
+        FfiConverterULong.lower(`handle`),_status)
+}
+    }
+    )
+    }
+
+
+
+    /**
      * Whether a cache receives changes at the moment, by its handle.
      */override fun `cacheState`(`handle`: kotlin.ULong): NativeCacheState {
             return FfiConverterTypeNativeCacheState.lift(
@@ -1606,16 +1678,33 @@ internal open class NativeClient: Disposable, AutoCloseable, NativeClientInterfa
 
 
     /**
-     * Closes the client. Calls in flight get up to `patience_ms` to finish. Returns true if none was cut off.
+     * For the finalizer of a client: ends `drain`, so that this object can be freed. Detached resources outlive it.
+     */override fun `closeQueue`()
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_d_engine_uniffi_fn_method_nativeclient_close_queue(
+        it,
+        _status)
+}
+    }
+
+
+
+
+    /**
+     * Closes the client. Blocks and calls get up to `patience_ms` to finish, except for the blocks of the handles that
+     * the caller is `inside`. Returns true if all have finished.
      */
-    @Throws(NativeException::class)override fun `closeWithin`(`patienceMs`: kotlin.ULong): kotlin.Boolean {
+    @Throws(NativeException::class)override fun `closeWithin`(`patienceMs`: kotlin.ULong, `inside`: List<kotlin.ULong>): kotlin.Boolean {
             return FfiConverterBoolean.lift(
     callWithHandle {
     uniffiRustCallWithError(NativeException) { _status ->
     UniffiLib.uniffi_d_engine_uniffi_fn_method_nativeclient_close_within(
         it,
 
-        FfiConverterULong.lower(`patienceMs`),_status)
+        FfiConverterULong.lower(`patienceMs`),
+        FfiConverterSequenceULong.lower(`inside`),_status)
 }
     }
     )
@@ -1642,6 +1731,22 @@ internal open class NativeClient: Disposable, AutoCloseable, NativeClientInterfa
 
 
     /**
+     * For the finalizer of a resource: ends it once it is not held, registered or followed by a subscription.
+     */override fun `detach`(`handle`: kotlin.ULong)
+        =
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_d_engine_uniffi_fn_method_nativeclient_detach(
+        it,
+
+        FfiConverterULong.lower(`handle`),_status)
+}
+    }
+
+
+
+
+    /**
      * Waits up to `patience_ms` for answers, and writes as many as fit to the buffer, as an encoded `AnswerBatch`.
      * Returns its size; 0: there was no answer. A size beyond that of the buffer is that of the next answer alone, and
      * nothing was written. An error: the client was closed, and all operations were answered.
@@ -1655,6 +1760,24 @@ internal open class NativeClient: Disposable, AutoCloseable, NativeClientInterfa
 
         FfiConverterByRefBytes.lower(`answers`),
         FfiConverterULong.lower(`patienceMs`),_status)
+}
+    }
+    )
+    }
+
+
+
+    /**
+     * Ends a block, and releases in the background unless a request has done so. After a loss, it returns the encoded
+     * `OperationError` of the block.
+     */override fun `endWork`(`handle`: kotlin.ULong): kotlin.ByteArray? {
+            return FfiConverterOptionalByteArray.lift(
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_d_engine_uniffi_fn_method_nativeclient_end_work(
+        it,
+
+        FfiConverterULong.lower(`handle`),_status)
 }
     }
     )
@@ -1722,6 +1845,23 @@ internal open class NativeClient: Disposable, AutoCloseable, NativeClientInterfa
         it,
 
         FfiConverterULong.lower(`handle`),_status)
+}
+    }
+    )
+    }
+
+
+
+    /**
+     * The log of the client, for one reader.
+     */
+    @Throws(NativeException::class)override fun `log`(): NativeLog {
+            return FfiConverterTypeNativeLog.lift(
+    callWithHandle {
+    uniffiRustCallWithError(NativeException) { _status ->
+    UniffiLib.uniffi_d_engine_uniffi_fn_method_nativeclient_log(
+        it,
+        _status)
 }
     }
     )
@@ -1831,6 +1971,278 @@ internal object FfiConverterTypeNativeClient: FfiConverter<NativeClient, Long> {
     override fun allocationSize(value: NativeClient) = 8UL
 
     override fun write(value: NativeClient, buf: ByteBuffer) {
+        buf.putLong(lower(value))
+    }
+}
+
+
+// This template implements a class for working with a Rust struct via a handle
+// to the live Rust struct on the other side of the FFI.
+//
+// There's some subtlety here, because we have to be careful not to operate on a Rust
+// struct after it has been dropped, and because we must expose a public API for freeing
+// theq Kotlin wrapper object in lieu of reliable finalizers. The core requirements are:
+//
+//   * Each instance holds an opaque handle to the underlying Rust struct.
+//     Method calls need to read this handle from the object's state and pass it in to
+//     the Rust FFI.
+//
+//   * When an instance is no longer needed, its handle should be passed to a
+//     special destructor function provided by the Rust FFI, which will drop the
+//     underlying Rust struct.
+//
+//   * Given an instance, calling code is expected to call the special
+//     `destroy` method in order to free it after use, either by calling it explicitly
+//     or by using a higher-level helper like the `use` method. Failing to do so risks
+//     leaking the underlying Rust struct.
+//
+//   * We can't assume that calling code will do the right thing, and must be prepared
+//     to handle Kotlin method calls executing concurrently with or even after a call to
+//     `destroy`, and to handle multiple (possibly concurrent!) calls to `destroy`.
+//
+//   * We must never allow Rust code to operate on the underlying Rust struct after
+//     the destructor has been called, and must never call the destructor more than once.
+//     Doing so may trigger memory unsafety.
+//
+//   * To mitigate many of the risks of leaking memory and use-after-free unsafety, a `Cleaner`
+//     is implemented to call the destructor when the Kotlin object becomes unreachable.
+//     This is done in a background thread. This is not a panacea, and client code should be aware that
+//      1. the thread may starve if some there are objects that have poorly performing
+//     `drop` methods or do significant work in their `drop` methods.
+//      2. the thread is shared across the whole library. This can be tuned by using `android_cleaner = true`,
+//         or `android = true` in the [`kotlin` section of the `uniffi.toml` file](https://mozilla.github.io/uniffi-rs/kotlin/configuration.html).
+//
+// If we try to implement this with mutual exclusion on access to the handle, there is the
+// possibility of a race between a method call and a concurrent call to `destroy`:
+//
+//    * Thread A starts a method call, reads the value of the handle, but is interrupted
+//      before it can pass the handle over the FFI to Rust.
+//    * Thread B calls `destroy` and frees the underlying Rust struct.
+//    * Thread A resumes, passing the already-read handle value to Rust and triggering
+//      a use-after-free.
+//
+// One possible solution would be to use a `ReadWriteLock`, with each method call taking
+// a read lock (and thus allowed to run concurrently) and the special `destroy` method
+// taking a write lock (and thus blocking on live method calls). However, we aim not to
+// generate methods with any hidden blocking semantics, and a `destroy` method that might
+// block if called incorrectly seems to meet that bar.
+//
+// So, we achieve our goals by giving each instance an associated `AtomicLong` counter to track
+// the number of in-flight method calls, and an `AtomicBoolean` flag to indicate whether `destroy`
+// has been called. These are updated according to the following rules:
+//
+//    * The initial value of the counter is 1, indicating a live object with no in-flight calls.
+//      The initial value for the flag is false.
+//
+//    * At the start of each method call, we atomically check the counter.
+//      If it is 0 then the underlying Rust struct has already been destroyed and the call is aborted.
+//      If it is nonzero them we atomically increment it by 1 and proceed with the method call.
+//
+//    * At the end of each method call, we atomically decrement and check the counter.
+//      If it has reached zero then we destroy the underlying Rust struct.
+//
+//    * When `destroy` is called, we atomically flip the flag from false to true.
+//      If the flag was already true we silently fail.
+//      Otherwise we atomically decrement and check the counter.
+//      If it has reached zero then we destroy the underlying Rust struct.
+//
+// Astute readers may observe that this all sounds very similar to the way that Rust's `Arc<T>` works,
+// and indeed it is, with the addition of a flag to guard against multiple calls to `destroy`.
+//
+// The overall effect is that the underlying Rust struct is destroyed only when `destroy` has been
+// called *and* all in-flight method calls have completed, avoiding violating any of the expectations
+// of the underlying Rust code.
+//
+// This makes a cleaner a better alternative to _not_ calling `destroy()` as
+// and when the object is finished with, but the abstraction is not perfect: if the Rust object's `drop`
+// method is slow, and/or there are many objects to cleanup, and it's on a low end Android device, then the cleaner
+// thread may be starved, and the app will leak memory.
+//
+// In this case, `destroy`ing manually may be a better solution.
+//
+// The cleaner can live side by side with the manual calling of `destroy`. In the order of responsiveness, uniffi objects
+// with Rust peers are reclaimed:
+//
+// 1. By calling the `destroy` method of the object, which calls `rustObject.free()`. If that doesn't happen:
+// 2. When the object becomes unreachable, AND the Cleaner thread gets to call `rustObject.free()`. If the thread is starved then:
+// 3. The memory is reclaimed when the process terminates.
+//
+// [1] https://stackoverflow.com/questions/24376768/can-java-finalize-an-object-when-it-is-still-in-scope/24380219
+//
+
+
+/**
+ * The log of a client. It does not keep the client alive, and goes on while a detached lock or registration does.
+ */
+internal interface NativeLogInterface {
+
+    /**
+     * Waits for the next record, an encoded `Noticed`. There is none once the client has ended and all were taken.
+     */
+    fun `nextRecord`(): kotlin.ByteArray?
+
+    companion object
+}
+
+/**
+ * The log of a client. It does not keep the client alive, and goes on while a detached lock or registration does.
+ */
+internal open class NativeLog: Disposable, AutoCloseable, NativeLogInterface
+{
+
+    @Suppress("UNUSED_PARAMETER")
+    /**
+     * @suppress
+     */
+    constructor(withHandle: UniffiWithHandle, handle: Long) {
+        this.handle = handle
+        this.cleanable = UniffiLib.CLEANER.register(this, UniffiCleanAction(handle))
+    }
+
+    /**
+     * @suppress
+     *
+     * This constructor can be used to instantiate a fake object. Only used for tests. Any
+     * attempt to actually use an object constructed this way will fail as there is no
+     * connected Rust object.
+     */
+    @Suppress("UNUSED_PARAMETER")
+    constructor(noHandle: NoHandle) {
+        this.handle = 0
+        this.cleanable = null
+    }
+
+    protected val handle: Long
+    protected val cleanable: UniffiCleaner.Cleanable?
+
+    private val wasDestroyed = AtomicBoolean(false)
+    private val callCounter = AtomicLong(1)
+
+    /**
+     * Whether the current object has been destroyed and its reference is gone in the Rust side.
+     */
+    val uniffiIsDestroyed: Boolean get() = wasDestroyed.get()
+
+    override fun destroy() {
+        // Only allow a single call to this method.
+        // TODO: maybe we should log a warning if called more than once?
+        if (this.wasDestroyed.compareAndSet(false, true)) {
+            // This decrement always matches the initial count of 1 given at creation time.
+            if (this.callCounter.decrementAndGet() == 0L) {
+                cleanable?.clean()
+            }
+        }
+    }
+
+    @Synchronized
+    override fun close() {
+        this.destroy()
+    }
+
+    internal inline fun <R> callWithHandle(block: (handle: Long) -> R): R {
+        // Check and increment the call counter, to keep the object alive.
+        // This needs a compare-and-set retry loop in case of concurrent updates.
+        do {
+            val c = this.callCounter.get()
+            if (c == 0L) {
+                throw IllegalStateException("${this.javaClass.simpleName} object has already been destroyed")
+            }
+            if (c == Long.MAX_VALUE) {
+                throw IllegalStateException("${this.javaClass.simpleName} call counter would overflow")
+            }
+        } while (! this.callCounter.compareAndSet(c, c + 1L))
+        // Now we can safely do the method call without the handle being freed concurrently.
+        try {
+            return block(this.uniffiCloneHandle())
+        } finally {
+            // This decrement always matches the increment we performed above.
+            if (this.callCounter.decrementAndGet() == 0L) {
+                cleanable?.clean()
+            }
+        }
+    }
+
+    // Use a static inner class instead of a closure so as not to accidentally
+    // capture `this` as part of the cleanable's action.
+    private class UniffiCleanAction(private val handle: Long) : Runnable {
+        override fun run() {
+            if (handle == 0.toLong()) {
+                // Fake object created with `NoHandle`, don't try to free.
+                return;
+            }
+            uniffiRustCall { status ->
+                UniffiLib.uniffi_d_engine_uniffi_fn_free_nativelog(handle, status)
+            }
+        }
+    }
+
+    /**
+     * @suppress
+     */
+    fun uniffiCloneHandle(): Long {
+        if (handle == 0.toLong()) {
+            throw InternalException("uniffiCloneHandle() called on NoHandle object");
+        }
+        return uniffiRustCall() { status ->
+            UniffiLib.uniffi_d_engine_uniffi_fn_clone_nativelog(handle, status).also {
+                // Use a reachability fence to ensure this object isn't finalized while `handle` is
+                // "in-flight" to the Rust side of things.  Otherwise, it's possible that the GC could
+                // finalize this object and free the handle before Rust can clone it.
+                java.lang.ref.Reference.reachabilityFence(this)
+            }
+        }
+    }
+
+
+    /**
+     * Waits for the next record, an encoded `Noticed`. There is none once the client has ended and all were taken.
+     */override fun `nextRecord`(): kotlin.ByteArray? {
+            return FfiConverterOptionalByteArray.lift(
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_d_engine_uniffi_fn_method_nativelog_next_record(
+        it,
+        _status)
+}
+    }
+    )
+    }
+
+
+
+
+
+
+
+
+
+    /**
+     * @suppress
+     */
+    companion object
+
+}
+
+
+/**
+ * @suppress
+ */
+internal object FfiConverterTypeNativeLog: FfiConverter<NativeLog, Long> {
+    override fun lower(value: NativeLog): Long {
+        return value.uniffiCloneHandle()
+    }
+
+    override fun lift(value: Long): NativeLog {
+        return NativeLog(UniffiWithHandle, value)
+    }
+
+    override fun read(buf: ByteBuffer): NativeLog {
+        return lift(buf.getLong())
+    }
+
+    override fun allocationSize(value: NativeLog) = 8UL
+
+    override fun write(value: NativeLog, buf: ByteBuffer) {
         buf.putLong(lower(value))
     }
 }
@@ -2314,6 +2726,34 @@ internal object FfiConverterOptionalByteArray: FfiConverterRustBuffer<kotlin.Byt
         } else {
             buf.put(1)
             FfiConverterByteArray.write(value, buf)
+        }
+    }
+}
+
+
+
+
+/**
+ * @suppress
+ */
+internal object FfiConverterSequenceULong: FfiConverterRustBuffer<List<kotlin.ULong>> {
+    override fun read(buf: ByteBuffer): List<kotlin.ULong> {
+        val len = buf.getInt()
+        return List<kotlin.ULong>(len) {
+            FfiConverterULong.read(buf)
+        }
+    }
+
+    override fun allocationSize(value: List<kotlin.ULong>): ULong {
+        val sizeForLength = 4UL
+        val sizeForItems = value.map { FfiConverterULong.allocationSize(it) }.sum()
+        return sizeForLength + sizeForItems
+    }
+
+    override fun write(value: List<kotlin.ULong>, buf: ByteBuffer) {
+        buf.putInt(value.size)
+        value.iterator().forEach {
+            FfiConverterULong.write(it, buf)
         }
     }
 }

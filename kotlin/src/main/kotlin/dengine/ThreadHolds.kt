@@ -1,0 +1,43 @@
+package dengine
+
+import dengine.internal.Queue
+import java.util.concurrent.ConcurrentHashMap
+
+/**
+ * Which thread works under which lock, leadership or run of a client. The blocking clients need this, because a library cannot
+ * see where a `try` block begins.
+ */
+internal class ThreadHolds {
+    private class Owner(val thread: Thread, val holder: Holder?)
+
+    private val owners = ConcurrentHashMap<Held, Owner>()
+
+    /** Assigns [held] to the current thread. */
+    fun add(held: Held, holder: Holder?) {
+        owners[held] = Owner(Thread.currentThread(), holder)
+    }
+
+    fun remove(held: Held) {
+        owners -= held
+    }
+
+    fun isOwn(held: Held): Boolean = owners[held]?.thread === Thread.currentThread()
+
+    fun count(holder: Holder): Int = owners.count { (held, owner) -> owner.holder == holder && held.isHeld }
+
+    /** Before the client closes: what other live threads hold becomes a block. Returns what the current thread holds. */
+    fun beginBlocks(): List<Held> {
+        val (own, others) = owners.filterValues { it.thread.isAlive }.keys.partition(::isOwn)
+        others.forEach { it.beginWork() }
+        return own
+    }
+}
+
+/** A thread as the holder of one lock of one client. It serves to detect a thread that waits for itself. */
+internal data class Holder(private val thread: Thread, private val queue: Queue, private val lock: Bytes) {
+    fun holdsAll(permits: Int): Boolean = permits > 0 && queue.threadHolds.count(this) >= permits
+
+    val nestingProblem: String
+        get() = "this thread waits for the lock \"$lock\", which it already holds, and locks are not reentrant: " +
+            "pass the lock to the inner code, or set a timeout if another thread will release it"
+}

@@ -1,0 +1,38 @@
+package dengine.internal
+
+import dengine.internal.generated.NativeLog
+import dengine.internal.generated.NoticedMessage
+import java.lang.System.Logger.Level
+import java.util.concurrent.CompletableFuture
+import java.util.concurrent.TimeUnit
+import kotlin.concurrent.thread
+
+/** For problems that must be visible even if the application has set no logger. */
+internal val defaultLogger: System.Logger get() = System.getLogger("dengine")
+
+/** Passes the library's records to a logger, on a thread of its own, so that a slow logger delays no response. */
+internal class Log(private val records: NativeLog, private val logger: System.Logger?) {
+    private val ended = CompletableFuture<Unit>()
+
+    init {
+        thread(isDaemon = true, name = "d-engine-log") {
+            records.use { generateSequence(it::nextRecord).forEach(::write) }
+            ended.complete(Unit)
+        }
+    }
+
+    /** Waits for the last records of a closed client, as the process may exit next. A logger may hang, or be the caller. */
+    fun flush() {
+        ended.completeOnTimeout(Unit, 1, TimeUnit.SECONDS).join()
+    }
+
+    private fun write(encoded: ByteArray) {
+        // A failing logger has no further effect.
+        runCatching {
+            val record = NoticedMessage(Reader(encoded))
+            // By default, the JDK prints INFO.
+            val info = if (logger == null) Level.DEBUG else Level.INFO
+            (logger ?: defaultLogger).log(if (record.warning) Level.WARNING else info, record.text)
+        }
+    }
+}
