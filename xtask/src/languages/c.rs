@@ -14,6 +14,9 @@ use crate::platform;
 use crate::process::CmdExt as _;
 
 const HEADER: &str = "bindings/c/include/d_engine.h";
+const SWIFT_HEADER: &str = "swift/Sources/CDEngine/CDEngine.h";
+/// The prefixes of the functions in those headers.
+const EXPORTED: [&str; 3] = ["d_engine_", "uniffi_d_engine_", "ffi_d_engine_"];
 /// What the static library needs from the system.
 pub const SYSTEM_LIBRARIES: [&str; 3] = ["-lpthread", "-ldl", "-lm"];
 pub const WARNINGS: [&str; 3] = ["-Wall", "-Wextra", "-Werror"];
@@ -60,7 +63,7 @@ fn assemble(x: &Checkout, built: &Path, to: &Path) -> Result<()> {
 }
 
 /// Cargo's archive exports all of Rust's standard library, so it would not link beside another library that is written
-/// in Rust. Linked into one object, it exports only the functions of the header.
+/// in Rust. Linked into one object, it exports only the functions of the headers.
 fn hide_rust_symbols(x: &Checkout, archive: &Path, to: &Path) -> Result<()> {
     let (linker, objcopy) = if x.setting("TARGET").is_some() {
         // Those of Rust know every processor.
@@ -68,26 +71,24 @@ fn hide_rust_symbols(x: &Checkout, archive: &Path, to: &Path) -> Result<()> {
         let linker = x.cmd(x.find(&rust, "lib/rustlib/*/bin/rust-lld")?).args(["-flavor", "gnu"]);
         (linker, x.cmd(x.find(&rust, "lib/rustlib/*/bin/rust-objcopy")?).env("LD_LIBRARY_PATH", rust.join("lib")))
     } else {
-        (cmd!(x, "ld"), cmd!(x, "objcopy"))
+        // In a relocatable link, LLD's `--gc-sections` also drops the unwind tables: a panic would abort the host.
+        let drop_unused = cmd!(x, "ld --version").read()?.starts_with("GNU ld").then_some("--gc-sections");
+        (cmd!(x, "ld {drop_unused...}"), cmd!(x, "objcopy"))
     };
     let work = tempfile::tempdir()?;
-    let (object, header) = (work.path().join("d_engine.o"), x.read_file(HEADER)?);
+    let (object, headers) = (work.path().join("d_engine.o"), x.read_file(HEADER)? + &x.read_file(SWIFT_HEADER)?);
     // Without groups: of those that two objects have, a linker keeps one, and the other object would miss its own.
     linker
         .args(["--relocatable", "--strip-debug", "--force-group-allocation"])
-        .args(functions(&header).iter().map(|function| format!("--undefined={function}")))
+        .args(functions(&headers).iter().map(|function| format!("--undefined={function}")))
         .arg(archive)
         .arg("-o")
         .arg(&object)
         .run()?;
     // The bitcode in the standard library makes `ar` fail if the system has an older LLVM.
     objcopy
-        .args([
-            "--wildcard",
-            "--keep-global-symbol=d_engine_*",
-            "--remove-section=.llvmbc",
-            "--remove-section=.llvmcmd",
-        ])
+        .args(["--wildcard", "--remove-section=.llvmbc", "--remove-section=.llvmcmd"])
+        .args(EXPORTED.map(|prefix| format!("--keep-global-symbol={prefix}*")))
         .arg(&object)
         .run()?;
     Ok(cmd!(x, "ar rcs {to} {object}").run()?)
@@ -97,7 +98,7 @@ fn hide_rust_symbols(x: &Checkout, archive: &Path, to: &Path) -> Result<()> {
 fn functions(header: &str) -> BTreeSet<&str> {
     let before_parentheses = header.match_indices('(').map(|(at, _)| &header[..at]);
     let words = before_parentheses.filter_map(|text| text.rsplit(|c: char| !c.is_alphanumeric() && c != '_').next());
-    words.filter(|word| word.starts_with("d_engine_")).collect()
+    words.filter(|word| EXPORTED.iter().any(|prefix| word.starts_with(prefix))).collect()
 }
 
 pub fn install(x: &Checkout, prefix: &Path) -> Result<()> {
@@ -124,6 +125,7 @@ pub fn install_from(x: &Checkout, library: &Path, prefix: &Path) -> Result<()> {
         built.install("d_engine.dll", to.join("bin/d_engine.dll"), 0o755)?;
         built.install_into(&["libd_engine.dll.a"], to.join("lib"))?;
     } else if built.path_exists("libd_engine.so") {
+        private += " -Wl,--gc-sections";
         let file = format!("libd_engine.so.{version}");
         let soname = format!("libd_engine.so.{}", version.split('.').next().unwrap_or_default());
         built.install("libd_engine.so", to.join("lib").join(&file), 0o755)?;
@@ -149,7 +151,8 @@ pub fn test(x: &Checkout) -> Result<()> {
 
 /// A directory like that of `build`, with the libraries of the stage `build`.
 pub fn test_library(x: &Checkout) -> Result<PathBuf> {
-    let inputs = [&x.debug().join("libd_engine.a"), Path::new(HEADER), Path::new("bindings/licences")];
+    let archive = x.debug().join("libd_engine.a");
+    let inputs = [archive.as_path(), Path::new(HEADER), Path::new(SWIFT_HEADER), Path::new("bindings/licences")];
     super::cached(x, "c-library", &inputs, |to| assemble(x, &x.debug(), to))
 }
 
@@ -166,6 +169,7 @@ fn compile_tests(x: &Checkout, library: &Path, work: &Path) -> Result<()> {
     };
     let sanitized = &["-fsanitize=address"];
     compile("lifecycle", "tests/lifecycle.c", sanitized)?;
+    compile("closing", "tests/closing.c", sanitized)?;
     compile("without_answer", "tests/without_answer.c", sanitized)?;
     compile("checked", "examples/coordination.c", sanitized)?;
     compile("coordination", "examples/coordination.c", &[])?;
@@ -188,6 +192,8 @@ fn check(x: &Checkout, library: &Path) -> Result<()> {
     println!("applications compiled with a released header run with this library");
     run("lifecycle")?;
     println!("forks, and use at the wrong time: AddressSanitizer: no errors");
+    run("closing")?;
+    println!("freeing all handles releases them, also while the process exits");
     run("without_answer")?;
     println!("without a response, the error code says whether a request was applied");
     run("second_library")?;

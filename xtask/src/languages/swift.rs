@@ -162,6 +162,7 @@ fn check_example(x: &Checkout, work: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Links the static library, since the tests and the example use the shared one.
 pub fn run_program(x: &Checkout, work: &Path) -> Result<()> {
     super::write_program(x, "swift", work.join("main.swift"))?;
     let (root, package, library) = (&x.root, x.target.join("swift/debug"), library(x));
@@ -169,10 +170,9 @@ pub fn run_program(x: &Checkout, work: &Path) -> Result<()> {
     let compile = cmd!(
         x,
         "swiftc -I {package}/Modules -Xcc -fmodule-map-file={root}/swift/Sources/CDEngine/module.modulemap
-            -Xcc -I{library}/include {work}/main.swift {objects...} -L {library}/lib -ld_engine -o {work}/greeting"
+            -Xcc -I{library}/include {work}/main.swift {objects...} {library}/lib/libd_engine.a -o {work}/greeting"
     );
     inside(x, compile)?.run()?;
-    let x = &x.with("LD_LIBRARY_PATH", library.join("lib"));
     with_server(x, |x| command(x)?.arg(work.join("greeting")).prints("hello"))
 }
 
