@@ -57,6 +57,7 @@ pub(crate) struct Hold {
     renewed: Notify,
     /// Set by [`stop_work`](Self::stop_work), and taken by [`finish`](Self::finish).
     is_winding_down: AtomicBool,
+    is_end_reported: AtomicBool,
     /// See [`Claims::ended`](super::Claims::ended).
     closed: CancellationToken,
 }
@@ -81,6 +82,7 @@ impl Hold {
             states: watch::Sender::new(LeaseState::Alive),
             renewed: Notify::new(),
             is_winding_down: AtomicBool::new(false),
+            is_end_reported: AtomicBool::new(false),
             closed,
         };
         hold.read(|_, _| ());
@@ -242,6 +244,13 @@ impl Hold {
     /// was told to stop is usually just that stop, and recording it would prevent a takeover.
     pub(crate) fn finish(&self, has_succeeded: bool) -> bool {
         self.end(HoldState::Released) || (self.is_winding_down.swap(false, Ordering::Relaxed) && has_succeeded)
+    }
+
+    /// The reason of a loss, for the first caller after the hold has ended.
+    pub(super) fn unreported_loss(&self) -> Option<LossReason> {
+        let state = self.state();
+        let is_first = state != HoldState::Held && !self.is_end_reported.swap(true, Ordering::Relaxed);
+        state.loss().filter(|_| is_first)
     }
 
     /// Names it in the log. The key of a claimant begins with the name of its lock, election or job.

@@ -64,7 +64,10 @@ impl Shared {
         }
     }
 
-    pub(crate) fn notice_loss(&self, hold: &Hold, reason: LossReason) {
+    /// Reports a loss once, unless closing the client caused it. The holder calls this too, because it may end the
+    /// renewal task, or the process, before that task has seen the loss.
+    pub(crate) fn notice_loss(&self, hold: &Hold) {
+        let Some(reason) = hold.unreported_loss().filter(|reason| *reason != LossReason::ClientClosed) else { return };
         let (notice, text) = (Notice::LeaseLost(hold.lease), format!("{} was lost: {reason}", hold.describe()));
         self.log_warning(&text, &text, Some(&notice));
         self.notice(&notice);

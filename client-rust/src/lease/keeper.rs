@@ -135,6 +135,7 @@ impl LeaseKeeper {
     /// Resolves when the lease is lost. It is safe to drop the future.
     pub async fn lost(&self) {
         self.client.shared().network.tasks.with_runtime(Box::pin(self.hold.ended())).await;
+        self.client.shared().notice_loss(&self.hold);
     }
 
     /// Revokes the lease and deletes its keys. The lease is no longer held from this moment, even if the request fails.
@@ -184,6 +185,7 @@ impl LeaseKeeper {
 
 impl Drop for LeaseKeeper {
     fn drop(&mut self) {
+        self.client.shared().notice_loss(&self.hold);
         self.renewals.abort();
     }
 }
@@ -322,14 +324,11 @@ async fn keep(shared: Arc<Shared>, guard: LoseOnDrop) {
         () = warn_of_lapses(&shared, hold) => {}
         reason = renew(&shared, hold) => hold.lose(reason),
     }
-    match hold.state().loss() {
-        // This loss is intended, and not reported. No successor may start while the work winds down.
-        Some(LossReason::ClientClosed) => {
-            let stand_in = Arc::new(hold.stand_in());
-            shared.claims.ended().run_until_cancelled(renew(&shared, &stand_in)).await;
-        }
-        Some(reason) => shared.notice_loss(hold, reason),
-        None => {}
+    shared.notice_loss(hold);
+    // No successor may start while the work winds down.
+    if hold.state() == HoldState::Lost(LossReason::ClientClosed) {
+        let stand_in = Arc::new(hold.stand_in());
+        shared.claims.ended().run_until_cancelled(renew(&shared, &stand_in)).await;
     }
 }
 
@@ -428,6 +427,16 @@ mod tests {
         fn noticed(&self, notice: &Notice) {
             self.0.lock().push(notice.clone());
         }
+    }
+
+    #[tokio::test]
+    async fn a_loss_is_reported_although_the_keeper_is_dropped_at_once() {
+        let node = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = node.local_addr().unwrap().to_string();
+        let notices = Notices::default();
+        let client = Client::builder().endpoints([endpoint]).observer(notices.clone()).build().unwrap();
+        drop(LeaseKeeper::start(client, LeaseId(7), Duration::ZERO, Moment::now()));
+        assert!(matches!(notices.0.lock()[..], [Notice::LeaseLost(LeaseId(7))]));
     }
 
     /// A warning about lost leases must not appear whenever a program ends.
