@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::{AppliedState, CommittedEntry, EntryContent, StateDigest, StateMachine};
+use super::{AppliedState, CommittedEntry, EntryContent, StateDigest, StateMachine, StoreTime};
 use crate::storage::{LogPosition, StorageError};
 
 /// A state machine whose methods fail with [`StorageError::BrokenContract`] at its first mistake.
@@ -46,13 +46,19 @@ impl StateMachine for Checked {
 
     fn apply(&self, entry: &CommittedEntry) -> Result<Vec<Bytes>, StorageError> {
         let mut expected = AppliedState { position: Some(entry.position), ..self.applied() };
+        let time_before = expected.store_time;
         match &entry.content {
             EntryContent::Blank => {}
             EntryContent::Commands { store_time, .. } => expected.store_time = *store_time,
             EntryContent::Membership(members) => expected.membership = Some((entry.position, members.clone())),
         }
         let answers = self.machine.apply(entry)?;
-        check_applied("StateMachine::apply", &self.applied(), &expected).map(|()| answers)
+        let found = self.applied();
+        // Released applications that have no use for the time work without recording it.
+        if [time_before, found.store_time] == [StoreTime::default(); 2] {
+            expected.store_time = found.store_time;
+        }
+        check_applied("StateMachine::apply", &found, &expected).map(|()| answers)
     }
 
     fn may_block(&self, entry: &CommittedEntry) -> bool {

@@ -115,7 +115,8 @@ pub struct StateDigest {
 /// durable late: after a crash the entries after [`applied`](Self::applied) are handed over again.
 ///
 /// The node checks `applied` after every `apply` and `restore`, and stops with [`StorageError::BrokenContract`] if the
-/// position, the store time or the membership was not recorded.
+/// position, the store time or the membership is wrong. Only a state machine that never uses the store time may leave it
+/// at zero.
 ///
 /// A panic in a method that returns a `Result` counts as the error [`StorageError::Panicked`].
 pub trait StateMachine: Send + Sync + 'static {

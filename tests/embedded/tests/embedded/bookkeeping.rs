@@ -14,7 +14,7 @@ async fn first_mistake_stops_the_node_and_corrected_code_starts() {
     let mistakes: [fn(&mut AppliedState); 3] = [
         |applied| applied.position = None,
         |applied| applied.membership = None,
-        |applied| applied.store_time = StoreTime::default(),
+        |applied| applied.store_time = StoreTime::from_nanos(1),
     ];
     for (mistake, field) in mistakes.into_iter().zip(["position", "membership", "store_time"]) {
         let fleet = Fleet::prepared(1);
@@ -24,6 +24,19 @@ async fn first_mistake_stops_the_node_and_corrected_code_starts() {
         }
         assert_fails(within_patience(engine.ended()).await, &format!("apply has a bug: `applied().{field}`"));
         List::default().ready(&fleet).await.stop().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn machine_that_never_records_the_time_works() {
+    let fleet = Fleet::prepared(1);
+    for round in 1..=2 {
+        let list = List { mistake: Some(|applied| applied.store_time = StoreTime::default()), ..List::default() };
+        let engine = list.ready(&fleet).await;
+        engine.client().propose("command").await.unwrap();
+        assert_eq!(list.parts.commands().len(), round);
+        engine.consensus().unwrap().trigger_snapshot().await.unwrap();
+        engine.stop().await.unwrap();
     }
 }
 
