@@ -224,7 +224,8 @@ impl MembershipTask {
             unresponsive.changes(&self.raft.metrics().borrow_watched(), self.transfer.timings.liveness_timeout());
         for (id, answers) in changes {
             let member = self.raft.metrics().borrow_watched().membership_config.membership().get_node(&id).cloned();
-            let address = member.map(|member| self.peers.address_of(id, &member)).unwrap_or_default();
+            let address = member.map(|member| self.peers.address_of(id, &member));
+            let address = address.as_deref().filter(|address| !address.is_empty()).unwrap_or("an unknown address");
             if answers {
                 tracing::info!("member {id} at {address} responds again");
             } else {
