@@ -104,7 +104,7 @@ impl Target<'_> {
         match log {
             Some(log) => log.write(&operations, Durability::Fsync)?,
             None => {
-                open_log(Some(node.log_engine), &root.join(LOG_DIRECTORY))?.write(&operations, Durability::Fsync)?
+                open_log(Some(node.log_engine), &root.join(LOG_DIRECTORY))?.write(&operations, Durability::Fsync)?;
             }
         }
         sync(root)?;

@@ -178,7 +178,7 @@ impl Submitter {
             match read_barrier(&self.consensus, policy, deadline).await {
                 // Only the leader has a lease.
                 Err(EngineError::NotLeader { .. }) if policy == Consistency::Lease => {
-                    policy = Consistency::Linearizable
+                    policy = Consistency::Linearizable;
                 }
                 Err(error)
                     if is_temporary(&error) && pause_before_retry(&self.consensus, &mut pause, deadline).await => {}

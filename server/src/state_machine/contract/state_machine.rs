@@ -119,7 +119,7 @@ impl<S: StateMachine> Check<'_, S> {
         match &entry.content {
             EntryContent::Blank => {}
             EntryContent::Commands { store_time, commands } => {
-                (expected.store_time, count) = (*store_time, commands.len())
+                (expected.store_time, count) = (*store_time, commands.len());
             }
             EntryContent::Membership(membership) => expected.membership = Some((entry.position, membership.clone())),
         }
