@@ -10,7 +10,7 @@ use xshell::cmd;
 
 use super::{Language, with_server};
 use crate::checkout::Checkout;
-use crate::package::Release;
+use crate::package::{Release, central};
 use crate::platform;
 use crate::process::CmdExt as _;
 
@@ -31,12 +31,20 @@ const START_CLUSTER: &str =
 pub enum Task {
     /// Builds the native library for PROFILE and TARGET into kotlin/lib, which becomes part of the jar. Maven runs this
     Build,
+    /// Signs the jars of a release with your default GPG key, and bundles them for Maven Central. Uploads nothing
+    Bundle {
+        /// The directory that `make packages` has filled
+        packages: PathBuf,
+        /// The ZIP file to write
+        to: PathBuf,
+    },
 }
 
 impl Task {
     pub fn run(self, x: &Checkout) -> Result<()> {
         match self {
             Self::Build => build(x),
+            Self::Bundle { packages, to } => central::bundle(x, &x.caller.join(packages), &x.caller.join(to)),
         }
     }
 }
@@ -235,11 +243,8 @@ fn package_server(x: &Checkout, Release { work, packages, version, .. }: &Releas
         }
     }
     // `mvn install-file` reads the coordinates from here.
-    let project = format!(
-        "<project><modelVersion>4.0.0</modelVersion><groupId>example.dengine</groupId>\
-         <artifactId>d-engine-server</artifactId><version>{version}</version></project>\n"
-    );
-    x.write_file(contents.join("META-INF/maven/example.dengine/d-engine-server/pom.xml"), project)?;
+    let (group, pom) = central::server_pom(&x.read_file(x.root.join("kotlin/pom.xml"))?)?;
+    x.write_file(contents.join(format!("META-INF/maven/{group}/d-engine-server/pom.xml")), pom)?;
     let jar = packages.join(format!("d-engine-server-{version}.jar"));
     cmd!(x, "jar --create --file {jar} -C {contents} .").run()?;
     Ok(jar)

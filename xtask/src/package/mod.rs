@@ -1,6 +1,8 @@
 //! Packages. This module makes a whole release; each client's part is the function `release` of its language.
 
+pub mod central;
 pub mod check;
+mod crates;
 mod newcomer;
 pub mod server;
 
@@ -110,6 +112,7 @@ pub fn release(checkout: &Checkout, to: Option<&Path>) -> Result<()> {
     cmd!(x, "dpkg-deb --extract {debian_package} {work}/server").run()?;
     x.set_var("D_ENGINE_PROGRAM", work.join("server/usr/bin/d-engine"));
     x.set_var("PKG_CONFIG_PATH", release.prefix().join("lib/pkgconfig"));
+    crates::check(x, &release)?;
     // For Swift and npm, whose package is the repository.
     cmd!(x, "git tag v{version}").run()?;
     for step in
