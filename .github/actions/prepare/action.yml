@@ -1,0 +1,25 @@
+name: Prepare the container
+description: Prepares a job in node:22-bookworm, which has git, make and Node.js. `make setup` installs the other tools.
+
+runs:
+  using: composite
+  steps:
+    # The runner sets another HOME, which Maven ignores. Incremental builds would only fill the disk and the cache.
+    - run: printf '%s\n' HOME=/root CARGO_INCREMENTAL=0 >>"$GITHUB_ENV"
+      shell: bash
+    # The checkout belongs to another user than the container's root. Git checks the second path when it fetches from it.
+    - run: |
+        git config --system --add safe.directory "$GITHUB_WORKSPACE"
+        git config --system --add safe.directory "$GITHUB_WORKSPACE/.git"
+      shell: bash
+    # The builds need the disk space of the SDKs that the job mounts here.
+    - if: runner.environment == 'github-hosted'
+      run: rm -rf /unused/*/*
+      shell: bash
+    # Without zstd, the cache is compressed with gzip, which is much slower.
+    - run: scripts/install-packages zstd
+      shell: bash
+    - uses: actions/setup-go@v7
+      with:
+        go-version: stable
+        cache: false
