@@ -10,6 +10,7 @@ use d_engine_common::text;
 use d_engine_proto::v1;
 use parking_lot::Mutex;
 use serde::Deserialize;
+use tokio::sync::watch;
 
 use super::identity::{Caller, Identity};
 use super::material::TlsError;
@@ -21,6 +22,8 @@ use crate::state_machine::kv::{Keys, Need, Right};
 pub(crate) struct AccessFile {
     path: PathBuf,
     in_force: ArcSwap<Tables>,
+    /// Tells open watches to check their permissions again.
+    changes: watch::Sender<()>,
     /// What was last logged to be wrong with the file; `None`: it is valid.
     failure: Mutex<Option<String>>,
 }
@@ -54,7 +57,7 @@ impl AccessFile {
     pub(crate) fn load(config: &TlsConfig) -> Result<Option<Arc<Self>>, TlsError> {
         let Some(path) = config.access_file.clone() else { return Ok(None) };
         let in_force = ArcSwap::from_pointee(read(&path)?);
-        Ok(Some(Arc::new(Self { path, in_force, failure: Mutex::default() })))
+        Ok(Some(Arc::new(Self { path, in_force, changes: watch::Sender::new(()), failure: Mutex::default() })))
     }
 
     /// Has the next [`reload`](Self::reload) log what is wrong, even if that was logged before.
@@ -72,6 +75,7 @@ impl AccessFile {
                 *last_failure = None;
                 if tables != **self.in_force.load() {
                     self.in_force.store(Arc::new(tables));
+                    self.changes.send_replace(());
                     metrics.tls_reloaded();
                     tracing::info!("reloaded tls.access_file");
                 }
@@ -147,6 +151,11 @@ fn is_next(end: &[u8], prefix: &[u8]) -> bool {
 impl Permissions {
     pub(crate) fn new(file: Arc<AccessFile>, caller: Option<&Caller>) -> Self {
         Self { file, identity: caller.and_then(|caller| caller.identity.clone()) }
+    }
+
+    /// Reports each change of the tables after this call.
+    pub(crate) fn changes(&self) -> watch::Receiver<()> {
+        self.file.changes.subscribe()
     }
 
     /// Whether one of the caller's names allows it. Members may do everything.

@@ -116,6 +116,11 @@ impl Caller {
         }
     }
 
+    /// Reports each change of `tls.access_file` after this call; `None` if no such file applies to the caller.
+    pub(in crate::engine) fn file_changes(&self) -> Option<tokio::sync::watch::Receiver<()>> {
+        self.file.as_ref().map(Permissions::changes)
+    }
+
     /// The token of the caller's password.
     pub(super) fn token(&self) -> Option<&Token> {
         if let Claim::Token(token) = &self.claim { token.as_ref() } else { None }

@@ -54,9 +54,11 @@ impl Engine {
     pub(crate) fn rights_changed(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut changes = self.inner.kv.access_changes();
         let caller = self.caller.clone();
+        let mut file_changes = caller.as_ref().and_then(|caller| caller.file_changes());
         async move {
             tokio::select! {
                 Ok(()) = changes.changed() => {}
+                Some(Ok(())) = OptionFuture::from(file_changes.as_mut().map(|file| file.changed())) => {}
                 Some(()) = OptionFuture::from(caller.as_ref().map(|caller| caller.jwt_key_removed())) => {}
                 else => future::pending().await,
             }

@@ -107,6 +107,21 @@ async fn a_team_has_its_own_keys_and_no_others_until_the_file_says_otherwise() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_ends_when_the_access_file_revokes_its_permission() {
+    let (cluster, pki) = start_shared().await;
+    let team = client(&cluster.addresses(), pki.showing("team"));
+    let mut revoked = team.watch_prefix("shared/").await.unwrap();
+    let mut kept = team.watch_prefix("team/").await.unwrap();
+
+    replace(&pki.path("access.toml"), TABLES.replace("shared/", "other/").as_bytes());
+    let end = tokio::time::timeout(wait::PATIENCE, revoked.next()).await.expect("the watch ends");
+    is_forbidden("a watch that was open", end.unwrap());
+
+    team.put("team/a", "1").await.unwrap();
+    assert_eq!(kept.next().await.unwrap().unwrap().events.len(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_with_a_certificate_that_names_no_user_is_denied() {
     let (cluster, pki) = start_shared().await;
     let operator = client(&cluster.addresses(), pki.showing("operator"));
