@@ -213,8 +213,9 @@ pub enum StorageError {
     },
     /// Written by a version too old for this one.
     #[error(
-        "{} has format {found}, but this version only reads formats {supported} and later: move the directory away, \
-         remove the member from the cluster and add it again",
+        "{} has format {found}, but this version only reads formats {supported} and later: if the other voters are a \
+         quorum, move the directory away, remove the member from the cluster and add it again; otherwise keep the \
+         directory, which may have the only copy of writes",
         text::path(path)
     )]
     OlderFormat {

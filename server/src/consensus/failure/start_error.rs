@@ -30,8 +30,9 @@ pub enum StartError {
     #[error(
         "the state machine has applied entry {applied}, but the log ends at {last}: if the machine lost power while \
          raft.persistence.strategy was MemFirst, start the node with MemFirst once, then with DiskFirst; otherwise the \
-         log directory was lost or replaced: restore it, or remove the member from the cluster, move the whole data \
-         directory aside and add it again"
+         log directory was lost or replaced: restore it, or, if the other voters are a quorum, remove the member from \
+         the cluster, move the whole data directory aside and add it again; without a quorum, keep the directory, \
+         which may have the only copy of writes"
     )]
     StateWithoutLog {
         /// The last entry applied.
@@ -71,8 +72,9 @@ pub enum StartError {
     /// The state differs from that of the other members.
     #[error(
         "the state of this node diverged from the cluster's after log entry {index} (hash {ours:016x}, expected \
-         {right:016x}), so the node must not serve requests; remove the member from the cluster, move its data \
-         aside and add it again"
+         {right:016x}), so the node must not serve requests; if the other voters are a quorum, remove the member \
+         from the cluster, move its data aside and add it again; otherwise keep the data, which may have the only \
+         copy of writes"
     )]
     Diverged {
         /// The entry after which the states were compared.
