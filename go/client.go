@@ -55,11 +55,11 @@ func (c *Client) Namespace(prefix string) *Client {
 	return &Client{queue: c.queue, callTimeout: c.callTimeout, logger: c.logger, namespace: c.namespace + prefix, parent: c}
 }
 
-// Close is [Client.Shutdown] without time for work and requests. Requests in flight fail with ErrClosed and report their
-// outcome. It still waits up to five seconds for deregistrations and releases. Close is idempotent. The error is always
-// nil.
+// Close is [Client.Shutdown] without time for requests. Those in flight fail with ErrClosed and report their outcome. It
+// still waits up to a second for cancelled work, and five for deregistrations and releases. Close is idempotent. The error
+// is always nil.
 func (c *Client) Close() error {
-	c.queue.close(0)
+	c.queue.interrupt()
 	return nil
 }
 
@@ -73,27 +73,27 @@ func (c *Client) Close() error {
 // Work that shuts down its own client must pass its own context, or one derived from it, so that it is not waited for.
 // Only the deadline of that context applies.
 func (c *Client) Shutdown(ctx context.Context) error {
-	if inside := c.queue.workOf(ctx); len(inside) > 0 {
+	inside := c.queue.workOf(ctx)
+	if len(inside) > 0 {
 		for _, held := range inside {
 			held.native.skipWait()
+			held.setAwaited(false)
 		}
 		var cancel context.CancelFunc
 		ctx, cancel = onlyDeadline(ctx)
 		defer cancel()
 	}
-	timeout := time.Duration(0)
 	if ctx.Err() == nil {
-		timeout = shutdownTimeoutMax
-		defer context.AfterFunc(ctx, func() { c.queue.close(0) })()
+		defer context.AfterFunc(ctx, c.queue.interrupt)()
+		c.queue.shutdown()
+	} else {
+		c.queue.interrupt()
 	}
-	if c.queue.close(timeout) {
+	if len(inside) == 0 && !c.queue.wasInterrupted() {
 		return nil
 	}
 	return cmp.Or(ctx.Err(), error(ErrClosed))
 }
-
-// The library needs a timeout, but it is the context that ends a shutdown.
-const shutdownTimeoutMax = 365 * 24 * time.Hour
 
 // A context that ends with the deadline of ctx, but not with its cancellation.
 func onlyDeadline(ctx context.Context) (context.Context, context.CancelFunc) {

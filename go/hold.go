@@ -39,7 +39,7 @@ const (
 	LossClusterRestored LossReason = "cluster_restored"
 )
 
-// How often the state is checked while the queue takes no wait for a loss, because it is full.
+// How often the state is checked while the queue takes no wait for a loss, because it is full or shutting down.
 const holdPollInterval = 50 * time.Millisecond
 
 // A lease, a lock or a leadership. Only the library knows its state: channels and contexts follow it.
@@ -52,6 +52,8 @@ type held struct {
 	// The key of the holder of a lock or a leadership, which the token's revision has created.
 	key  string
 	lost chan struct{}
+	// Whether a shutdown waits for work under it. The mutex of the queue protects this.
+	isAwaited bool
 
 	ending sync.Once
 	mu     sync.Mutex
@@ -135,6 +137,7 @@ func (h *held) stillHeld() Condition {
 
 // Releases it. It is no longer held afterwards, even after an error; then another call tries again.
 func (h *held) release(ctx context.Context) error {
+	defer h.setAwaited(false)
 	defer h.ask()
 	if ctx.Err() != nil {
 		// Releases are usually deferred, and the request to which the context belongs may be over. The call then has

@@ -231,9 +231,9 @@ func (l library) stats() Stats {
 	}
 }
 
-// Closes the client, and returns whether all work and all calls have finished in time. It blocks the thread.
-func (l library) close(timeout time.Duration) bool {
-	return C.d_engine_client_close(l.client, C.uint64_t(milliseconds(timeout))) == C.D_ENGINE_OK
+// Closes the client, and gives work and calls the timeout. It blocks the thread.
+func (l library) close(timeout time.Duration) {
+	C.d_engine_client_close(l.client, C.uint64_t(milliseconds(timeout)))
 }
 
 func (l library) closeQueue() {

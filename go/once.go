@@ -148,6 +148,7 @@ func (r *JobRun) Finish(ctx context.Context, failure error) error {
 	}
 	ctx, cancel := onlyDeadline(ctx)
 	defer cancel()
+	defer r.held.setAwaited(false)
 	defer r.held.ask()
 	err := r.held.client.call(ctx, operationFinish, request, nothing{})
 	if err == nil {

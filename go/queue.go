@@ -37,6 +37,12 @@ type queue struct {
 	sending bool
 	closed  bool
 
+	// The state of a shutdown, also under mu.
+	active      activity
+	changed     sync.Cond
+	draining    bool
+	interrupted bool
+
 	// Held by callers while they use the library, so that it is not freed meanwhile.
 	libraryMu sync.RWMutex
 	free      sync.Once
@@ -63,6 +69,7 @@ func (o operation) waits() bool {
 // A call in flight.
 type call struct {
 	answer message
+	counts activity
 	err    error
 	done   chan struct{}
 }
@@ -85,6 +92,7 @@ func openQueue(library library, spanOf func(context.Context) Span) (*queue, erro
 		pool:     sync.Pool{New: func() any { return &call{done: make(chan struct{}, 1)} }},
 		calls:    make(map[uint64]*call),
 	}
+	q.changed.L = &q.mu
 	go q.drain()
 	return q, nil
 }
@@ -107,7 +115,7 @@ func (q *queue) call(ctx context.Context, asked operation, answer message) error
 		span = q.spanOf(ctx)
 	}
 	c := q.pool.Get().(*call)
-	c.answer = answer
+	c.answer, c.counts = answer, asked.activity()
 	inLibrary := false
 	if !asked.waits() {
 		var begun time.Time
@@ -116,7 +124,7 @@ func (q *queue) call(ctx context.Context, asked operation, answer message) error
 	}
 
 	q.mu.Lock()
-	if q.closed {
+	if q.rejects(asked) {
 		q.mu.Unlock()
 		return notSent(ErrClosed, "the client was closed")
 	}
@@ -139,6 +147,7 @@ func (q *queue) call(ctx context.Context, asked operation, answer message) error
 	}
 	q.buffer = endMessage(encoded, begun)
 	q.calls[id] = c
+	q.count(c.counts, 1)
 	if inLibrary && !q.sending {
 		q.sendAndWait()
 	} else {
@@ -335,7 +344,10 @@ func notTaken(code Code) *Error {
 // Removes a call from those in flight. The queue is locked.
 func (q *queue) take(id uint64) *call {
 	c := q.calls[id]
-	delete(q.calls, id)
+	if c != nil {
+		delete(q.calls, id)
+		q.count(c.counts, -1)
+	}
 	return c
 }
 
@@ -421,15 +433,14 @@ func (q *queue) answer(batch []byte, room []answeredCall) ([]answeredCall, error
 	return room, all.err
 }
 
-// Closes the client and frees the library. Returns whether all work and all calls have finished within the timeout. If
-// it is called several times at once, the timeout that ends first counts for all.
-func (q *queue) close(timeout time.Duration) bool {
+// Closes the client and frees the library. If it is called several times at once, the timeout that ends first counts.
+func (q *queue) close(timeout time.Duration) {
 	q.libraryMu.RLock()
 	if q.freed {
 		q.libraryMu.RUnlock()
-		return true
+		return
 	}
-	finished := q.library.close(timeout)
+	q.library.close(timeout)
 	q.libraryMu.RUnlock()
 	select {
 	case <-q.logged:
@@ -437,6 +448,7 @@ func (q *queue) close(timeout time.Duration) bool {
 	}
 	q.mu.Lock()
 	q.closed = true
+	q.changed.Broadcast()
 	q.mu.Unlock()
 
 	q.free.Do(func() {
@@ -447,5 +459,4 @@ func (q *queue) close(timeout time.Duration) bool {
 		q.freed = true
 		q.library.free()
 	})
-	return finished
 }

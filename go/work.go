@@ -35,7 +35,32 @@ func (r *JobRun) Do(ctx context.Context, work func(context.Context) error) error
 
 // Begin marks the job as running until Finish or Release, so that [Client.Shutdown] waits for it. Use it where a
 // scheduler's hooks do not fit [JobRun.Do]. After an error, the job must not run.
-func (r *JobRun) Begin() error { return r.held.native.beginWork() }
+func (r *JobRun) Begin() error { return r.held.beginWork() }
+
+func (h *held) beginWork() error {
+	// Counted first, so that no shutdown takes the client for idle.
+	wasAwaited := h.setAwaited(true)
+	err := h.native.beginWork()
+	if err != nil && !wasAwaited {
+		h.setAwaited(false)
+	}
+	return err
+}
+
+// Returns the previous value.
+func (h *held) setAwaited(isAwaited bool) bool {
+	q := h.client.queue
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	was := h.isAwaited
+	h.isAwaited = isAwaited
+	if isAwaited && !was {
+		q.count(activity{work: 1}, 1)
+	} else if was && !isAwaited {
+		q.count(activity{work: 1}, -1)
+	}
+	return was
+}
 
 func (h *held) do(ctx context.Context, work func(context.Context) error) error {
 	err := h.during(ctx, work)
@@ -49,7 +74,7 @@ func (h *held) during(ctx context.Context, work func(context.Context) error) err
 			_ = h.release(ctx)
 		}
 	}()
-	if err := h.native.beginWork(); err != nil {
+	if err := h.beginWork(); err != nil {
 		return err
 	}
 	q := h.client.queue
