@@ -394,8 +394,8 @@ export class Client implements AsyncDisposable {
    *
    * 1. Registered keys are deleted.
    * 2. Everything that the client holds is lost, and its `signal` aborts. No successor starts yet.
-   * 3. The work of `withLock`, `withLease`, `lead` and `execute`, and then the requests in flight, get `timeoutMs` to
-   *    finish, 5 seconds by default. Work that the caller is part of is not waited for.
+   * 3. The work of `withLock`, `withLease`, `lead`, `execute` and `await using`, and then the requests in flight, get
+   *    `timeoutMs` to finish, 5 seconds by default. A callback that the caller is part of is not waited for.
    * 4. Locks and leaderships are released. They expire instead if their work still runs, or if a write was interrupted.
    *    The keys of a kept lease stay until its TTL has passed.
    */

@@ -160,12 +160,9 @@ export class Held implements AsyncDisposable {
 
   /** @internal Makes closing the client wait until this is released. It throws if this is no longer held. */
   beginWork(): void {
-    const { native, handle, scope } = this.#resource;
-    if (!native.beginWork(handle)) {
-      this.#endWork();
-      throw this.signal.reason;
-    }
-    scope.queue.blocks.add(handle);
+    if (this.#tryBeginWork()) return;
+    this.#endWork();
+    throw this.signal.reason;
   }
 
   /** @internal Runs the body of a block. The caller releases this afterwards. */
@@ -176,9 +173,16 @@ export class Held implements AsyncDisposable {
 
   /**
    * Releases this at the end of an `await using` block. It fails with `LeaseNotFound` if this was lost. It does not fail
-   * if no node is reachable: the lease then expires.
+   * if no node is reachable: the lease then expires. Closing the client waits for that block.
    */
-  async [Symbol.asyncDispose](): Promise<void> {
+  get [Symbol.asyncDispose](): () => Promise<void> {
+    // `await using` reads this property when its scope begins, and gives no other sign of that.
+    this.#tryBeginWork();
+    return this.dispose;
+  }
+
+  /** @internal Ends a block. */
+  async dispose(): Promise<void> {
     if (this.state !== "released") await this.release().catch(() => {});
     const reason = this.lossReason;
     // If only the release has found the loss, the signal does not tell of it.
@@ -197,6 +201,13 @@ export class Held implements AsyncDisposable {
     const reason = name === "released" ? undefined : (camelCase as LossReason);
     if (!this.#ended.signal.aborted) this.#ended.abort(endError(reason));
     return reason;
+  }
+
+  #tryBeginWork(): boolean {
+    const { native, handle, scope } = this.#resource;
+    const hasBegun = native.beginWork(handle);
+    if (hasBegun) scope.queue.blocks.add(handle);
+    return hasBegun;
   }
 
   /** Ends the block, and releases this in the background if no request has done so. */
@@ -225,12 +236,12 @@ export async function during<H extends Held, T>(held: H, work: Work<H, T>): Prom
   try {
     result = await held.runWork(work);
   } catch (cause) {
-    await held[Symbol.asyncDispose]().catch(({ code, outcome, message }: DEngineError) => {
+    await held.dispose().catch(({ code, outcome, message }: DEngineError) => {
       throw new DEngineError(code, outcome, message, { cause });
     });
     throw cause;
   }
-  await held[Symbol.asyncDispose]();
+  await held.dispose();
   return result;
 }
 

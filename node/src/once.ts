@@ -107,9 +107,9 @@ export class JobRun extends Lock {
     this.#isFinished = true;
   }
 
-  /** Abandons the run unless it has finished. It fails with `LeaseNotFound` if the run was lost before that. */
-  override async [Symbol.asyncDispose](): Promise<void> {
-    if (!this.#isFinished) await super[Symbol.asyncDispose]();
+  /** @internal Abandons the run unless it has finished. */
+  override async dispose(): Promise<void> {
+    if (!this.#isFinished) await super.dispose();
   }
 }
 

@@ -428,6 +428,21 @@ describe("with one node", () => {
     await assert.rejects(client.get("key"), { code: "Closed", outcome: "notApplied" });
   });
 
+  test("closing waits for the scope of `await using`, and then frees its lock", async () => {
+    const options = { endpoints: cluster.endpoints(), callTimeoutMs: 60_000 };
+    await using client = new Client(options);
+    await using other = new Client(options);
+    const acquired = await client.lock("scoped", { ttlMs });
+    const work = async (): Promise<void> => {
+      await using lock = acquired;
+      await lock.lost();
+      await assert.rejects(other.lockNow("scoped"), { code: "Locked" });
+      await client.put("checkpoint", "1");
+    };
+    await Promise.all([assert.rejects(work(), { code: "LeaseNotFound" }), client.close({ timeoutMs: 60_000 })]);
+    await other.lockNow("scoped");
+  });
+
   test("a job that closing aborts can be taken over", async () => {
     const options = { endpoints: cluster.endpoints(), callTimeoutMs: 60_000 };
     await using client = new Client(options);
