@@ -519,7 +519,7 @@ public class Client private constructor(internal val queue: Queue, private val n
      */
     public fun namespace(prefix: String): Client = Client(queue, namespace + prefix.encodeToByteArray())
 
-    /** Like [shutdown] with a timeout of zero: it waits only for deregistrations and releases, up to five seconds. */
+    /** Like [shutdown] with a timeout of zero: it waits up to a second for cancelled blocks, and five for releases. */
     override fun close() {
         queue.threadHolds.beginBlocks()
         queue.library.close(Duration.ZERO)

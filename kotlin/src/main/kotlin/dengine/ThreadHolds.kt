@@ -25,13 +25,20 @@ internal class ThreadHolds {
 
     fun count(holder: Holder): Int = owners.count { (held, owner) -> owner.holder == holder && held.isHeld }
 
-    /** Before the client closes: what other live threads hold becomes a block. Returns what the current thread holds. */
+    /** Before the client closes: what other busy threads hold becomes a block. Returns what the current thread holds. */
     fun beginBlocks(): List<Held> {
-        val (own, others) = owners.filterValues { it.thread.isAlive }.keys.partition(::isOwn)
-        others.forEach { it.beginWork() }
-        return own
+        val (current, byThread) = Thread.currentThread() to owners.entries.groupBy({ it.value.thread }, { it.key })
+        byThread.filterKeys { it !== current && it.mayBeInBlock() }.values.flatten().forEach { it.beginWork() }
+        return byThread[current].orEmpty()
     }
 }
+
+/** False for a thread that has ended, waits for shutdown hooks in `System.exit`, or waits for the next task of its pool. */
+private fun Thread.mayBeInBlock(): Boolean =
+    isAlive && stackTrace.none { frame -> OUTSIDE_BLOCKS.any("${frame.className}.${frame.methodName}"::endsWith) }
+
+/** Without packages where others, such as Tomcat, have copied the class. */
+private val OUTSIDE_BLOCKS = listOf("java.lang.Shutdown.exit", ".ThreadPoolExecutor.getTask", ".ForkJoinPool.awaitWork")
 
 /** A thread as the holder of one lock of one client. It serves to detect a thread that waits for itself. */
 internal data class Holder(private val thread: Thread, private val queue: Queue, private val lock: Bytes) {

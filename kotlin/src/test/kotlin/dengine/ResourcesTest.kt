@@ -3,6 +3,7 @@ package dengine
 import dengine.testing.DEngineCluster
 import dengine.testing.DEngineExtension
 import java.lang.ref.WeakReference
+import java.util.concurrent.CountDownLatch
 import java.util.concurrent.Executors
 import java.util.concurrent.LinkedBlockingQueue
 import java.util.logging.Logger
@@ -337,16 +338,25 @@ class ResourcesTest {
     }
 
     @Test
-    fun `closing releases the locks of its own thread and of ended ones, but not of working ones`(cluster: DEngineCluster) {
+    fun `closing releases the locks of its own, ended and idle threads, but not of working ones`(cluster: DEngineCluster) {
         val (client, hour) = DEngineBlocking(*cluster.endpoints.toTypedArray()) to java.time.Duration.ofHours(1)
-        val worker = Executors.newSingleThreadExecutor()
+        val (worker, idle) = Executors.newSingleThreadExecutor() to Executors.newSingleThreadExecutor()
         client.lock("own", hour)
         thread { client.lock("of-ended", hour) }.join()
-        worker.submit { client.lock("of-working", hour) }.get()
+        val idleThread = idle.submit<Thread> { Thread.currentThread().also { client.lock("of-idle", hour) } }.get()
+        while (idleThread.state != Thread.State.WAITING) Thread.yield()
+        val (entered, never) = CountDownLatch(1) to CountDownLatch(1)
+        worker.submit {
+            client.lock("of-working", hour).use {
+                entered.countDown()
+                never.await()
+            }
+        }
+        entered.await()
         client.close()
-        worker.shutdown()
+        listOf(worker, idle).forEach { it.shutdownNow() }
         val other = cluster.blockingClient()
-        assertEquals(listOf("of-working"), listOf("own", "of-ended", "of-working").filter { other.tryLock(it) == null })
+        assertEquals(listOf("of-working"), listOf("own", "of-ended", "of-idle", "of-working").filter { other.tryLock(it) == null })
     }
 
     @Test

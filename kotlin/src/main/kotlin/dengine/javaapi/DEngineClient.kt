@@ -318,7 +318,7 @@ public class DEngineClient internal constructor(
     public val stats: Stats get() = client.stats
 
     /**
-     * Like [shutdown], but it waits neither for blocks nor for requests. Only the leaders of [joinElection] have up to 30 seconds
+     * Like [shutdown], but it gives blocks only a second, and requests no time. The leaders of [joinElection] have up to 30 seconds
      * to stop their work in [CandidateListener.onDeposed], where they can still use the client.
      */
     override fun close(): Unit = client.use { waitUninterruptibly { candidates.stop(DEPOSE_TIMEOUT) } }
@@ -328,7 +328,7 @@ public class DEngineClient internal constructor(
      * [Hold.lost]. Leaders, blocks and requests together have up to [timeout] to finish, and the result is true if all have.
      *
      * Locks, leaderships and runs are released, unless a write was interrupted or their block is still running: then they expire
-     * after their TTL. A block is a [reentrantLock], [HeldRun.execute], or whatever another live thread has acquired without
+     * after their TTL. A block is a [reentrantLock], [HeldRun.execute], or whatever another busy thread has acquired without
      * [async]. A block or a listener that calls this is not waited for.
      */
     public fun shutdown(timeout: Duration): Boolean = client.use {
