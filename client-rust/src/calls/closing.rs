@@ -31,6 +31,14 @@ pub(crate) struct CloseBy {
     pub(crate) releases: Instant,
 }
 
+impl CloseBy {
+    /// Work may use some of the time for releases. A block that is cancelled by a close without a timeout needs a moment
+    /// to end, and its successor would otherwise wait for the TTL.
+    fn work_with_grace(self, now: Instant) -> Instant {
+        self.work.max(self.releases.min(now + WORK_TIMEOUT))
+    }
+}
+
 impl Shared {
     /// Closes the client. Returns true if all work and all requests have finished.
     pub(crate) async fn close_gracefully(self: &Arc<Self>, by: CloseBy) -> bool {
@@ -40,15 +48,19 @@ impl Shared {
             return self.in_flight.end(left(by.work)).await;
         }
         let release_by = || by.work.max(by.releases).max(Instant::now() + RELEASE_TIMEOUT_MIN);
+        let work_by = if self.claims.closing().is_cancelled() { by.work } else { by.work_with_grace(Instant::now()) };
         self.claims.closing().cancel();
         let deregistered = self.deregister(release_by()).boxed().shared();
         let drained = async {
             let working = self.work.holds();
             // Requests are accepted meanwhile: work may need them to wind down, and a job to record its result.
             if !working.is_empty() {
-                let _ = timeout(DEREGISTRATION_LEAD_MAX.min(left(by.work) / 2), deregistered.clone()).await;
+                let _ = timeout(DEREGISTRATION_LEAD_MAX.min(left(work_by) / 2), deregistered.clone()).await;
                 working.iter().for_each(|hold| hold.stop_work());
-                self.wait_for_work(by.work).await;
+                // A signal handler that a block has installed counts as inside it, although the block is free to end.
+                let all_ended = self.closed().run_until_cancelled(self.work.all_ended());
+                let _ = timeout(WORK_TIMEOUT.min(left(work_by)), all_ended).await;
+                self.wait_for_work(work_by).await;
             }
             self.in_flight.released(left(by.releases)).await;
             self.in_flight.end(left(by.work)).await
@@ -99,5 +111,20 @@ impl Shared {
         let others = if others.is_empty() { String::new() } else { format!(" (and {} more)", others.len()) };
         let subject = format!("the client was closed while work was running under {}{others}", first.describe());
         self.warn(&subject, "it is not released, and expires after its TTL");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn work_gets_a_second_of_the_time_for_releases() {
+        let now = Instant::now();
+        let after = |seconds: u64| now + Duration::from_secs(seconds);
+        for (work, releases, expected) in [(0, 5, 1), (0, 0, 0), (30, 5, 30)] {
+            let by = CloseBy { work: after(work), releases: after(releases) };
+            assert_eq!(by.work_with_grace(now), after(expected));
+        }
     }
 }

@@ -18,8 +18,8 @@ pub struct WorkGuard {
 }
 
 impl WorkGuard {
-    /// Keeps closing the client from waiting for this work. Call it before the work itself closes the client. Its lock
-    /// then expires.
+    /// Keeps closing the client from waiting more than a second for this work. Call it before the work itself closes the
+    /// client. Its lock then expires.
     pub fn skip_wait(&self) {
         self.of.0.send_modify(|state| {
             if let Some(work) = state.running.get_mut(&self.id) {
@@ -60,6 +60,11 @@ impl RunningWork {
     /// The holds under which work is running.
     pub(super) fn holds(&self) -> Vec<Arc<Hold>> {
         self.0.borrow().running.values().map(|work| Arc::clone(&work.hold)).collect()
+    }
+
+    /// Resolves when no work is running, awaited or not.
+    pub(super) async fn all_ended(&self) {
+        let _ = self.0.subscribe().wait_for(|state| state.running.is_empty()).await;
     }
 
     /// Resolves when no work is left to wait for.

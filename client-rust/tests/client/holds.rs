@@ -237,3 +237,18 @@ async fn no_work_begins_while_the_client_closes() {
     drop(work);
     assert!(soon("the client closes", closed).await);
 }
+
+#[tokio::test]
+async fn work_that_is_not_awaited_still_gets_a_moment_to_end() {
+    let store = FakeStore::new();
+    let nodes = nodes(1, &store);
+    let client = client(&nodes);
+    let guard = acquire(&client, LONG).await;
+    let work = guard.begin_work().unwrap();
+    work.skip_wait();
+    let mut closed = Box::pin(client.close_within(LONG));
+    assert_eq!(closed.as_mut().now_or_never(), None);
+    drop(work);
+    assert!(soon("the client closes", closed).await);
+    assert!(store.leases().is_empty());
+}
