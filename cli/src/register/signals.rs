@@ -80,8 +80,9 @@ impl Signals {
         std::thread::Builder::new().name("signals".to_owned()).spawn(move || {
             for info in &mut source {
                 let Some(signal) = Signal::from_named_raw(info.si_signo) else { continue };
-                // Only on Linux does the code tell the kernel from `kill`.
-                let is_from_kernel = !cfg!(target_os = "linux") || info.si_code > 0;
+                // Only on Linux does the code tell the kernel from `kill`. Elsewhere, a repeated Ctrl-C does less harm
+                // than a lost `kill`, which would leave the command running unregistered.
+                let is_from_kernel = cfg!(target_os = "linux") && info.si_code > 0;
                 let is_delivered = at_terminal && is_from_kernel && FROM_TERMINAL.contains(&signal);
                 if sender.blocking_send(Received { signal, stops: stopping.contains(&signal), is_delivered }).is_err() {
                     return;
