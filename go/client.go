@@ -70,8 +70,8 @@ func (c *Client) Close() error {
 //
 // If work or a request has not finished, Shutdown returns the context's error, or else ErrClosed.
 //
-// Work that shuts down its own client must pass its own context, or one derived from it, so that it is not waited for.
-// Only the deadline of that context applies.
+// Work that shuts down its own client should pass its own context, or one derived from it, so that it is not waited for.
+// Only the deadline of that context applies. Without a deadline, work gets 30 seconds.
 func (c *Client) Shutdown(ctx context.Context) error {
 	inside := c.queue.workOf(ctx)
 	if len(inside) > 0 {
@@ -82,6 +82,9 @@ func (c *Client) Shutdown(ctx context.Context) error {
 		var cancel context.CancelFunc
 		ctx, cancel = onlyDeadline(ctx)
 		defer cancel()
+	}
+	if _, hasDeadline := ctx.Deadline(); !hasDeadline {
+		defer time.AfterFunc(workTimeout, c.queue.interruptWork).Stop()
 	}
 	if ctx.Err() == nil {
 		defer context.AfterFunc(ctx, c.queue.interrupt)()

@@ -8,6 +8,9 @@ const shutdownTimeoutMax = 365 * 24 * time.Hour
 // The time for closing the session, once all work and all calls have finished.
 const idleTimeout = time.Second
 
+// How long a shutdown without a deadline waits for work, which may be its own caller.
+const workTimeout = 30 * time.Second
+
 // What a shutdown waits for: calls that do not wait for others, the loads among them, and running work.
 type activity struct{ calls, loads, work int }
 
@@ -77,6 +80,15 @@ func (q *queue) interrupt() {
 	q.draining = true
 	q.mu.Unlock()
 	q.close(0)
+}
+
+func (q *queue) interruptWork() {
+	q.mu.Lock()
+	isWorking := q.active.work > 0
+	q.mu.Unlock()
+	if isWorking {
+		q.interrupt()
+	}
 }
 
 func (q *queue) wasInterrupted() bool {

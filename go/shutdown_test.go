@@ -2,6 +2,7 @@ package dengine_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"testing"
 	"time"
@@ -45,5 +46,18 @@ func TestShutdownInAnOutageDoesNotTakeTheCallTimeout(t *testing.T) {
 	defer cancel()
 	if err := client.Shutdown(ctx); err != nil || ctx.Err() != nil {
 		t.Errorf("Shutdown returned %v, and its context has %v", err, ctx.Err())
+	}
+}
+
+func TestShutdownWithoutADeadlineReturnsInsideWork(t *testing.T) {
+	t.Parallel()
+	client := denginetest.Start(t).Client(t)
+	lock, err := client.Lock(t.Context(), "lock")
+	if err != nil {
+		t.Fatal(err)
+	}
+	err = lock.Do(t.Context(), func(context.Context) error { return client.Shutdown(context.Background()) })
+	if !errors.Is(err, dengine.ErrClosed) {
+		t.Errorf("Shutdown returned %v", err)
 	}
 }
