@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
 #[derive(Default, Serialize, Deserialize)]
-struct Counter {
+pub(super) struct Counter {
     total: u64,
     /// Holds up `apply` on one node.
     #[serde(skip)]
@@ -22,7 +22,7 @@ struct Counter {
 }
 
 #[derive(Serialize, Deserialize)]
-enum Command {
+pub(super) enum Command {
     Add(u64),
     Echo(String),
     #[serde(skip_deserializing)]

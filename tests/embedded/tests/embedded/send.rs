@@ -7,6 +7,7 @@ use std::sync::Arc;
 use d_engine::prelude::*;
 
 use super::parts::Parts;
+use super::replica::Counter;
 
 fn any<T>() -> T {
     unreachable!("the calls are only compiled")
@@ -27,7 +28,7 @@ fn every_public_future_is_send() {
     let checked = spawnable! {
         EmbeddedEngine {
             start() start_in("") start_with("") start_configured(any())
-            start_custom(any::<Arc<Parts>>(), any::<Arc<Parts>>(), None)
+            start_custom(any::<Arc<Parts>>(), any::<Arc<Parts>>(), None) start_machine(any(), any::<Arc<Parts>>())
             wait_ready(any(), any()) while_leader(any(), async {}) stop(any()) ended(any()) is_stopped(any())
         }
         EmbeddedClient {
@@ -37,6 +38,10 @@ fn every_public_future_is_send() {
             get_multi(any(), [""]) scan_prefix(any(), "")
             watch(any(), "") watch_prefix(any(), "") watch_events(any(), "") watch_from_snapshot(any(), "")
             propose(any(), "") query(any(), "") query_with(any(), "", any())
+        }
+        d_engine::machine::Replica<Counter> {
+            start(any(), any()) restore(any(), any(), any())
+            execute(any(), any()) read(any(), |_| ()) read_with(any(), any(), |_| ())
         }
         EventReceiver { recv(any()) }
         WatchReceiver { recv(any()) }
