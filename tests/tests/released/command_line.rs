@@ -131,7 +131,7 @@ fn notes(text: &str) -> Vec<String> {
         if line == OPTIONAL {
             return Some(line.to_owned());
         }
-        let inside = |begin| line.strip_prefix(begin)?.strip_suffix(']');
+        let inside = |begin| line.split_once(begin)?.1.strip_suffix(']');
         if let Some(variable) = inside("[env: ") {
             return Some(format!("from {}", variable.split('=').next()?));
         }
