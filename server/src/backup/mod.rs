@@ -36,6 +36,7 @@ use crate::storage::StorageError;
 fn remedy(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::ConnectionAborted => "try again, and check that nothing blocks the client's output",
+        io::ErrorKind::NotFound => "check the path",
         _ => "check the disk and its free space, then try again",
     }
 }

@@ -16,13 +16,6 @@ use crate::storage::{StorageState, io_error};
 /// key-value store. The node is the only voter of a new cluster: start it as usual, and then add empty nodes.
 ///
 /// Stop all members of the old cluster first, and restore only one node.
-///
-/// ```no_run
-/// # use d_engine_server::{config::RaftNodeConfig, node::{NodeError, Restore}, state_machine::StateMachine};
-/// # fn restore(config: RaftNodeConfig, empty_ledger: impl StateMachine) -> Result<(), NodeError> {
-/// Restore::from_backup("ledger.snapshot").run(config, empty_ledger)
-/// # }
-/// ```
 #[derive(Debug)]
 #[must_use = "nothing is restored until `run` is called"]
 pub struct Restore {
