@@ -189,3 +189,13 @@ async fn balances_are_right_after_kills_pauses_a_lost_quorum_and_a_restore() {
     .await;
     cluster.0.stop().await;
 }
+
+#[tokio::test]
+async fn recorded_backup_is_restored() {
+    let mut cluster = Cluster::new();
+    cluster.leader().await;
+    cluster
+        .rebuild("old", "restore", concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/released/ledger.snapshot"))
+        .await;
+    assert_eq!(cluster.balances(2).await, [("alice".to_owned(), 100)].into());
+}
