@@ -71,13 +71,13 @@ fn hide_rust_symbols(x: &Checkout, archive: &Path, to: &Path) -> Result<()> {
         let linker = x.cmd(x.find(&rust, "lib/rustlib/*/bin/rust-lld")?).args(["-flavor", "gnu"]);
         (linker, x.cmd(x.find(&rust, "lib/rustlib/*/bin/rust-objcopy")?).env("LD_LIBRARY_PATH", rust.join("lib")))
     } else {
-        // In a relocatable link, LLD's `--gc-sections` also drops the unwind tables: a panic would abort the host.
-        let drop_unused = cmd!(x, "ld --version").read()?.starts_with("GNU ld").then_some("--gc-sections");
-        (cmd!(x, "ld {drop_unused...}"), cmd!(x, "objcopy"))
+        (cmd!(x, "ld"), cmd!(x, "objcopy"))
     };
     let work = tempfile::tempdir()?;
     let (object, headers) = (work.path().join("d_engine.o"), x.read_file(HEADER)? + &x.read_file(SWIFT_HEADER)?);
     // Without groups: of those that two objects have, a linker keeps one, and the other object would miss its own.
+    // `--gc-sections` is left to the application's link. Here, GNU ld would make weak references strong, and LLD would
+    // drop the unwind tables.
     linker
         .args(["--relocatable", "--strip-debug", "--force-group-allocation"])
         .args(functions(&headers).iter().map(|function| format!("--undefined={function}")))
