@@ -6,9 +6,23 @@ import os
 import selectors
 import signal
 import threading
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 
 from d_engine import _native
+
+
+@contextmanager
+def _signals_blocked() -> Iterator[None]:
+    # Windows has no signal masks.
+    if not hasattr(signal, "pthread_sigmask"):
+        yield
+        return
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+    try:
+        yield
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
 
 class _Forwarder:
@@ -21,13 +35,9 @@ class _Forwarder:
 
     def start(self) -> None:
         # The thread inherits the mask. A signal that it received would not wake the main thread.
-        mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
-        try:
-            # An interpreter that is exiting starts no thread.
-            with suppress(RuntimeError):
-                threading.Thread(target=self._run, name="d-engine-log", daemon=True).start()
-        finally:
-            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+        # An interpreter that is exiting starts no thread.
+        with _signals_blocked(), suppress(RuntimeError):
+            threading.Thread(target=self._run, name="d-engine-log", daemon=True).start()
 
     def _run(self) -> None:
         while _forwarders.get(os.getpid()) is self:

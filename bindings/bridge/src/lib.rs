@@ -32,7 +32,7 @@ mod options;
 mod poll;
 mod process;
 mod queue;
-mod ready;
+pub mod ready;
 mod replies;
 mod resources;
 mod runtime;

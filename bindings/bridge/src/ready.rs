@@ -1,30 +1,38 @@
-//! The pipe by which a queue tells an event loop that it has answers.
+//! The pipe by which the bridge tells an event loop that it has answers or log records.
 //!
 //! Windows polls nothing but sockets, so there it is a connection of the process to itself.
 
 use std::io;
 
 #[cfg(unix)]
-pub(crate) use std::io::{PipeReader as Reader, PipeWriter as Writer};
+pub use std::io::{PipeReader as Reader, PipeWriter as Writer};
 #[cfg(windows)]
-pub(crate) use std::net::{TcpStream as Reader, TcpStream as Writer};
+pub use std::net::{TcpStream as Reader, TcpStream as Writer};
 
-/// A pipe from which reading never blocks, even if a forked child has read what was meant for this process.
+/// A pipe that never blocks, even if it is full or a forked child has read what was meant for this process.
+///
+/// # Errors
+/// If the system has no room for two more descriptors.
 #[cfg(unix)]
-pub(crate) fn pipe() -> io::Result<(Reader, Writer)> {
+pub fn pipe() -> io::Result<(Reader, Writer)> {
     // Linux's `eventfd` would be hardly faster.
     let (reader, writer) = io::pipe()?;
     rustix::io::ioctl_fionbio(&reader, true)?;
+    rustix::io::ioctl_fionbio(&writer, true)?;
     Ok((reader, writer))
 }
 
-/// A pipe from which reading never blocks.
+/// A pipe that never blocks.
+///
+/// # Errors
+/// If the system has no room for two more descriptors.
 #[cfg(windows)]
-pub(crate) fn pipe() -> io::Result<(Reader, Writer)> {
+pub fn pipe() -> io::Result<(Reader, Writer)> {
     let listener = std::net::TcpListener::bind((std::net::Ipv4Addr::LOCALHOST, 0))?;
     let writer = Writer::connect(listener.local_addr()?)?;
     // Otherwise, a signal would wait until the last one is acknowledged.
     writer.set_nodelay(true)?;
+    writer.set_nonblocking(true)?;
     loop {
         let (reader, from) = listener.accept()?;
         // Another process may have connected first.
@@ -37,12 +45,12 @@ pub(crate) fn pipe() -> io::Result<(Reader, Writer)> {
 
 /// The file descriptor.
 #[cfg(unix)]
-pub(crate) fn descriptor(reader: &Reader) -> i32 {
+pub fn descriptor(reader: &Reader) -> i32 {
     std::os::fd::AsRawFd::as_raw_fd(reader)
 }
 
 /// The number of the socket. Windows uses no more than 32 bits of it.
 #[cfg(windows)]
-pub(crate) fn descriptor(reader: &Reader) -> i32 {
+pub fn descriptor(reader: &Reader) -> i32 {
     i32::try_from(std::os::windows::io::AsRawSocket::as_raw_socket(reader)).unwrap_or(-1)
 }

@@ -2,14 +2,12 @@
 //! descriptor announces them.
 
 use std::io::{Read, Write};
-use std::os::fd::AsRawFd;
-use std::os::unix::net::UnixStream;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 
 use d_engine_bridge::messages::Noticed;
-use d_engine_bridge::{ForkGuard, Notices};
+use d_engine_bridge::{ForkGuard, Notices, ready};
 use parking_lot::Mutex;
 use pyo3::prelude::*;
 
@@ -20,9 +18,7 @@ use crate::client::Client;
 pub(crate) struct Log(ForkGuard<Inner>);
 
 struct Inner {
-    ready: UnixStream,
-    /// Makes `ready` readable.
-    waker: Waker,
+    pipe: Arc<Pipe>,
     /// One for each client that may still log.
     waits: Mutex<Vec<Wait>>,
 }
@@ -33,12 +29,16 @@ fn wait_for(notices: Notices) -> Wait {
     Box::pin(async move { Some((notices.next().await?, notices)) })
 }
 
-struct Announcer(UnixStream);
+/// Becomes readable when it is woken. A waker keeps both ends open, so that it never raises `SIGPIPE`.
+struct Pipe {
+    reader: ready::Reader,
+    writer: ready::Writer,
+}
 
-impl Wake for Announcer {
+impl Wake for Pipe {
     fn wake(self: Arc<Self>) {
-        // A socket that is full is readable already.
-        let _ = (&self.0).write_all(&[1]);
+        // A pipe that is full is readable already.
+        let _ = (&self.writer).write_all(&[1]);
     }
 }
 
@@ -46,31 +46,30 @@ impl Wake for Announcer {
 impl Log {
     #[new]
     fn new() -> PyResult<Self> {
-        let (ready, announce) = UnixStream::pair()?;
-        ready.set_nonblocking(true)?;
-        announce.set_nonblocking(true)?;
-        Ok(Self(ForkGuard::new(Inner { ready, waker: Arc::new(Announcer(announce)).into(), waits: Mutex::default() })))
+        let (reader, writer) = ready::pipe()?;
+        Ok(Self(ForkGuard::new(Inner { pipe: Arc::new(Pipe { reader, writer }), waits: Mutex::default() })))
     }
 
     /// Adds the records of a client, without keeping the client alive.
     fn follow(&self, client: &Client) -> PyResult<()> {
-        let Inner { waker, waits, .. } = self.0.get().map_err(error)?;
+        let Inner { pipe, waits } = self.0.get().map_err(error)?;
         let wait = wait_for(client.notices()?);
         waits.lock().push(wait);
-        waker.wake_by_ref();
+        pipe.wake_by_ref();
         Ok(())
     }
 
     /// The descriptor that is readable when `take` should be called.
     fn fileno(&self) -> PyResult<i32> {
-        Ok(self.0.get().map_err(error)?.ready.as_raw_fd())
+        Ok(ready::descriptor(&self.0.get().map_err(error)?.pipe.reader))
     }
 
     /// Takes the pending records: whether each is a warning, and its text.
     fn take(&self) -> PyResult<Vec<(bool, String)>> {
         let inner = self.0.get().map_err(error)?;
-        let _ = (&inner.ready).read(&mut [0; 256]);
-        let (mut context, mut records) = (Context::from_waker(&inner.waker), Vec::new());
+        let _ = (&inner.pipe.reader).read(&mut [0; 256]);
+        let waker = Waker::from(Arc::clone(&inner.pipe));
+        let (mut context, mut records) = (Context::from_waker(&waker), Vec::new());
         inner.waits.lock().retain_mut(|wait| {
             while let Poll::Ready(next) = wait.as_mut().poll(&mut context) {
                 let Some((noticed, notices)) = next else { return false };
