@@ -5,7 +5,7 @@ extension Client {
     ///
     /// ```swift
     /// for try await keyValue in client.range(.prefix("services/")) {
-    ///     print(keyValue.key)
+    ///     print(keyValue.keyText)
     /// }
     /// ```
     ///
