@@ -77,6 +77,17 @@ def test_a_forked_worker_logs_warnings(client: d_engine.Client, prefix: str, cap
     assert process.exitcode == 0
 
 
+def test_a_client_needs_no_signal_masks_which_windows_lacks(prefix: str) -> None:
+    program = f"""
+        import signal
+        del signal.pthread_sigmask
+        import d_engine
+        with d_engine.Client(call_timeout={PATIENCE}) as client:
+            print(client.get({prefix!r}))
+    """
+    assert ends_well(python(program)) == "None\n"
+
+
 def test_a_fork_before_the_first_client_is_no_fork_at_all(prefix: str) -> None:
     program = f"""
         import os, d_engine
