@@ -223,8 +223,7 @@ pub fn outage(nodes: &[Node]) -> Option<&'static str> {
     } else if nodes.iter().any(Node::is_of_another_cluster) {
         "the endpoints do not all belong to one cluster, and the first cluster that responded has no leader."
     } else if any(NoStatus::Rejected) {
-        "the cluster's health is unknown: a running member rejected the status request; see its error. A member that \
-         runs 0.3.0 cannot check a password without a quorum."
+        "the cluster's health is unknown: a running member rejected the status request; see its error."
     } else if answers.is_empty() {
         "no member reported its status. Check the endpoints and the TLS options, and that the members are running."
     } else if nodes.iter().any(Node::has_no_cluster) {
