@@ -40,7 +40,8 @@ incremental = false
     );
     for name in LIBRARIES {
         let directory = format!("{name}-{version}");
-        cmd!(project, "tar --extract --file {packaged}/package/{directory}.crate").run()?;
+        // Packaged files have a fixed date, so cargo would reuse the build of the last run.
+        cmd!(project, "tar --extract --touch --file {packaged}/package/{directory}.crate").run()?;
         ensure!(project.path_exists(format!("{directory}/LICENSE")), "the package of {name} has no LICENSE");
         manifest += &format!("{name} = {{ path = \"{directory}\" }}\n");
     }
