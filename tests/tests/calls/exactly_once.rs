@@ -11,6 +11,7 @@ use d_engine_proto::{DetailedStatus, ErrorCode, limits, v1};
 use d_engine_tests::cluster::direct::DirectNode;
 use d_engine_tests::cluster::puppet::Puppet;
 use d_engine_tests::cluster::{Cluster, Shape};
+use d_engine_tests::faults::proxy::{Mishap, Way};
 use d_engine_tests::seed::seed;
 use d_engine_tests::wait;
 use fastrand::Rng;
@@ -66,15 +67,16 @@ async fn a_put_whose_answer_is_lost_is_answered_with_a_session_and_in_doubt_with
         client.put(key, "first").await.unwrap();
         for round in 2..8 {
             let value = format!("{key} {round}");
-            // Makes sure that there is a connection to the leader when answers begin to be lost: a new one counts only
-            // once its server has answered.
+            // Finds the leader, so that the lost response is not a redirect.
             client.get(key).consistency(Consistency::Lease).await.unwrap();
-            lose_answers(&cluster);
-            let put = tokio::spawn(client.put(key, &value).into_future());
+            // The client may use any node, and may have to connect first, so only the put's own response is lost.
+            for node in cluster.nodes() {
+                node.proxy.as_ref().unwrap().plan_fault(Way::Answer, &value, Mishap::Reset);
+            }
+            let put = client.put(key, &value).await;
             let (version, revision) = applied(&nodes, key, &value).await;
             assert_eq!(version, round, "applied once each");
-            cut(&cluster);
-            match put.await.unwrap() {
+            match put {
                 Ok(answer) => {
                     assert!(sessions, "nobody can know without a session");
                     assert_eq!(answer.header.revision.get(), revision, "the answer is that of the first time");
