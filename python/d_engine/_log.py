@@ -6,14 +6,14 @@ import os
 import selectors
 import signal
 import threading
-from collections.abc import Iterator
+from collections.abc import Generator
 from contextlib import contextmanager, suppress
 
 from d_engine import _native
 
 
 @contextmanager
-def _signals_blocked() -> Iterator[None]:
+def _signals_blocked() -> Generator[None, None, None]:
     # Windows has no signal masks.
     if not hasattr(signal, "pthread_sigmask"):
         yield

@@ -83,7 +83,7 @@ def test_a_client_needs_no_signal_masks_which_windows_lacks(prefix: str) -> None
         del signal.pthread_sigmask
         import d_engine
         with d_engine.Client(call_timeout={PATIENCE}) as client:
-            print(client.get({prefix!r}))
+            print(client.get({prefix!r}).kv)
     """
     assert ends_well(python(program)) == "None\n"
 
