@@ -247,10 +247,14 @@ func (l library) free() {
 }
 
 // A lease, a lock or a leadership in the library. It outlives the client, and the garbage collector ends its handle.
-type nativeHold struct{ lock *C.d_engine_lock }
+type nativeHold struct {
+	lock *C.d_engine_lock
+	// Go batches tiny objects without Go pointers into one allocation, where a live neighbour prevents the cleanup.
+	_ *byte
+}
 
 func (l library) hold(h handle) *nativeHold {
-	native := &nativeHold{C.d_engine_lock_of(l.client, C.uint64_t(h))}
+	native := &nativeHold{lock: C.d_engine_lock_of(l.client, C.uint64_t(h))}
 	runtime.AddCleanup(native, func(lock *C.d_engine_lock) { C.d_engine_lock_free(lock) }, native.lock)
 	return native
 }
