@@ -14,7 +14,7 @@
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex as StdMutex, PoisonError};
 use std::time::Duration;
 
@@ -83,7 +83,8 @@ struct Planned {
 /// The faults that apply to all connections.
 #[derive(Clone, Debug, Default)]
 struct Mode {
-    losing: bool,
+    /// The bytes in a request after which its connection loses answers.
+    losing_after: Option<Vec<u8>>,
     hides_announcements: bool,
     cuts: u64,
     next: Option<Planned>,
@@ -208,9 +209,10 @@ impl Proxy {
         self.inner.node.send_replace(node);
     }
 
-    /// From now on no answer arrives, on old and new connections.
-    pub fn lose_answers(&self) {
-        self.inner.mode.send_modify(|mode| mode.losing = true);
+    /// From now on, a connection loses all answers once it carries a request that contains `about`. Earlier answers
+    /// arrive, because a client sends no request on a new connection before the node has answered.
+    pub fn lose_answers(&self, about: &str) {
+        self.inner.mode.send_modify(|mode| mode.losing_after = Some(about.into()));
     }
 
     /// Sets whether announcements on control streams are dropped, so that clients keep an outdated leader.
@@ -221,7 +223,7 @@ impl Proxy {
     /// Breaks every connection; on new ones, answers arrive.
     pub fn cut(&self) {
         self.inner.mode.send_modify(|mode| {
-            mode.losing = false;
+            mode.losing_after = None;
             mode.cuts += 1;
         });
     }
@@ -239,7 +241,11 @@ async fn connection(client: TcpStream, node: SocketAddr, mode: watch::Sender<Mod
         let Ok(server) = TcpStream::connect(node).await else { return };
         let _ = (client.set_nodelay(true), server.set_nodelay(true));
         let ((from_client, to_client), (from_server, to_server)) = (client.into_split(), server.into_split());
-        let ends = Ends { to_client: Mutex::new(Some(to_client)), to_server: Mutex::new(Some(to_server)) };
+        let ends = Ends {
+            to_client: Mutex::new(Some(to_client)),
+            to_server: Mutex::new(Some(to_server)),
+            loses_answers: AtomicBool::new(false),
+        };
         let (mut from_client, mut from_server) = (BufReader::new(from_client), BufReader::new(from_server));
         let requests = Lane { way: Way::Request, mode: mode.clone(), born, ends: &ends, lost: lost.clone() };
         let answers = Lane { way: Way::Answer, mode, born, ends: &ends, lost };
@@ -284,6 +290,8 @@ enum End {
 struct Ends {
     to_client: Mutex<Option<OwnedWriteHalf>>,
     to_server: Mutex<Option<OwnedWriteHalf>>,
+    /// Never cleared: once a byte is lost, the rest cannot be forwarded.
+    loses_answers: AtomicBool,
 }
 
 /// One direction of a connection.
@@ -304,11 +312,11 @@ impl Lane<'_> {
             self.pass(&preface).await?;
         }
         let mut frame = Vec::new();
-        // Once a byte is lost, the rest cannot be forwarded.
-        let mut broken = false;
         while read_frame(from, &mut frame).await? {
-            broken |= self.way == Way::Answer && self.loses();
-            if broken {
+            if self.way == Way::Request && self.begins_loss(&frame) {
+                self.ends.loses_answers.store(true, Ordering::Relaxed);
+            }
+            if self.way == Way::Answer && self.loses() {
                 self.lost.fetch_add(frame.len(), Ordering::Relaxed);
                 continue;
             }
@@ -345,10 +353,13 @@ impl Lane<'_> {
         Ok(End::Over)
     }
 
+    fn begins_loss(&self, request: &[u8]) -> bool {
+        self.mode.borrow().losing_after.as_ref().is_some_and(|about| contains(&request[HEAD_BYTES..], about))
+    }
+
     /// Whether answers are lost, or the connection is cut and has not noticed yet: what was read late must not pass.
     fn loses(&self) -> bool {
-        let mode = self.mode.borrow();
-        mode.losing || mode.cuts != self.born
+        self.ends.loses_answers.load(Ordering::Relaxed) || self.mode.borrow().cuts != self.born
     }
 
     /// The fault planned for this frame; returned once.
@@ -488,10 +499,10 @@ mod tests {
     async fn requests_arrive_while_answers_are_lost_and_a_cut_ends_it() {
         let (node, mut told) = echo().await;
         let proxy = Proxy::start(Ipv4Addr::LOCALHOST, node).await;
+        proxy.lose_answers("\u{2}");
         let mut client = connect(&proxy).await;
         is_echoed(&mut client, 1).await;
 
-        proxy.lose_answers();
         client.write_all(&data(2)).await.unwrap();
         told.wait_for(|asked| asked.len() == 20).await.unwrap();
         wait::until("the answer to be lost", wait::PATIENCE, || async { (proxy.lost_bytes() == 10).then_some(()) })
@@ -499,7 +510,7 @@ mod tests {
         proxy.cut();
         client.read_u8().await.expect_err("the connection broke before the answer");
 
-        is_echoed(&mut connect(&proxy).await, 3).await;
+        is_echoed(&mut connect(&proxy).await, 2).await;
         assert_eq!(proxy.connections(), 2);
     }
 

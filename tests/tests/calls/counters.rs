@@ -85,21 +85,21 @@ async fn concurrent_increments_through_every_member_stay_within_their_bound() {
 async fn an_increment_is_applied_once_if_the_leader_dies_between_commit_and_response() {
     let mut cluster = Cluster::start_with(Shape { proxied: true, ..Shape::stable() }).await;
     let client = cluster.client(PATIENCE);
-    client.increment("n", 1).await.unwrap();
+    client.increment("counter", 1).await.unwrap();
     let leader = cluster.leader(&[]).await;
-    // Only responses on connections that exist are lost.
-    client.get("n").consistency(Consistency::Lease).await.unwrap();
-    cluster.nodes().iter().for_each(|node| node.proxy.as_ref().unwrap().lose_answers());
-    let increment = tokio::spawn(client.increment("n", 10).into_future());
+    // Finds the leader, so that the lost response is not a redirect.
+    client.get("counter").consistency(Consistency::Lease).await.unwrap();
+    cluster.nodes().iter().for_each(|node| node.proxy.as_ref().unwrap().lose_answers("counter"));
+    let increment = tokio::spawn(client.increment("counter", 10).into_future());
     let follower = cluster.node(leader % 3 + 1).direct(PATIENCE);
     wait::until("a follower to apply the increment", PATIENCE, || async {
-        follower.get("n", v1::Consistency::Eventual, 0).await.ok()?.kv.filter(|kv| kv.value == "11")
+        follower.get("counter", v1::Consistency::Eventual, 0).await.ok()?.kv.filter(|kv| kv.value == "11")
     })
     .await;
     cluster.node_mut(leader).kill();
     cluster.nodes().iter().for_each(|node| node.proxy.as_ref().unwrap().cut());
     assert_eq!(increment.await.unwrap().unwrap().value, 11);
-    assert_eq!(client.increment("n", 100).await.unwrap().value, 111);
+    assert_eq!(client.increment("counter", 100).await.unwrap().value, 111);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -27,9 +27,9 @@ fn client(cluster: &Cluster, sessions: bool) -> Client {
     Client::builder().endpoints(cluster.addresses()).call_timeout(TIMEOUT).sessions(sessions).build().unwrap()
 }
 
-fn lose_answers(cluster: &Cluster) {
+fn lose_answers(cluster: &Cluster, about: &str) {
     for node in cluster.nodes() {
-        node.proxy.as_ref().unwrap().lose_answers();
+        node.proxy.as_ref().unwrap().lose_answers(about);
     }
 }
 
@@ -98,7 +98,7 @@ async fn a_leader_killed_between_commit_and_answer_leaves_no_put_in_doubt() {
     for round in 2..5 {
         let leader = cluster.leader(&[]).await;
         let value = format!("round {round}");
-        lose_answers(&cluster);
+        lose_answers(&cluster, &value);
         let put = tokio::spawn(client.put("key", &value).into_future());
         // Certainly committed: a follower has it.
         let followers: Vec<_> = cluster.nodes().iter().filter(|node| node.id != leader).collect();
@@ -123,7 +123,7 @@ async fn a_client_stopped_past_its_session_says_that_it_does_not_know() {
     puppet.order("put key first");
     assert!(puppet.line().await.starts_with("put acknowledged"));
 
-    lose_answers(&cluster);
+    lose_answers(&cluster, "second");
     puppet.order("put key second");
     applied(&nodes, "key", "second").await;
     puppet.pause();

@@ -222,11 +222,11 @@ async fn a_put_that_was_sent_twice_is_one_call_with_two_attempts() {
     // Long leases, so that a busy machine causes no election, of which no node could tell the client.
     let (cluster, client) = traced_cluster(Shape { proxied: true, ..Shape::stable() }).await;
     for node in cluster.nodes() {
-        node.proxy.as_ref().unwrap().lose_answers();
+        node.proxy.as_ref().unwrap().lose_answers("sent twice");
     }
     let application = tracing::info_span!("application");
     let id = application.context().span().span_context().trace_id();
-    let put = tokio::spawn(client.put("k", "v").into_future().instrument(application));
+    let put = tokio::spawn(client.put("k", "sent twice").into_future().instrument(application));
     // Read directly, not through the proxies.
     let applied = || async {
         for node in cluster.nodes() {
