@@ -35,6 +35,8 @@ pub(super) async fn leave_behind(Turn { cluster, victim, end }: Turn) {
     }
     let Some(image) = victim.take_image() else { return };
     let (placement, configuration) = (victim.placement.borrow().clone(), victim.configuration());
+    // Otherwise the old machine may be in the middle of an earlier move by its own log, and counts as a clone.
+    let was_in_place = victim.stored().committed >= configuration.position;
     change_address(cluster, &victim, new_address());
     let has_move =
         |members: &Membership| victim.is_recorded_in(members) && members.voters().any(|voter| voter.get() == victim.id);
@@ -59,7 +61,7 @@ pub(super) async fn leave_behind(Turn { cluster, victim, end }: Turn) {
     old.placement.replace(Placement { client_address: old.own_address(), ..placement });
     old.configuration.replace(configuration);
     old.settings.set(victim.settings.get());
-    old.retries.set(Some(fastrand::u32(1..=5)));
+    old.retries.set(was_in_place.then_some(fastrand::u32(1..=5)));
     cluster.assign_peer_address(&old);
     trace::count("machine left behind");
     trace::say(&format!("{old} was left behind by the move of {victim}, and comes back"));
