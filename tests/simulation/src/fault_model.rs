@@ -336,11 +336,14 @@ impl FaultModel {
             && leader.node().is_some_and(|node| node.matched(NodeId(machine.id)) >= machine.last_entry())
     }
 
-    /// Whether these machines are a quorum for the one with the longest log, and have what any of them has lost.
+    /// Whether these machines are a quorum for the one with the longest log, and a voter has what any has lost.
     fn has_quorum(&self, machines: &[Rc<Machine>]) -> bool {
         let longest = machines.iter().map(|machine| machine.last_entry()).max().flatten();
+        // A learner cannot be elected, so it cannot give the lost entries back.
+        let votes = |it: &&Rc<Machine>| it.configuration().voter_sets.iter().any(|voters| voters.contains(&it.id));
+        let recoverable = machines.iter().filter(votes).map(|voter| voter.last_entry()).max().flatten();
         let waits =
-            |machine: &Rc<Machine>| self.rollbacks.iter().any(|it| it.machine == *machine && it.lost.0 > longest);
+            |machine: &Rc<Machine>| self.rollbacks.iter().any(|it| it.machine == *machine && it.lost.0 > recoverable);
         let is_electable = |candidate: &Rc<Machine>| {
             let known = candidate.configuration();
             // Without a leader, a member does not accept a clone at an address that the logs lack.
