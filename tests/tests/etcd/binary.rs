@@ -74,7 +74,7 @@ impl Members {
     }
 
     /// Waits until a member's linearizable list has a member that satisfies `condition`.
-    async fn lists(&self, n: u16, what: &str, condition: impl Fn(&etcd::Member) -> bool) -> etcd::Member {
+    pub(super) async fn lists(&self, n: u16, what: &str, condition: impl Fn(&etcd::Member) -> bool) -> etcd::Member {
         let listed = || async {
             let list = self.client(n).cluster.member_list(etcd::MemberListRequest { linearizable: true }).await.ok()?;
             list.into_inner().members.into_iter().find(&condition)

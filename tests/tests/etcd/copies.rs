@@ -65,8 +65,8 @@ async fn copies_of_a_stopped_member_leave_its_cluster_alone() {
     assert_eq!(peer_urls(&members, 1).await, before);
 }
 
-/// Stops a cluster of three, and starts copies of its first two members as 4 and 5. Returns their `--initial-cluster`.
-async fn start_two_copies(members: &mut Members, listed: &[u16]) -> String {
+/// Stops a cluster of three, and starts copies of its first two members as 4 and 5.
+async fn start_two_copies(members: &mut Members, listed: &[u16]) {
     members.running.clear();
     let list = members.initial_cluster(listed).replace("m4=", "m1=").replace("m5=", "m2=").replace("m6=", "m3=");
     for (original, copy) in [(1, 4), (2, 5)] {
@@ -76,7 +76,6 @@ async fn start_two_copies(members: &mut Members, listed: &[u16]) -> String {
     let has_moved = || async { (!peer_urls(members, 4).await.contains(&members.url(2381))).then_some(()) };
     wait::until("the new addresses", PATIENCE, has_moved).await;
     members.put(4, put("key", "copy")).await;
-    list
 }
 
 #[tokio::test]
@@ -92,14 +91,31 @@ async fn quorum_of_copies_leaves_the_returning_originals_alone() {
     assert_eq!(peer_urls(&members, 3).await, before);
 }
 
-#[tokio::test]
-async fn member_that_missed_the_move_of_its_cluster_rejoins_from_where_it_is() {
+/// A cluster whose members `m1` and `m2` have moved to 4 and 5, while `m3` is down.
+async fn moved_without_third() -> Members {
     let (mut members, _) = formed(&[1, 2, 3]).await;
-    let list = start_two_copies(&mut members, &[4, 5]).await;
-    let third = members.url(2383);
+    start_two_copies(&mut members, &[4, 5]).await;
     assert_eq!(peer_urls(&members, 4).await, [members.url(2384), members.url(2385)]);
-    members.start(3, &format!("{list} --initial-cluster m1={},m3={third}", members.url(2384)));
-    assert_eq!(members.get(3, "key").await[0].value, "copy");
+    members
+}
+
+#[tokio::test]
+async fn member_that_missed_the_move_of_its_cluster_rejoins_through_the_leader_or_a_follower() {
+    for (name, port, leader) in [("m1", 2384, "m1"), ("m1", 2384, "m2"), ("m2", 2385, "m1")] {
+        let mut members = moved_without_third().await;
+        members.move_leader(members.lists(4, leader, |member| member.name == leader).await.id).await;
+        members.start(3, &format!("{},{name}={}", members.initial_cluster(&[3]), members.url(port)));
+        assert_eq!(members.get(3, "key").await[0].value, "copy");
+    }
+}
+
+#[tokio::test]
+async fn member_with_an_outdated_list_names_the_missing_members_and_joins_no_copies() {
+    let mut members = moved_without_third().await;
+    // The list is outdated: a copy runs at the address of `m4`, which is no member.
+    members.start(3, &members.initial_cluster(&[3, 4]));
+    members.logs(3, &format!("missing: node 1 at {}:2381", members.host)).await;
+    assert_eq!(peer_urls(&members, 4).await, [members.url(2384), members.url(2385)]);
 }
 
 #[tokio::test]

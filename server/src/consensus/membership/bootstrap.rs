@@ -57,6 +57,10 @@ const CONFINED: &str = "this node may be a copy, and stays out of the cluster in
     or all new addresses on every member if all have moved; to use a copy, stop it and make it a separate cluster \
     with `d-engine snapshot restore --from-data-dir` or `d-engine etcd --force-new-cluster`";
 
+const OUT_OF_TOUCH: &str = "this node hears no leader that has a quorum: start or reconnect the missing members; if a \
+    member's address is outdated or unknown, make sure that no copy of it can run elsewhere, and restart this node \
+    with its current address in cluster.initial_cluster (--initial-cluster)";
+
 /// What this node says about itself, and the list it was started with.
 pub(crate) struct Bootstrap {
     pub(crate) local: Arc<LocalIdentity>,
@@ -85,6 +89,11 @@ pub(crate) struct Bootstrap {
 
 /// The nodes that are not there, with what was found at each of their addresses.
 type Missing = BTreeMap<u32, Vec<String>>;
+
+fn describe_missing(missing: &Missing) -> String {
+    let clauses = missing.iter().map(|(id, found)| format!("; missing: node {id} at {}", found.join(", at ")));
+    clauses.collect::<Vec<_>>().concat()
+}
 
 /// Logged with the id of the member, where it is, and where the copy is.
 pub(super) const COPY_FOUND: &str = "two processes use this member's data directory or a copy of it: the process at \
@@ -197,6 +206,7 @@ impl Bootstrap {
         let mut period = HELLO_PERIOD;
         let mut stage = Stage::Starting;
         let mut has_met_cluster = false;
+        let missing_warning = RepeatedWarning::default();
         loop {
             let Some(local_membership) = self.local_membership(&raft).await else { return Ok(()) };
             if local_membership.is_member && local_membership.may_be_successor {
@@ -204,6 +214,7 @@ impl Bootstrap {
                 hellos.clear();
             }
             let cluster_id = self.local.cluster_id();
+            let asks_all = hellos.is_empty();
             let asked = self.ask(&peers, &local_membership, &mut hellos, stage).await;
             if asked.is_err()
                 && !guard!("outdated-hellos", local_membership.is_member)
@@ -228,7 +239,14 @@ impl Bootstrap {
                 local_membership.is_member || !are_all_empty(&hellos) || self.misdirected.get().is_some();
             let awaits_joining = (has_met_cluster || rounds < JOINING_ROUNDS) && !without!("ask-joining");
             let awaited = missing.keys().filter(|id| awaits_joining || !self.is_joining(**id));
-            match next_step(self.standing(&local_membership), &hellos, awaited.count()) {
+            let step = next_step(self.standing(&local_membership), &hellos, awaited.count());
+            let is_out_of_touch = local_membership.is_member && self.is_out_of_touch(&leadership);
+            // Unless this node has accepted a move, a leader at an unknown address may lead a cluster of copies.
+            let has_missed_move = is_out_of_touch && peers.addresses.current().has_moves();
+            if step == Step::Announce || has_missed_move {
+                self.announce_to_leader(&peers, &local_membership, &hellos).await;
+            }
+            match step {
                 // Until its entry is committed, it may have to renew or withdraw its request.
                 Step::Confirm if local_membership.may_be_successor => hellos.clear(),
                 Step::Confirm => {
@@ -243,14 +261,16 @@ impl Bootstrap {
                     period = HELLO_PERIOD;
                 }
                 Step::Announce => {
-                    self.announce_to_leader(&peers, &local_membership, &hellos).await;
                     hellos.clear();
                     period = (2 * period).min(HELLO_PERIOD_MAX);
                 }
                 Step::Retry => {
                     // A member that is down must not keep this node from asking the others again.
-                    if period == HELLO_PERIOD_MAX && self.is_out_of_touch(&leadership) {
+                    if period == HELLO_PERIOD_MAX && is_out_of_touch {
                         hellos.clear();
+                        if asks_all && missing_warning.is_due() {
+                            tracing::warn!("{OUT_OF_TOUCH}{}", describe_missing(&missing));
+                        }
                     }
                     period = (2 * period).min(HELLO_PERIOD_MAX);
                 }
@@ -267,8 +287,8 @@ impl Bootstrap {
         }
     }
 
-    /// Only the leader records a new address, and it may have joined or moved since this node's last entry. So may every
-    /// member that knows the leader.
+    /// Only the leader records an address: a new one, or one that `cluster_move` has erased. The leader may have joined or
+    /// moved since this node's last entry, and so may every member that knows it.
     async fn announce_to_leader(&self, peers: &Peers, local_membership: &LocalMembership, hellos: &Hellos) {
         let newcomers = self.initial_cluster.iter().filter(|listed| !local_membership.members.contains_key(&listed.id));
         let newcomers = join_all(newcomers.map(|listed| self.hello(peers, listed.id, &listed.address))).await;
@@ -337,7 +357,7 @@ impl Bootstrap {
                      check their addresses in cluster.initial_cluster"
                 .to_owned(),
         };
-        reason.extend(missing.iter().map(|(id, found)| format!("; missing: node {id} at {}", found.join(", at "))));
+        reason.push_str(&describe_missing(missing));
         if round % ROUNDS_PER_REPORT == ROUNDS_PER_REPORT - 1 && self.self_replacement.replaces() == 0 {
             if alone && (is_joining || self.new_cluster_file.is_some()) {
                 tracing::warn!("{reason}");
@@ -514,6 +534,7 @@ impl Bootstrap {
                 Err(reason) => Some(reason.as_str()),
             };
             if let Some(problem) = problem {
+                let address = if address.is_empty() { "an unknown address" } else { address };
                 missing.entry(*id).or_default().push(format!("{address}: {problem}"));
             } else if let Ok(hello) = response {
                 hellos.entry(*id).or_insert_with(|| hello.clone());
