@@ -59,7 +59,7 @@ const CONFINED: &str = "this node may be a copy, and stays out of the cluster in
 
 const OUT_OF_TOUCH: &str = "this node hears no leader that has a quorum: start or reconnect the missing members; if a \
     member's address is outdated or unknown, make sure that no copy of it can run elsewhere, and restart this node \
-    with its current address in cluster.initial_cluster (--initial-cluster)";
+    with that member's current address in cluster.initial_cluster (--initial-cluster)";
 
 /// What this node says about itself, and the list it was started with.
 pub(crate) struct Bootstrap {
