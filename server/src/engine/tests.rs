@@ -398,11 +398,13 @@ async fn a_renewal_that_only_the_leader_knew_of_outlives_its_reign() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_returning_holders_extend_the_grace_period_of_a_new_leader() {
+async fn only_holders_that_return_late_extend_the_grace_period_of_a_new_leader() {
+    const TTL_MS: u64 = 30_000;
     let cluster = Cluster::start(3).await;
     let (old, _) = cluster.roles().await;
-    let (returning, absent, unrenewed) = (old.grant(LONG_MS).await, old.grant(LONG_MS).await, old.grant(LONG_MS).await);
-    for lease in [returning, absent] {
+    let (punctual, absent, unrenewed) = (old.grant(LONG_MS).await, old.grant(LONG_MS).await, old.grant(LONG_MS).await);
+    let late = old.grant(TTL_MS).await;
+    for lease in [punctual, absent, late] {
         renew(old, lease).await.unwrap();
     }
     old.engine.consensus().transfer_leadership(None).await.unwrap();
@@ -410,13 +412,18 @@ async fn only_returning_holders_extend_the_grace_period_of_a_new_leader() {
     let (new, _) = cluster.roles().await;
     let deadline = |lease| new.engine.inner.lease_keeper.deadline(&new.kv.current().lease(lease).unwrap());
     let before = [absent, unrenewed].map(deadline);
-    while !renew(new, returning).await.unwrap() {}
+    while !renew(new, punctual).await.unwrap() {}
+    assert_eq!([absent, unrenewed].map(deadline), before);
+
+    let newcomer = new.grant(TTL_MS).await;
+    let is_late = Some(deadline(late).before(Duration::from_millis(TTL_MS / 2)));
+    until("half of the TTL has passed", || new.engine.consensus().store_time() > is_late).await;
+    assert!(renew(new, late).await.unwrap());
     let extended = deadline(absent);
     assert!(extended > before[0]);
     assert_eq!(deadline(unrenewed), before[1]);
 
-    let newcomer = new.grant(LONG_MS).await;
-    for lease in [returning, newcomer, newcomer] {
+    for lease in [late, newcomer, newcomer] {
         renew(new, lease).await.unwrap();
     }
     assert_eq!(deadline(absent), extended);

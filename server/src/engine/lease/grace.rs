@@ -1,17 +1,18 @@
 //! The grace period in which a new leader expires no lease that is being kept alive.
 //!
-//! It lasts one TTL. But thousands of clients may need longer to reconnect, so it starts again whenever a holder
-//! *returns*: renews its lease for the first time in this term. It also covers holders that have returned, which may lose
-//! their connections again in the crowd.
+//! It lasts one TTL. But thousands of clients may need longer to reconnect, so it starts again whenever a holder *returns*
+//! late: first renews its lease in this term after more than half of its TTL. It also covers holders that have returned,
+//! which may lose their connections again in the crowd.
 //!
-//! A return counts only for leases with the same or a longer TTL, for two reasons:
+//! Clients renew after a third of the TTL, so an ordinary failover extends nothing. Otherwise a dead holder would keep its
+//! lease for as long as no leader stays for much longer than the TTL.
 //!
-//! - A holder that is on time returns within its own TTL. So an ordinary failover extends the period by at most one TTL,
-//!   however late the holders of longer leases renew.
-//! - The period of a longer TTL never ends before that of a shorter one. So a return restarts no period that has ended,
-//!   and a lease that the leader has found over stays over.
+//! A return counts only for leases with the same or a longer TTL. So the period of a longer TTL never ends before that of
+//! a shorter one, a return restarts no period that has ended, and a lease that the leader has found over stays over.
 
 use std::time::Duration;
+
+use d_engine_common::without;
 
 use crate::state_machine::StoreTime;
 
@@ -40,7 +41,8 @@ impl Grace {
 
     /// Records the return of a holder whose lease has this TTL. `now` never decreases.
     pub(super) fn note_return(&mut self, ttl: Duration, now: StoreTime) {
-        if now < self.end(ttl) {
+        let is_late = now > self.began.after(ttl / 2) || without!("punctual-return");
+        if is_late && now < self.end(ttl) {
             self.returns.truncate(self.returns.partition_point(|(other, _)| *other < ttl));
             self.returns.push((ttl, now));
         }
@@ -62,14 +64,19 @@ mod tests {
     }
 
     #[test]
-    fn grace_ends_one_ttl_after_the_last_return() {
+    fn grace_ends_one_ttl_after_the_last_late_return() {
         assert_eq!(ends([]), [5, 10, 60]);
         assert_eq!(ends((0..=20).map(|time| (10, time))), [5, 30, 80]);
-        assert_eq!(ends([(60, 1), (10, 2), (5, 3)]), [8, 13, 63]);
+        assert_eq!(ends([(5, 3), (10, 6), (60, 31)]), [8, 16, 91]);
     }
 
     #[test]
-    fn holders_that_are_on_time_add_at_most_one_ttl() {
+    fn holders_that_are_on_time_extend_nothing() {
+        assert_eq!(ends((1..200).map(|ttl| (ttl, ttl / 2))), [5, 10, 60]);
+    }
+
+    #[test]
+    fn holders_that_return_within_their_ttl_add_at_most_one() {
         assert_eq!(ends((1..200).map(|ttl| (ttl, ttl - 1))), [9, 19, 119]);
     }
 

@@ -7,7 +7,7 @@
 //!
 //! A lease lives for its time to live from the latest of: its last renewal in the log, its last one in memory, and the
 //! beginning of the reign, since what an earlier leader remembered is lost. That [grace period](super::grace) is extended
-//! while holders are returning.
+//! while holders are returning late.
 //! ```text
 //! leader A    renewal 0: logged ── renewal 1: remembered, answered ── killed
 //! log         due at 0 + TTL                                           that passes, and ends nothing
