@@ -149,6 +149,9 @@ pub const COMMITS_WAITING_MAX: u64 = 65_536;
 /// machine counts as hung. Busy disks stall for a second or two.
 pub const LOG_STALL_MAX: Duration = Duration::from_secs(5);
 
+/// Heartbeats to one peer that wait for their responses. By default, that covers a round trip of more than two seconds.
+pub(crate) const HEARTBEATS_IN_FLIGHT_MAX: usize = 32;
+
 /// Messages to one peer that wait for its connection.
 pub const APPENDS_IN_FLIGHT_MAX: usize = 64;
 
@@ -489,6 +492,10 @@ pub const TLS_RELOAD_INTERVAL_MS_MAX: u64 = 86_400_000;
 
 /// Default of `raft.read_consistency.lease_duration_ms`.
 pub const LEASE_MS_DEFAULT: u64 = 250;
+
+/// Default of `raft.election.leader_timeout`. It outlasts a pause of 0.8 s that begins just before a heartbeat, and a
+/// lock with a TTL of 2 s outlasts it.
+pub(crate) const LEADER_TIMEOUT_MS_DEFAULT: u64 = 1000;
 
 /// Shortest lease: a third of it is the pause between heartbeats, and disks take milliseconds to acknowledge.
 pub const LEASE_MS_MIN: u64 = 50;

@@ -5653,7 +5653,7 @@ pub struct Addresses {
     #[prost(string, tag = "3")]
     pub application: ::prost::alloc::string::String,
 }
-/// What a node with a leader priority above 0 reports about itself.
+/// A node's report on itself. Up to 0.7.0, priority 0 reports none.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Candidacy {
     #[prost(uint32, tag = "1")]

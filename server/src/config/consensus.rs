@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use super::{FlushBatch, FlushPolicy, PersistenceConfig, PersistenceStrategy, RaftConfig, milliseconds};
+use super::{
+    FlushBatch, FlushPolicy, PersistenceConfig, PersistenceStrategy, RaftConfig, RaftNodeConfig, milliseconds,
+};
 use crate::limits;
 
 /// Raft's timeouts. Validation has checked them against each other.
@@ -22,6 +24,11 @@ impl Timings {
     /// A member that has been silent for this long counts as dead until it is heard again.
     pub(crate) fn liveness_timeout(self) -> Duration {
         2 * self.election_max
+    }
+
+    /// The shortest time for which a follower waits for a silent leader.
+    pub(crate) fn leader_timeout_min(self) -> Duration {
+        self.election_max + self.election_min
     }
 }
 
@@ -71,5 +78,17 @@ impl RaftConfig {
             Duration::from_millis(milliseconds(lease.min(election_min)) / limits::HEARTBEATS_PER_LEASE_DEFAULT)
         });
         Timings { lease, election_min, election_max, heartbeat }
+    }
+}
+
+impl RaftNodeConfig {
+    /// How long a follower waits for a silent leader. Election timeouts and a short lease ask for a certain time of
+    /// failover, so the default does not override them.
+    pub(crate) fn effective_leader_timeout(&self) -> Duration {
+        let (election, timings) = (&self.raft.election, self.raft.timings());
+        let is_tuned = election.timeout_min.or(election.timeout_max).is_some()
+            || milliseconds(timings.lease) < limits::LEASE_MS_DEFAULT;
+        let default = Duration::from_millis(if is_tuned { 0 } else { limits::LEADER_TIMEOUT_MS_DEFAULT });
+        self.leader_timeout.unwrap_or(default.max(timings.leader_timeout_min()))
     }
 }

@@ -7,7 +7,7 @@ use super::{ENVIRONMENT_PREFIX, ElectionConfig, InitialClusterState, RaftNodeCon
 use crate::storage::layout::has_log;
 
 /// The keys that a value follows from unless it is set itself: those of the first row in which one is set.
-const FOLLOWS: [(&str, &[&str]); 10] = [
+const FOLLOWS: [(&str, &[&str]); 11] = [
     ("cluster.listen_address", &["cluster.initial_cluster"]),
     ("cluster.advertise_address", &["cluster.initial_cluster"]),
     ("cluster.advertise_address", &["cluster.listen_address"]),
@@ -15,6 +15,10 @@ const FOLLOWS: [(&str, &[&str]); 10] = [
     ("cluster.initial_cluster", &["cluster.listen_address"]),
     ("raft.election.election_timeout_min", &[LEASE]),
     ("raft.election.election_timeout_max", &["raft.election.election_timeout_min", LEASE]),
+    (
+        "raft.election.leader_timeout",
+        &["raft.election.election_timeout_min", "raft.election.election_timeout_max", LEASE],
+    ),
     ("raft.election.heartbeat_interval", &["raft.election.election_timeout_min", LEASE]),
     ("tls.enabled", &["tls.cert_file"]),
     ("tls.client_auth", &["tls.client_ca_file"]),
@@ -41,6 +45,7 @@ impl RaftNodeConfig {
     pub fn settings(&self) -> Vec<Setting> {
         let mut config = self.clone();
         let timings = config.raft.timings();
+        config.leader_timeout = Some(self.effective_leader_timeout());
         config.raft.election = ElectionConfig {
             timeout_min: Some(timings.election_min),
             timeout_max: Some(timings.election_max),

@@ -69,6 +69,7 @@ keys! {
     "raft.persistence.engine" => raft.persistence.engine;
     "raft.election.election_timeout_min" => raft.election.timeout_min;
     "raft.election.election_timeout_max" => raft.election.timeout_max;
+    "raft.election.leader_timeout" => leader_timeout;
     "raft.election.heartbeat_interval" => raft.election.heartbeat_interval;
     "raft.snapshot.enable" => raft.snapshot.enabled;
     "raft.snapshot.max_log_entries_before_snapshot" => raft.snapshot.log_entries_max;

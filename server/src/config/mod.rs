@@ -90,6 +90,9 @@ pub struct RaftNodeConfig {
     pub member: MemberConfig,
     /// `cluster.leader_priority`: leadership moves to the healthy voter with the highest priority. The default is 0.
     pub leader_priority: u32,
+    /// `raft.election.leader_timeout`: how long a follower waits for a silent leader before it campaigns. `None`: the
+    /// sum of the two election timeouts, and at least a second unless one of them or a lease below 250 ms is set.
+    pub leader_timeout: Option<Duration>,
     /// The lists of addresses in `[cluster]` and `[monitoring]`
     pub extra_addresses: ExtraAddresses,
     /// `[peer]`
@@ -569,6 +572,7 @@ impl Default for RaftNodeConfig {
             extra_addresses: ExtraAddresses::default(),
             peer: PeerConfig::default(),
             leader_priority: 0,
+            leader_timeout: None,
             worker_threads: None,
             tls_policy: TlsPolicy::default(),
             etcd: EtcdConfig::default(),

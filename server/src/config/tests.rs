@@ -423,6 +423,25 @@ fn bad_numbers_and_addresses_of_the_node_are_refused() {
 }
 
 #[test]
+fn leader_timeout_is_a_second_unless_the_timeouts_are_tuned() {
+    for (keys, expected_ms) in [
+        ("", 1000),
+        ("election.heartbeat_interval = 50", 1000),
+        ("election.leader_timeout = 3000", 3000),
+        ("election.election_timeout_min = 250", 625),
+        ("election.election_timeout_max = 400", 650),
+        ("read_consistency.lease_duration_ms = 100", 250),
+        ("read_consistency.lease_duration_ms = 300", 1000),
+        ("read_consistency.lease_duration_ms = 1000", 2500),
+    ] {
+        let config = load(&format!("[raft]\n{keys}")).unwrap();
+        assert_eq!(config.effective_leader_timeout().as_millis(), expected_ms, "{keys}");
+    }
+    let too_short = "[raft.election]\nleader_timeout = 624";
+    assert_refused(too_short, &["n1.toml:2: raft.election.leader_timeout", "624 ms", "choose 625"]);
+}
+
+#[test]
 fn times_that_contradict_each_other_are_refused() {
     let election = |keys: &str| format!("[raft.election]\n{keys}");
     let max = "n1.toml:2: raft.election.election_timeout_max";

@@ -231,6 +231,17 @@ fn timings(config: &RaftNodeConfig) -> Result<(), ConfigError> {
         );
         return Err(invalid(config, MIN, problem, format!("choose less than {max}, or remove both")));
     }
+    let (leader_timeout, leader_timeout_max) = (milliseconds(config.effective_leader_timeout()), 2 * end);
+    if !(min + max..=leader_timeout_max).contains(&leader_timeout) {
+        let remedy =
+            format!("choose {}, the sum of the election timeouts, to {leader_timeout_max}, or remove it", min + max);
+        return Err(invalid(
+            config,
+            "raft.election.leader_timeout",
+            format!("{leader_timeout} ms is out of range"),
+            remedy,
+        ));
+    }
     let heartbeat_max = (min / limits::HEARTBEATS_PER_ELECTION_MIN).min(lease / limits::HEARTBEATS_PER_LEASE_MIN);
     if heartbeat > heartbeat_max {
         let problem = format!(

@@ -88,6 +88,7 @@ pub(crate) use roles::{ReportedMember, ReportedMembers};
 pub(crate) use snapshots::{newest_sound, was_restored};
 #[doc(hidden)]
 pub use start::ConsensusConfig;
+pub(crate) use start::ExtraConfig;
 pub use types::{Member, Membership};
 
 #[doc(hidden)]

@@ -1,4 +1,6 @@
-//! Who leads after a leader has died.
+//! Who leads after a leader has paused or died.
+
+use std::time::Duration;
 
 use d_engine_client::Client;
 use d_engine_tests::cluster::{Cluster, Shape};
@@ -15,6 +17,25 @@ async fn a_leader_that_stops_last_waits_for_no_successor() {
         cluster.node_mut(id).stop().await;
     }
     cluster.node(leader).until_logged("shutting down without transferring leadership").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn paused_leader_stays_and_one_that_exits_is_not_waited_for() {
+    const LEASE: Duration = Duration::from_secs(1);
+    // Longer than any wait of this test.
+    let extra = "[raft.election]\nleader_timeout = 240000\n".into();
+    let mut cluster = Cluster::start_with(Shape { extra, lease: Some(LEASE), ..Shape::default() }).await;
+    let reign = cluster.reign().await;
+    let leader = cluster.leader(&[]).await;
+    for id in [leader, leader % 3 + 1] {
+        cluster.node_mut(id).process().pause();
+        // By then, every promise and every election timeout has ended.
+        wait::pass(4 * LEASE).await;
+        cluster.node_mut(id).process().resume();
+        assert_eq!(cluster.reign().await, reign, "after a pause of node {id}");
+    }
+    cluster.node_mut(leader).kill();
+    cluster.leader(&[leader]).await;
 }
 
 /// If chance decided, this would fail in eleven of twelve runs.

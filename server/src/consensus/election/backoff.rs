@@ -29,7 +29,7 @@ const WARNING_ELECTIONS: u32 = 3;
 
 /// What a node remembers of the elections since it last knew a leader.
 #[derive(Debug, Default)]
-pub(crate) struct ElectionBackoff {
+pub(super) struct ElectionBackoff {
     /// The vote for which the pause was chosen, and the end of that pause.
     pause: Option<(StoredVote, Moment)>,
     elections: u32,
@@ -40,7 +40,7 @@ pub(crate) struct ElectionBackoff {
 impl ElectionBackoff {
     /// From when this node may campaign for `term`. `vote` is the last that it has stored, and `led_term` the last term
     /// in which it knew a leader.
-    pub(crate) fn ends(
+    pub(super) fn ends(
         &mut self,
         term: u64,
         vote: Option<StoredVote>,
@@ -73,7 +73,7 @@ impl ElectionBackoff {
 
     /// Lets another candidate go first. Over slow links, all voters ask for pre-votes before any response arrives, and
     /// would split the vote. Only once for a term, because that candidate may be unable to win.
-    pub(crate) fn defer(&mut self, term: u64, until: Moment) {
+    pub(super) fn defer(&mut self, term: u64, until: Moment) {
         if term > self.deferred.0 {
             self.deferred = (term, until);
         }
@@ -87,7 +87,7 @@ fn pause(elections: u32, sync: Duration, round_trip: Duration, timings: Timings)
     if sync + round_trip < timings.election_min / 2 {
         return unmeasured.min(PAUSE_MAX);
     }
-    // A leader whose first heartbeat is late sends none until four election timeouts after its election.
+    // The winner has to store its election too, and to open its streams.
     let measured = sync + 2 * round_trip + 4 * timings.election_max;
     // A disk that hung once may be fast by now.
     measured.min(doubled.saturating_mul(12)).max(unmeasured).min(PAUSE_MAX)

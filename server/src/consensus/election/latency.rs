@@ -1,132 +1,229 @@
-//! How long this node's disk and its links to the other members take. Timeouts grow with these measurements, and only
-//! liveness depends on them.
+//! What this node measures: one estimate for each peer, and the time of its own disk. Timeouts grow with these
+//! measurements, and only liveness depends on them.
+//!
+//! A pause must not look like a slow link. A request that waited for a paused peer is followed by one that is fast. So
+//! only round trips count that began after the previous one had ended, and it takes several slow ones in a row.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use d_engine_common::quorum::Quorum;
+use d_engine_common::{reached, without};
 use openraft::RaftMetrics;
 use openraft::alias::WatchReceiverOf;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 
+use crate::clock::Moment;
 use crate::config::consensus::Timings;
 use crate::consensus::log::{Raft, WriteTimes};
 use crate::consensus::types::Types;
 
-/// A link counts as slow after this many slow round trips in a row, so that a pause of a process does not count.
+/// How many times as long a timeout can get.
+pub(crate) const GROWTH_MAX: u32 = 16;
+
+/// A link counts as slow after this many slow round trips in a row.
 const SLOW_IN_A_ROW: usize = 3;
 /// How many round trips are remembered. A link is fast again once all of them were.
 const SAMPLES_MAX: usize = 8;
 /// A busy machine delays responses by this much, so it is never slow, however short the lease is.
 const SLOW_ROUND_TRIP_MIN: Duration = Duration::from_millis(50);
+/// The extension for a link whose round trip is not known yet. It suffices for round trips of a second.
+const FIRST_EXTENSION: Duration = Duration::from_secs(2);
+/// After this long without a timeout, new append streams have the shortest timeout again.
+const APPENDS_QUIET: Duration = Duration::from_secs(60);
 
 /// The measurements of one node.
 pub(crate) struct Latency {
     pub(crate) timings: Timings,
+    /// How long a follower waits for a silent leader.
+    pub(crate) leader_timeout: Duration,
     pub(crate) writes: Arc<Mutex<WriteTimes>>,
-    links: Mutex<BTreeMap<u32, RoundTrips>>,
+    peers: Mutex<BTreeMap<u32, Estimate>>,
     /// Set once openraft runs.
     metrics: OnceLock<WatchReceiverOf<Types, RaftMetrics<Types>>>,
 }
 
 impl Latency {
-    pub(crate) fn new(timings: Timings, writes: Arc<Mutex<WriteTimes>>) -> Self {
-        Self { timings, writes, links: Mutex::default(), metrics: OnceLock::new() }
+    pub(crate) fn new(timings: Timings, leader_timeout: Duration, writes: Arc<Mutex<WriteTimes>>) -> Self {
+        Self { timings, leader_timeout, writes, peers: Mutex::default(), metrics: OnceLock::new() }
     }
 
     pub(crate) fn follow(&self, raft: &Raft) {
         self.metrics.get_or_init(|| raft.metrics());
     }
 
-    /// Records the round trip of a request that needs no disk; `None`: it failed.
-    pub(crate) fn note(&self, id: u32, round_trip: Option<Duration>) {
-        // One heartbeat is in flight at a time, so the lease has to last for two round trips and one interval.
-        let fast_max = (self.timings.lease.saturating_sub(self.timings.heartbeat) / 2).max(SLOW_ROUND_TRIP_MIN);
-        self.links.lock().entry(id).or_default().note(round_trip, fast_max);
+    /// Reads openraft's metrics, which blocks its core meanwhile. `None` until openraft runs.
+    pub(super) fn with_metrics<T>(&self, read: impl FnOnce(&RaftMetrics<Types>) -> T) -> Option<T> {
+        Some(read(&self.metrics.get()?.borrow_watched()))
+    }
+
+    /// The longest round trip that is not slow: the lease lasts for two of them and one heartbeat interval.
+    pub(crate) fn fast_round_trip_max(&self) -> Duration {
+        (self.timings.lease.saturating_sub(self.timings.heartbeat) / 2).max(SLOW_ROUND_TRIP_MIN)
+    }
+
+    /// Records the round trip of a request that needs no disk, and that ends now.
+    pub(crate) fn note_round_trip(&self, id: u32, sent: Moment) {
+        self.estimate(id, |peer| peer.note_round_trip(sent, Moment::now(), self.fast_round_trip_max()));
+    }
+
+    pub(crate) fn note_failure(&self, id: u32) {
+        self.estimate(id, |peer| peer.responds = false);
+    }
+
+    pub(crate) fn note_heartbeat(&self, id: u32, sent: Moment) {
+        self.estimate(id, |peer| peer.waiting_since = peer.waiting_since.or(Some(sent)));
+    }
+
+    /// Forgets the heartbeats of an earlier term or membership, which get no response any more.
+    pub(crate) fn forget_heartbeats(&self, id: u32) {
+        self.estimate(id, |peer| peer.waiting_since = None);
+    }
+
+    /// Records the response to a heartbeat. `awaits_more`: later heartbeats are still without a response.
+    pub(crate) fn note_acknowledgement(&self, id: u32, sent: Moment, awaits_more: bool) {
+        let now = Moment::now();
+        self.estimate(id, |peer| {
+            (peer.responds, peer.acknowledged) = (true, Some((now, now.since(sent))));
+            peer.waiting_since = awaits_more.then_some(now);
+        });
+    }
+
+    /// Records that an append stream with `timeout` has failed.
+    pub(crate) fn note_append_failure(&self, id: u32, opened: Moment, timeout: Duration) {
+        self.estimate(id, |peer| peer.note_append_failure(Moment::now(), opened, timeout));
     }
 
     pub(crate) fn keep_only(&self, keep: impl Fn(u32) -> bool) {
-        self.links.lock().retain(|id, _| keep(*id));
+        self.peers.lock().retain(|id, _| keep(*id));
     }
 
+    /// Whether the last heartbeat or hello to a member got a response.
     pub(crate) fn responds(&self, id: u32) -> bool {
-        self.links.lock().get(&id).is_some_and(|link| link.responds)
+        self.peers.lock().get(&id).is_some_and(|peer| peer.responds)
+    }
+
+    /// When the last response to a heartbeat arrived.
+    pub(super) fn acknowledged(&self, id: u32) -> Option<Moment> {
+        self.peers.lock().get(&id)?.acknowledged.map(|(arrived, _)| arrived)
+    }
+
+    /// The timeout for appends to a member, which also wait for its disk.
+    pub(crate) fn append_timeout(&self, id: u32, of_link: Duration) -> Duration {
+        self.peers.lock().get(&id).map_or(of_link, |peer| peer.append_timeout(Moment::now(), of_link))
     }
 
     /// The round trip to a member, if it is too slow for the leader lease.
     pub(crate) fn slow_round_trip(&self, id: u32) -> Option<Duration> {
-        self.links.lock().get(&id)?.slow()
+        self.peers.lock().get(&id)?.slow()
     }
 
     /// The round trip within which a quorum responds; zero if that needs no slow link, or if none responds.
     pub(crate) fn quorum_round_trip(&self) -> Duration {
-        let slow: Vec<Duration> = self.links.lock().values().filter_map(RoundTrips::slow).collect();
-        let suffices = |limit: &Duration| self.is_quorum(|_, link| link.responds && link.slow() <= Some(*limit));
+        let slow: Vec<Duration> = self.peers.lock().values().filter_map(Estimate::slow).collect();
+        let suffices = |limit: &Duration| self.is_quorum(|_, peer| peer.responds && peer.slow() <= Some(*limit));
         if slow.is_empty() || suffices(&Duration::ZERO) {
             return Duration::ZERO;
         }
         slow.into_iter().filter(suffices).min().unwrap_or_default()
     }
 
-    /// The round trip for which a member is to extend the leader lease. That delays a failover, so it is only for a
-    /// member that the quorum needs, or that would lose its leader between two heartbeats.
-    pub(crate) fn round_trip_to_cover(&self, id: u32) -> Option<Duration> {
-        let round_trip = self.slow_round_trip(id)?;
-        let is_needed = round_trip > self.timings.election_max / 2 || !self.quorum_round_trip().is_zero();
-        // A leader without a quorum must not keep the members that it reaches from electing another.
-        (is_needed && self.quorum_responds()).then_some(round_trip)
+    /// Since when so many voters have left this leader's heartbeats without a response that the rest are no quorum.
+    pub(super) fn quorum_overdue_since(&self) -> Option<Moment> {
+        let waits: Vec<Moment> = self.peers.lock().values().filter_map(|peer| peer.waiting_since).collect();
+        waits.into_iter().filter(|at| !self.is_quorum(|_, peer| peer.waiting_since.is_none_or(|own| own > *at))).min()
     }
 
-    fn quorum_responds(&self) -> bool {
-        self.is_quorum(|_, link| link.responds)
+    /// By how much a member is to extend the leader lease. That can delay a failover, so it is zero unless the quorum
+    /// needs that member.
+    pub(crate) fn extension(&self, id: u32) -> Duration {
+        let (now, heartbeat) = (Moment::now(), self.timings.heartbeat);
+        let is_late = |peer: &Estimate| peer.is_late(now, heartbeat, self.fast_round_trip_max());
+        let (late, slow, latest) = self.estimate(id, |peer| (is_late(peer), peer.slow(), peer.latest()));
+        // It has to last until the next response arrives. The rest is for jitter.
+        let covering = |round_trip: Duration| 3 * round_trip + heartbeat;
+        let extension = match slow {
+            _ if late && !self.is_quorum(|_, peer| !is_late(peer)) => covering(latest).max(FIRST_EXTENSION),
+            Some(round_trip) if !self.quorum_round_trip().is_zero() => covering(round_trip),
+            _ => return Duration::ZERO,
+        };
+        // A leader without a quorum must not keep the members that it reaches from electing another.
+        if self.quorum_responds() && !without!("lease-extension") { extension } else { Duration::ZERO }
     }
 
     /// Whether a quorum responds, but only over slow links.
     pub(crate) fn quorum_is_slow(&self) -> bool {
-        self.quorum_responds() && !self.is_quorum(|_, link| link.responds && link.slow_in_a_row < SLOW_IN_A_ROW)
+        self.quorum_exceeds_lease() || self.has_quorum_only_with(|peer| peer.slow_in_a_row >= SLOW_IN_A_ROW)
+    }
+
+    /// Whether a quorum responds, but has twice in a row taken longer than the lease lasts.
+    pub(crate) fn quorum_exceeds_lease(&self) -> bool {
+        let exceeds = |sample: &&Duration| **sample > self.timings.lease.max(SLOW_ROUND_TRIP_MIN);
+        self.has_quorum_only_with(|peer| peer.samples.iter().take_while(exceeds).count() >= 2)
     }
 
     pub(crate) fn has_fast_quorum_without(&self, excluded: u32) -> bool {
-        self.is_quorum(|id, link| id != excluded && link.responds && !link.is_slow && link.slow_in_a_row == 0)
+        self.is_quorum(|id, peer| id != excluded && peer.responds && !peer.is_slow && peer.slow_in_a_row == 0)
     }
 
     /// Whether a member is, or is about to be, the only voter.
     pub(crate) fn is_sole_voter(&self, id: u32) -> bool {
-        self.metrics.get().is_some_and(|metrics| {
-            metrics.borrow_watched().membership_config.get_joint_config().iter().any(|set| set.iter().eq([&id]))
-        })
+        self.with_metrics(|metrics| metrics.membership_config.get_joint_config().iter().any(|set| set.iter().eq([&id])))
+            .unwrap_or(false)
+    }
+
+    fn quorum_responds(&self) -> bool {
+        self.is_quorum(|_, peer| peer.responds)
+    }
+
+    fn has_quorum_only_with(&self, is_slow: impl Fn(&Estimate) -> bool) -> bool {
+        !self.is_quorum(|_, peer| peer.responds && !is_slow(peer)) && self.quorum_responds()
     }
 
     /// Whether this node and the members that count are a quorum.
-    fn is_quorum(&self, counts: impl Fn(u32, &RoundTrips) -> bool) -> bool {
-        let Some(metrics) = self.metrics.get() else { return false };
-        let (me, membership) = {
-            let metrics = metrics.borrow_watched();
-            (metrics.id, Arc::clone(&metrics.membership_config))
+    fn is_quorum(&self, counts: impl Fn(u32, &Estimate) -> bool) -> bool {
+        let Some((me, membership)) = self.with_metrics(|metrics| (metrics.id, Arc::clone(&metrics.membership_config)))
+        else {
+            return false;
         };
-        let links = self.links.lock();
-        let counts = |id| id == me || links.get(&id).is_some_and(|link| counts(id, link));
+        let peers = self.peers.lock();
+        let counts = |id| id == me || peers.get(&id).is_some_and(|peer| counts(id, peer));
         Quorum::is_reached_in(membership.get_joint_config(), counts)
+    }
+
+    fn estimate<T>(&self, id: u32, access: impl FnOnce(&mut Estimate) -> T) -> T {
+        access(self.peers.lock().entry(id).or_default())
     }
 }
 
-/// The latest round trips to one member, the newest first.
+/// How fast one peer is.
 #[derive(Default)]
-struct RoundTrips {
+struct Estimate {
+    responds: bool,
+    /// The latest round trips that did not overlap, the newest first, and when that one ended.
     samples: VecDeque<Duration>,
+    sampled: Moment,
     slow_in_a_row: usize,
     is_slow: bool,
-    responds: bool,
+    /// When the last response to a heartbeat arrived, and how long it took.
+    acknowledged: Option<(Moment, Duration)>,
+    /// Since when heartbeats have had no response, while any needs one.
+    waiting_since: Option<Moment>,
+    /// The last append timeout that was too short, and when.
+    exceeded: Option<(Duration, Moment)>,
 }
 
-impl RoundTrips {
-    fn note(&mut self, round_trip: Option<Duration>, fast_max: Duration) {
-        self.responds = round_trip.is_some();
-        let Some(round_trip) = round_trip else { return };
+impl Estimate {
+    fn note_round_trip(&mut self, sent: Moment, now: Moment, fast_max: Duration) {
+        self.responds = true;
+        if sent < self.sampled {
+            return;
+        }
+        self.sampled = now;
         self.samples.truncate(SAMPLES_MAX - 1);
-        self.samples.push_front(round_trip);
+        self.samples.push_front(now.since(sent));
         self.slow_in_a_row = self.samples.iter().take_while(|sample| **sample > fast_max).count();
         self.is_slow = self.slow_in_a_row >= SLOW_IN_A_ROW
             || (self.is_slow && self.samples.iter().any(|sample| *sample > fast_max));
@@ -138,18 +235,53 @@ impl RoundTrips {
         samples.sort_unstable();
         samples.into_iter().nth_back(SLOW_IN_A_ROW - 1)
     }
+
+    fn latest(&self) -> Duration {
+        self.acknowledged.map_or(Duration::ZERO, |(_, round_trip)| round_trip)
+    }
+
+    /// Whether heartbeats take much longer than this estimate says: the peer is paused or down, or its link has just
+    /// become slower.
+    fn is_late(&self, now: Moment, heartbeat: Duration, fast_max: Duration) -> bool {
+        let expected = self.slow().unwrap_or_default();
+        self.waiting_since.is_some_and(|since| now.since(since) > expected + heartbeat / 2)
+            || self.latest() > 2 * expected + fast_max
+    }
+
+    fn append_timeout(&self, now: Moment, of_link: Duration) -> Duration {
+        let exceeded = self.exceeded.filter(|(_, at)| now.since(*at) < APPENDS_QUIET && !without!("append-timeout"));
+        exceeded.map_or(of_link, |(timeout, _)| (2 * timeout).clamp(of_link, GROWTH_MAX * of_link))
+    }
+
+    /// The timeout stays short for a member that is down or partitioned, so that its return is noticed soon.
+    fn note_append_failure(&mut self, now: Moment, opened: Moment, timeout: Duration) {
+        if !self.responds {
+            self.exceeded = None;
+        } else if now.since(opened) >= timeout {
+            reached!("peer/append-timeout-grown");
+            self.exceeded = Some((timeout, now));
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const SECOND: Duration = Duration::from_secs(1);
+    const FAST_MAX: Duration = Duration::from_millis(100);
+
+    fn at(ms: u64) -> Moment {
+        Moment::default() + Duration::from_millis(ms)
+    }
+
     fn slow_after(round_trips_ms: &[u64]) -> Option<u128> {
-        let mut link = RoundTrips::default();
+        let (mut peer, mut now) = (Estimate::default(), 0);
         for ms in round_trips_ms {
-            link.note(Some(Duration::from_millis(*ms)), Duration::from_millis(100));
+            peer.note_round_trip(at(now), at(now + ms), FAST_MAX);
+            now += ms;
         }
-        link.slow().map(|round_trip| round_trip.as_millis())
+        peer.slow().map(|round_trip| round_trip.as_millis())
     }
 
     #[test]
@@ -158,5 +290,25 @@ mod tests {
         assert_eq!(slow_after(&[300, 5000, 400]), Some(300));
         assert_eq!(slow_after(&[300, 500, 400, 1, 1]), Some(300), "jitter");
         assert_eq!(slow_after(&[300, 500, 400, 1, 1, 1, 1, 1, 1, 1, 1]), None);
+    }
+
+    #[test]
+    fn heartbeats_that_wait_for_one_pause_count_once() {
+        let mut peer = Estimate::default();
+        (0..8).for_each(|beat| peer.note_round_trip(at(83 * beat), at(800), FAST_MAX));
+        assert_eq!((peer.slow_in_a_row, peer.slow()), (1, None));
+    }
+
+    #[test]
+    fn append_timeout_doubles_while_the_member_responds_to_heartbeats() {
+        let (mut peer, mut now) = (Estimate::default(), Moment::default());
+        let seconds = [true, true, true, true, true, false, true].map(|responds| {
+            let (opened, current) = (now, peer.append_timeout(now, SECOND));
+            (now, peer.responds) = (now + current, responds);
+            peer.note_append_failure(now, opened, current);
+            current.as_secs()
+        });
+        assert_eq!(seconds, [1, 2, 4, 8, 16, 16, 1]);
+        assert_eq!(peer.append_timeout(now + APPENDS_QUIET, SECOND), SECOND);
     }
 }

@@ -1,8 +1,8 @@
-//! Decides whether a leader keeps lagging behind its own quorum: see `peers::slow_leader`.
+//! Decides whether a leader keeps lagging behind its own quorum: see `peers::transfer_monitor`.
 //!
 //! The leader lags while an entry takes it several times as long, from append to apply, as it took another voter. Members
 //! that are equally slow differ by a factor of two at most, when an entry has just missed an fsync. Lag adds up, and
-//! each entry without lag takes some away, so the stalls of a busy machine are forgotten.
+//! each entry without lag takes some away, so the brief stalls of a busy machine are forgotten.
 //!
 //! Time is counted in rounds, so that a pause of the whole process does not count.
 
@@ -18,19 +18,16 @@ pub(crate) const LAG_ROUND: Duration = Duration::from_millis(100);
 const SLOW_ENTRY: Duration = Duration::from_millis(400);
 const LAG_FACTOR: u32 = 3;
 
-/// For how long the links to the quorum must be slow. If all links became slow, the other voters have noticed by then.
-const SLOW_LINKS: Duration = Duration::from_secs(10);
-
-/// If the work of leading causes the lag, every successor lags too. So after each of its transfers a node waits this
-/// many times as long, until it has not lagged for [`QUIET`]. An entry that hangs is never waited for any longer.
-const TOLERANCE_GROWTH: u32 = 4;
-const QUIET: Duration = Duration::from_secs(3600);
+/// A single entry may always take this long, however short the leader timeout is.
+const STALL_MIN: Duration = Duration::from_secs(1);
 
 const SAMPLES_MAX: usize = 1024;
 
 /// The lag of one node.
 #[derive(Debug, Default)]
 pub(crate) struct LeaderLag {
+    /// How long a single entry may lag.
+    stall_max: Duration,
     now: Duration,
     /// The last entry of each round, until it is applied here; the oldest first.
     samples: VecDeque<Sample>,
@@ -38,11 +35,8 @@ pub(crate) struct LeaderLag {
     lag: Duration,
     /// Up to when `lag` has been counted, so that entries that overlap count once.
     counted_until: Duration,
-    slow_links: Duration,
     last_entry_was_slow: bool,
-    transfers: u32,
-    lagged_at: Duration,
-    has_ever_transferred: bool,
+    was_ever_overdue: bool,
 }
 
 #[derive(Debug)]
@@ -66,8 +60,13 @@ impl Sample {
 }
 
 impl LeaderLag {
-    /// To be called once in each round. `has_slow_links`: another voter is better connected than this node.
-    pub(crate) fn observe(&mut self, last_index: u64, applied: u64, has_slow_links: bool) {
+    /// Clients wait no longer for a leader's disk than they would for a leader that hangs as a whole.
+    pub(crate) fn new(leader_timeout: Duration) -> Self {
+        Self { stall_max: leader_timeout.clamp(STALL_MIN, LOG_STALL_MAX), ..Self::default() }
+    }
+
+    /// To be called once in each round.
+    pub(crate) fn observe(&mut self, last_index: u64, applied: u64) {
         // A follower's log may have been truncated.
         self.samples.retain(|sample| sample.index <= last_index);
         if last_index > self.last_index {
@@ -89,12 +88,7 @@ impl LeaderLag {
             self.lag += self.now.saturating_sub(since);
             self.counted_until = self.now;
         }
-        self.slow_links = if has_slow_links { self.slow_links + LAG_ROUND } else { Duration::ZERO };
-        if lags_since.is_some() || has_slow_links {
-            self.lagged_at = self.now;
-        } else if self.now > self.lagged_at + QUIET {
-            self.transfers = 0;
-        }
+        self.was_ever_overdue |= self.overdue_entry().is_some();
     }
 
     /// Whether it is worth asking the other voters what they have applied.
@@ -115,28 +109,17 @@ impl LeaderLag {
     /// If the lag calls for a transfer, the entry that a successor must have applied.
     pub(crate) fn overdue_entry(&self) -> Option<u64> {
         let oldest = self.lagging()?;
-        (self.hangs() || self.lag >= self.tolerated(LOG_STALL_MAX)).then_some(oldest.index)
-    }
-
-    /// Whether the links call for a transfer.
-    pub(crate) fn has_slow_links(&self) -> bool {
-        self.slow_links >= self.tolerated(SLOW_LINKS)
-    }
-
-    pub(crate) fn note_transfer(&mut self) {
-        self.transfers += u32::from(!self.hangs());
-        self.has_ever_transferred = true;
-        self.start_over();
+        (oldest.age(self.now) > self.stall_max || self.lag >= LOG_STALL_MAX).then_some(oldest.index)
     }
 
     /// To be called while this node does not lead.
     pub(crate) fn start_over(&mut self) {
-        (self.lag, self.slow_links, self.counted_until) = (Duration::ZERO, Duration::ZERO, self.now);
+        (self.lag, self.counted_until) = (Duration::ZERO, self.now);
     }
 
-    /// Whether this node has given up leadership for its lag, and nothing shows that it has recovered.
-    pub(crate) fn is_still_slow(&self) -> bool {
-        self.has_ever_transferred && self.last_entry_was_slow
+    /// Whether this node is too slow to lead, or was, and nothing shows that it has recovered.
+    pub(crate) fn is_slow(&self) -> bool {
+        self.overdue_entry().is_some() || (self.was_ever_overdue && self.last_entry_was_slow)
     }
 
     /// The oldest entry that lags. An even older one may have waited for a quorum, and so have been slow everywhere.
@@ -144,12 +127,8 @@ impl LeaderLag {
         self.samples.iter().find(|sample| sample.lags(self.now))
     }
 
-    fn hangs(&self) -> bool {
+    pub(crate) fn hangs(&self) -> bool {
         self.lagging().is_some_and(|oldest| oldest.age(self.now) >= LOG_STALL_MAX)
-    }
-
-    fn tolerated(&self, at_first: Duration) -> Duration {
-        at_first.saturating_mul(TOLERANCE_GROWTH.saturating_pow(self.transfers))
     }
 }
 
@@ -157,18 +136,18 @@ impl LeaderLag {
 mod tests {
     use super::*;
 
-    /// The seconds of the first transfers within ten minutes. Entry `n` is appended in round `n`, and the functions give
-    /// what is applied in a round: here, and on another voter.
-    fn transfers(here: impl Fn(u64) -> u64, elsewhere: impl Fn(u64) -> u64) -> Vec<u64> {
-        let mut lag = LeaderLag::default();
-        let transfers = (1..6000).filter(|round| {
-            lag.observe(*round, here(*round), false);
+    /// The second in which a transfer is first due, within ten minutes. Entry `n` is appended in round `n`, and the
+    /// functions give what is applied in a round: here, and on another voter.
+    fn transfer(here: impl Fn(u64) -> u64, elsewhere: impl Fn(u64) -> u64) -> Option<u64> {
+        let mut lag = LeaderLag::new(STALL_MIN);
+        let round = (1..6000).find(|round| {
+            lag.observe(*round, here(*round));
             if lag.needs_reports(*round) {
                 lag.note_report(elsewhere(*round), Duration::ZERO);
             }
-            lag.overdue_entry().inspect(|_| lag.note_transfer()).is_some()
+            lag.overdue_entry().is_some()
         });
-        transfers.map(|round| round / 10).take(5).collect()
+        round.map(|round| round / 10)
     }
 
     /// A disk with group commit, whose fsyncs take so many rounds.
@@ -177,18 +156,18 @@ mod tests {
     }
 
     #[test]
-    fn slow_or_hung_leader_transfers_leadership_after_five_seconds() {
-        for rounds in [5, 10, 30, 100_000] {
-            assert_eq!(transfers(disk(rounds, 0), |round| round).first(), Some(&5), "fsyncs of {rounds} rounds");
+    fn slow_or_hung_leader_transfers_leadership() {
+        for (rounds, second) in [(5, 5), (10, 1), (30, 1), (100_000, 1)] {
+            assert_eq!(transfer(disk(rounds, 0), |round| round), Some(second), "fsyncs of {rounds} rounds");
         }
     }
 
     #[test]
     fn lag_adds_up_with_one_write_at_a_time() {
-        let mut lag = LeaderLag::default();
+        let mut lag = LeaderLag::new(STALL_MIN);
         let overdue = (0..60).any(|round| {
             let applied = round / 5;
-            lag.observe(applied + 1, applied, false);
+            lag.observe(applied + 1, applied);
             if lag.needs_reports(applied + 1) {
                 lag.note_report(applied + 1, Duration::ZERO);
             }
@@ -200,37 +179,34 @@ mod tests {
     #[test]
     fn leader_stays_if_all_are_equally_slow() {
         for (rounds, phase) in [3, 10, 30].into_iter().flat_map(|n| [0, 1, n / 2, n - 1].map(move |phase| (n, phase))) {
-            assert!(transfers(disk(rounds, 0), disk(rounds, phase)).is_empty(), "{rounds} rounds, phase {phase}");
+            assert_eq!(transfer(disk(rounds, 0), disk(rounds, phase)), None, "{rounds} rounds, phase {phase}");
         }
-        assert!(transfers(|_| 0, |_| 0).is_empty(), "an entry that hangs everywhere");
+        assert_eq!(transfer(|_| 0, |_| 0), None, "an entry that hangs everywhere");
     }
 
     #[test]
     fn leader_that_stays_hung_after_a_shared_outage_transfers_leadership() {
-        assert_eq!(transfers(|_| 0, |round| u64::from(round >= 600)).first(), Some(&70));
+        assert_eq!(transfer(|_| 0, |round| u64::from(round >= 600)), Some(70));
     }
 
     #[test]
-    fn stalls_of_a_busy_machine_do_not_add_up() {
-        let stalls_for_three_seconds_of_four = |round| if round % 40 < 30 { round / 40 * 40 } else { round };
-        assert!(transfers(stalls_for_three_seconds_of_four, |round| round).is_empty());
-    }
-
-    #[test]
-    fn transfers_that_do_not_help_become_rare() {
-        assert_eq!(transfers(disk(10, 0), |round| round), [5, 25, 105, 425]);
+    fn brief_stalls_do_not_add_up() {
+        let stalls_for_800_ms_of_every_second = |round| if round % 10 < 8 { round / 10 * 10 } else { round };
+        assert_eq!(transfer(stalls_for_800_ms_of_every_second, |round| round), None);
     }
 
     #[test]
     fn former_leader_counts_as_slow_until_an_entry_is_fast() {
-        let mut lag = LeaderLag::default();
-        (0..10).for_each(|_| lag.observe(1, 0, false));
-        lag.observe(1, 1, false);
-        assert!(!lag.is_still_slow(), "all members may be that slow");
-        lag.note_transfer();
-        (0..100_000).for_each(|_| lag.observe(1, 1, false));
-        assert!(lag.is_still_slow(), "an idle cluster shows nothing");
-        lag.observe(2, 2, false);
-        assert!(!lag.is_still_slow());
+        let mut lag = LeaderLag::new(STALL_MIN);
+        (0..20).for_each(|_| lag.observe(1, 0));
+        lag.observe(1, 1);
+        assert!(!lag.is_slow(), "all members may be that slow");
+        lag.observe(2, 1);
+        lag.note_report(2, Duration::ZERO);
+        (0..20).for_each(|_| lag.observe(2, 1));
+        (0..100_000).for_each(|_| lag.observe(2, 2));
+        assert!(lag.is_slow(), "an idle cluster shows nothing");
+        lag.observe(3, 3);
+        assert!(!lag.is_slow());
     }
 }

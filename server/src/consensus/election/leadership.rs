@@ -41,7 +41,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
 use d_engine_common::{guard, without};
@@ -52,8 +52,8 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use super::extended_promise::ExtendedPromise;
 use super::freshness::{Freshness, Report};
+use super::promise::Promise;
 use crate::clock::Moment;
 use crate::config::consensus::Timings;
 use crate::consensus::log::{Applied, Raft};
@@ -112,8 +112,9 @@ pub(crate) struct Leadership {
     reign: Mutex<Reign>,
     /// When a leader that has a quorum was last heard, as nanoseconds of [`Moment`].
     heard: AtomicU64,
-    lost_quorum: AtomicBool,
-    pub(crate) extended_promise: Arc<ExtendedPromise>,
+    /// When this leader lost its quorum, as nanoseconds of [`Moment`]; 0: it has not.
+    quorum_lost_at: AtomicU64,
+    pub(crate) promise: Arc<Promise>,
     /// The last term in which a leader was published.
     led_term: AtomicU64,
     freshness: Mutex<Freshness>,
@@ -166,8 +167,8 @@ impl Leadership {
             reigning: watch::Sender::new(false),
             reign: Mutex::default(),
             heard: AtomicU64::new(0),
-            lost_quorum: AtomicBool::new(false),
-            extended_promise: Arc::default(),
+            quorum_lost_at: AtomicU64::new(0),
+            promise: Arc::default(),
             led_term: AtomicU64::new(0),
             freshness: Mutex::default(),
         }
@@ -273,14 +274,19 @@ impl Leadership {
     pub(crate) fn leader_silent_for(&self) -> Duration {
         let now = Moment::now();
         let silence = Duration::from_nanos(nanoseconds(now).saturating_sub(self.heard.load(Ordering::Relaxed)));
-        silence.saturating_sub(self.extended_promise.extension(now))
+        silence.saturating_sub(self.promise.extension(now))
     }
 
     /// Whether this node leads, but no quorum has responded for an election timeout. Such a leader still probes the
     /// members. If its followers counted that as contact, they would keep serving watches on the wrong side of a
     /// partition.
     pub(crate) fn has_lost_quorum(&self) -> bool {
-        self.lost_quorum.load(Ordering::Relaxed)
+        self.quorum_lost_at().is_some()
+    }
+
+    pub(super) fn quorum_lost_at(&self) -> Option<Moment> {
+        let at = self.quorum_lost_at.load(Ordering::Relaxed);
+        (at > 0).then(|| Moment::default() + Duration::from_nanos(at))
     }
 
     /// To be called when an append was accepted from a leader that has not lost its quorum.
@@ -518,13 +524,13 @@ impl Monitor {
         };
         let applied = *self.applied.borrow_and_update();
         let reign_is_applied = applied.position.is_some_and(|position| position.term.get() == observed.term);
-        let has_lost_quorum = self.has_lost_quorum(now, &observed);
-        self.leadership.lost_quorum.store(has_lost_quorum, Ordering::Relaxed);
+        let quorum_lost_at = self.quorum_lost_at(now, &observed);
+        self.leadership.quorum_lost_at.store(quorum_lost_at.map_or(0, nanoseconds), Ordering::Relaxed);
         self.leadership.role.store(observed.role as u8, Ordering::Relaxed);
         self.leadership.term.store(observed.term, Ordering::Relaxed);
         let acknowledged = if observed.sole_voter { Some(now) } else { observed.quorum_acknowledged };
         let heard = self.leadership.heard.load(Ordering::Relaxed);
-        let silence_max = self.timings.election_max + self.leadership.extended_promise.extension(now);
+        let silence_max = self.timings.election_max + self.leadership.promise.extension(now);
         let (info, lease_end) = if observed.role == Role::Leader {
             let end = acknowledged.map(|at| if without!("lease-end") { now } else { at } + observed.lease);
             let valid = end.filter(|end| guard!("first-entry", reign_is_applied) && *end > now);
@@ -556,13 +562,13 @@ impl Monitor {
     }
 
     /// The election counts as a response of a quorum, so that followers need not wait for a new leader's lease.
-    fn has_lost_quorum(&mut self, now: Moment, observed: &Observed) -> bool {
+    fn quorum_lost_at(&mut self, now: Moment, observed: &Observed) -> Option<Moment> {
         if observed.role != Role::Leader || observed.sole_voter {
-            return false;
+            return None;
         }
         let known = self.elected.filter(|(term, _)| *term == observed.term);
         let (_, elected) = *self.elected.insert(known.unwrap_or((observed.term, now)));
-        now.since(observed.quorum_acknowledged.unwrap_or(elected)) > self.timings.election_max
+        Some(observed.quorum_acknowledged.unwrap_or(elected) + self.timings.election_max).filter(|at| *at < now)
     }
 
     fn publish(&self, info: Option<LeaderInfo>, lease_end: u64, sole_voter: Option<SoleVoter>) {

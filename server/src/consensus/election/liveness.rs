@@ -5,23 +5,27 @@ use std::time::Duration;
 
 use openraft::RaftMetrics;
 
+use super::latency::Latency;
 use crate::clock::Moment;
 use crate::consensus::types::Types;
 
-/// The members that were heard within `patience`, this node included, with how many log entries each lacks. `None`
-/// unless this node leads.
-pub(crate) fn responsive_members(metrics: &RaftMetrics<Types>, patience: Duration) -> Option<BTreeMap<u32, u64>> {
-    let (replication, heard) = (metrics.replication.as_ref()?, metrics.heartbeat.as_ref()?);
-    let now = Moment::now();
-    let last = metrics.last_log_index.unwrap_or(0);
-    let members = heard.iter().filter_map(|(id, heard)| {
-        let heard = (*heard)?.into_inner().0;
-        let matched = replication.get(id).and_then(|matched| matched.as_ref().map(|matched| matched.index()));
-        (now.since(heard) < patience).then(|| (*id, last.saturating_sub(matched.unwrap_or(0))))
+/// The members that respond, this node included, with how many log entries each lacks. `None` unless this node leads.
+pub(crate) fn responsive_members(metrics: &RaftMetrics<Types>, latency: &Latency) -> Option<BTreeMap<u32, u64>> {
+    let replication = metrics.replication.as_ref()?;
+    let (now, last) = (Moment::now(), metrics.last_log_index.unwrap_or(0));
+    let members = last_heard(metrics, latency)?.filter_map(|(id, heard)| {
+        let matched = replication.get(&id).and_then(|matched| matched.as_ref().map(|matched| matched.index()));
+        (now.since(heard?) < latency.timings.liveness_timeout())
+            .then(|| (id, last.saturating_sub(matched.unwrap_or(0))))
     });
-    let mut members: BTreeMap<u32, u64> = members.collect();
-    members.insert(metrics.id, 0);
-    Some(members)
+    Some(members.chain([(metrics.id, 0)]).collect())
+}
+
+/// When each other member was last heard in this term. openraft knows only when the request was sent, which on a slow
+/// link is always long ago.
+fn last_heard(metrics: &RaftMetrics<Types>, latency: &Latency) -> Option<impl Iterator<Item = (u32, Option<Moment>)>> {
+    let others = metrics.heartbeat.as_ref()?.iter().filter(|(id, _)| **id != metrics.id);
+    Some(others.map(|(id, sent)| (*id, sent.and_then(|sent| latency.acknowledged(*id).max(Some(sent.into_inner().0))))))
 }
 
 /// The members that do not answer their leader: since when, and whether that was logged.
@@ -29,17 +33,15 @@ pub(crate) fn responsive_members(metrics: &RaftMetrics<Types>, patience: Duratio
 pub(crate) struct UnresponsiveMembers(BTreeMap<u32, (Moment, bool)>);
 
 impl UnresponsiveMembers {
-    /// The members that answer again, or have not answered for `patience`, with whether they answer. Each change is
-    /// returned once; none unless this node leads.
-    pub(crate) fn changes(&mut self, metrics: &RaftMetrics<Types>, patience: Duration) -> Vec<(u32, bool)> {
-        let Some(heard) = metrics.heartbeat.as_ref() else {
+    /// The members that answer again, or have stopped, with whether they answer. Each change is returned once; none
+    /// unless this node leads.
+    pub(crate) fn changes(&mut self, metrics: &RaftMetrics<Types>, latency: &Latency) -> Vec<(u32, bool)> {
+        let Some(others) = last_heard(metrics, latency) else {
             self.0.clear();
             return Vec::new();
         };
-        let others = heard.iter().filter(|(id, _)| **id != metrics.id);
-        let others = others.map(|(id, heard)| (*id, heard.map(|heard| heard.into_inner().0)));
         let quorum = metrics.last_quorum_acked.map(|acknowledged| acknowledged.into_inner().0);
-        self.note(Moment::now(), patience, quorum, others)
+        self.note(Moment::now(), latency.timings.liveness_timeout(), quorum, others)
     }
 
     /// `members` has when each member was last heard, and `quorum` is when a quorum last was.
@@ -54,7 +56,7 @@ impl UnresponsiveMembers {
         let mut changes = Vec::new();
         for (id, heard) in members {
             let (since, was_logged) = before.remove(&id).unwrap_or((now, false));
-            // Without a quorum, openraft sends heartbeats only now and then: a member that was heard after the last
+            // Without a quorum, a leader sends heartbeats only now and then: a member that was heard after the last
             // quorum counts as still there.
             let answers = heard.is_some_and(|heard| now.since(heard) < patience || Some(heard) > quorum);
             // A leader that was just elected has heard from no member yet, nor any leader from one that was just added.

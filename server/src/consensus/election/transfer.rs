@@ -78,7 +78,7 @@ struct Voters {
     ids: BTreeSet<u32>,
     /// The others that answer, each with how many log entries it lacks.
     ready: Vec<(u64, u32)>,
-    /// The leader priorities of the healthy others; empty if priorities do not count.
+    /// The leader priorities of the others that are healthy; empty if neither counts.
     priorities: BTreeMap<u32, u32>,
 }
 
@@ -232,19 +232,18 @@ impl Transfer {
     fn voters(&self) -> Option<Voters> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let live = responsive_members(&metrics, self.timings.liveness_timeout())?;
+        let live = responsive_members(&metrics, &self.latency)?;
         let ids = metrics.membership_config.membership().get_joint_config().last().cloned().unwrap_or_default();
         // A member that has just stopped still counts as responsive, and a transfer to it would pause writes.
-        let heard = |id: u32| Some((*metrics.heartbeat.as_ref()?.get(&id)?)?.into_inner().0);
-        let is_up = |id: u32| self.priorities.last_failed_heartbeat(id) < heard(id);
-        let others = live.iter().filter(|(id, _)| **id != metrics.id && ids.contains(id) && is_up(**id));
+        let others =
+            live.iter().filter(|(id, _)| **id != metrics.id && ids.contains(id) && self.latency.responds(**id));
         let ready: Vec<(u64, u32)> = others.map(|(id, behind)| (*behind, *id)).collect();
         let term = metrics.current_term;
         drop(metrics);
         // After a failed transfer, writes are paused until any voter takes over.
         let priorities = match self.leadership.transfer_has_failed(term) {
             true => BTreeMap::new(),
-            false => self.priorities.of_successors(&ready.iter().map(|(_, id)| *id).collect()),
+            false => ready.iter().filter_map(|(_, id)| Some((*id, self.priorities.of_healthy(*id)?))).collect(),
         };
         Some(Voters { term, ids, ready, priorities })
     }

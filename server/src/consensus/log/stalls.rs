@@ -2,7 +2,6 @@
 //! quorum, no other member can take over, and nothing else says why no client is served.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use d_engine_common::reached;
@@ -27,14 +26,12 @@ pub(crate) struct Stalls {
     writes: Arc<Mutex<WriteTimes>>,
     /// The index of the last entry that was found to hang.
     hung: Arc<Mutex<Option<u64>>>,
-    /// Whether this node was too slow to lead, and has not recovered.
-    pub(crate) is_still_slow: Arc<AtomicBool>,
 }
 
 impl Stalls {
     pub(crate) fn new(log: &Log, applied: watch::Receiver<Applied>) -> Self {
         let (durable, writes) = (log.durable(), Arc::clone(&log.write_times));
-        Self { applied, durable, writes, hung: Arc::default(), is_still_slow: Arc::default() }
+        Self { applied, durable, writes, hung: Arc::default() }
     }
 
     /// `None` as soon as the state machine makes progress again.

@@ -33,7 +33,7 @@ use super::introduction::{Introduction, is_waiting_for, with_addresses};
 use super::replacement::Requests;
 use super::request::{ChangeError, Job};
 use super::view::View;
-use crate::consensus::election::{Leadership, SetBack, Succession, Transfer, UnresponsiveMembers, VoteWithholding};
+use crate::consensus::election::{Leadership, SetBack, Transfer, UnresponsiveMembers};
 use crate::consensus::failure::Poison;
 use crate::consensus::log::Raft;
 use crate::consensus::peers::{Peers, RepeatedWarning};
@@ -82,7 +82,6 @@ pub(crate) struct MembershipTask {
     pub(crate) bootstrap: Arc<Bootstrap>,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) set_back: Arc<SetBack>,
-    pub(crate) succession: Arc<Succession>,
     pub(crate) transfer: Transfer,
     pub(crate) forwarding: Arc<Forwarding>,
     pub(crate) metrics: Arc<Metrics>,
@@ -103,17 +102,17 @@ enum Action {
 }
 
 impl MembershipTask {
-    pub(crate) fn start(self, vote_withholding: VoteWithholding, poison: &Poison) -> MembershipManager {
+    pub(crate) fn start(self, poison: &Poison) -> MembershipManager {
         let (changes, requests) = mpsc::channel(MEMBER_CHANGES_WAITING_MAX);
         let (introductions, introduced) = mpsc::channel(MEMBER_CHANGES_WAITING_MAX);
-        tokio::spawn(poison.guard("membership monitoring", self.clone().follow_membership(vote_withholding)));
+        tokio::spawn(poison.guard("membership monitoring", self.clone().follow_membership()));
         tokio::spawn(poison.guard("self-replacement monitoring", self.clone().count_replacements()));
         tokio::spawn(poison.guard("the membership manager", self.run(requests, introduced, poison.clone())));
         MembershipManager { changes, introductions }
     }
 
     /// Follows the membership: which peers to forget, and whether this node may campaign.
-    async fn follow_membership(self, vote_withholding: VoteWithholding) {
+    async fn follow_membership(self) {
         let mut metrics = server_state(&self.raft);
         let mut known = BTreeMap::new();
         let local = &self.bootstrap.local;
@@ -128,10 +127,11 @@ impl MembershipTask {
                 self.peers.keep_only(&members);
                 known = members;
             }
-            let over = vote_withholding.is_over();
+            let promised = self.leadership.promise.inherited();
             // Revoked if the entry that named this node is truncated. That is in time: the leader that truncates it was
             // heard just now, so no campaign is due.
-            self.succession.allow(is_member && over && guard!("rollback-campaign", self.set_back.is_over()));
+            let may_campaign = is_member && promised.is_zero() && guard!("rollback-campaign", self.set_back.is_over());
+            self.peers.failover.allow(&self.raft, may_campaign);
             tokio::select! {
                 changed = WatchReceiver::changed(&mut metrics) => if changed.is_err() {
                     return;
@@ -139,7 +139,7 @@ impl MembershipTask {
                 // Their other ends live as long as this task.
                 _ = is_only_process.changed() => {}
                 _ = set_back.changed() => {}
-                () = vote_withholding.over(), if !over => {}
+                () = tokio::time::sleep(promised), if !promised.is_zero() => {}
             }
         }
     }
@@ -220,8 +220,7 @@ impl MembershipTask {
 
     /// Logs which members stop answering this node while it leads, and which answer again.
     fn log_unresponsive(&self, unresponsive: &mut UnresponsiveMembers) {
-        let changes =
-            unresponsive.changes(&self.raft.metrics().borrow_watched(), self.transfer.timings.liveness_timeout());
+        let changes = unresponsive.changes(&self.raft.metrics().borrow_watched(), &self.transfer.latency);
         for (id, answers) in changes {
             let member = self.raft.metrics().borrow_watched().membership_config.membership().get_node(&id).cloned();
             let address = member.map(|member| self.peers.address_of(id, &member));

@@ -76,7 +76,7 @@ impl MembershipTask {
             .ok()?;
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let live = responsive_members(&metrics, self.transfer.timings.liveness_timeout())?;
+        let live = responsive_members(&metrics, &self.transfer.latency)?;
         let members: BTreeMap<u32, Member> = effective.nodes().map(|(id, member)| (*id, member.clone())).collect();
         let configs = effective.membership().get_joint_config();
         let own = members.get(&self.bootstrap.local.node_id).zip(self.bootstrap.addresses());

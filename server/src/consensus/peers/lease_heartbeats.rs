@@ -1,8 +1,11 @@
 //! openraft's heartbeats to one member, which renew the leader lease, also over a link that is slower than that lease.
 //!
+//! openraft sends a heartbeat only after the response to the last one. While it waits, this sends further ones, so that
+//! the member hears its leader in every interval, however slow the link is.
+//!
 //! An acknowledgement counts from when its heartbeat was sent. Over a slow link it has expired when it arrives, and
-//! openraft takes no writes. So the leader asks such a member to extend its promise: see `election::extended_promise`.
-//! During the extension, the member has already promised all that a further heartbeat could ask for, and the leader
+//! openraft takes no writes. So the leader asks such a member to extend its promise: see `election::promise`. During
+//! the extension, the member has already promised all that a further heartbeat could ask for, and the leader
 //! acknowledges openraft's heartbeats in its place:
 //! ```text
 //! leader    sent ───── round trip ─────► acknowledges in the member's place ──┤ lease ┤
@@ -11,30 +14,28 @@
 //! Such an acknowledgement relies on clocks, as the lease does. It must not confirm a linearizable read: see
 //! [`Extensions::was_used_since`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use d_engine_common::{reached, without};
+use d_engine_common::reached;
 use d_engine_proto::v1;
-use futures_util::FutureExt;
+use futures_util::stream::BoxStream;
+use futures_util::{FutureExt, StreamExt, TryFutureExt};
 use openraft::errors::RPCError;
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, Streaming};
+use tonic::{Response, Status};
 
 use super::acknowledged::Follower;
-use super::links::{ConnectionClass, within};
+use super::links::ConnectionClass;
 use super::network::Peers;
-use super::wire::{append_result_from_wire, append_to_wire};
+use super::wire::{append_result_from_wire, append_to_wire, unreachable};
 use crate::clock::{Moment, milliseconds};
 use crate::consensus::types::{Member, Types};
-use crate::limits::lease_ms_below;
-
-/// An extension has to last until the next heartbeat's response. The rest is for jitter, and for opening a stream.
-const EXTENSION_ROUND_TRIPS: u32 = 4;
+use crate::limits::{HEARTBEATS_IN_FLIGHT_MAX, lease_ms_below};
 
 type Answer = Result<AppendResult<Types>, RPCError<Types>>;
 
@@ -51,12 +52,16 @@ impl Extensions {
         *self.last_used.lock() >= Some(moment)
     }
 
+    /// A member never shortens its promise, so a shorter extension ends no earlier one.
     fn note(&self, follower: Follower, sent: Moment, extension_ms: u64) {
-        let mut ends = self.ends.lock();
-        match lease_ms_below(extension_ms) {
-            0 => ends.remove(&follower.id),
-            ms => ends.insert(follower.id, (follower, sent + Duration::from_millis(ms))),
-        };
+        let end = sent + Duration::from_millis(lease_ms_below(extension_ms));
+        if extension_ms > 0 && !self.covers(follower, end) {
+            self.ends.lock().insert(follower.id, (follower, end));
+        }
+    }
+
+    fn end(&self, id: u32) {
+        self.ends.lock().remove(&id);
     }
 
     fn covers(&self, follower: Follower, now: Moment) -> bool {
@@ -64,15 +69,9 @@ impl Extensions {
     }
 }
 
-/// The heartbeats to one member. Each is answered before the next is sent.
+/// The heartbeats to one member. The mutex is never locked: it makes this `Sync`, as openraft requires.
 #[derive(Default)]
-pub(super) struct LeaseHeartbeats {
-    /// Taken out while a heartbeat is unanswered.
-    stream: Option<HeartbeatStream>,
-    /// The heartbeat that renews the extension. If it is not acknowledged, the extension ends, and so openraft gets the
-    /// response to the next one.
-    renewal: Option<JoinHandle<Option<HeartbeatStream>>>,
-}
+pub(super) struct LeaseHeartbeats(Mutex<Option<HeartbeatStream>>);
 
 impl LeaseHeartbeats {
     pub(super) async fn send(
@@ -83,96 +82,155 @@ impl LeaseHeartbeats {
         request: AppendEntriesRequest<Types>,
     ) -> Answer {
         let follower = Follower { id, incarnation: member.incarnation, leader: request.vote };
-        // A sole voter elects itself without a request that its promise could hold back.
-        let is_covered = || peers.extensions.covers(follower, Moment::now()) && !peers.latency.is_sole_voter(id);
-        if let Some(renewal) = self.renewal.take_if(|renewal| renewal.is_finished() || !is_covered()) {
-            self.stream = renewal.await.ok().flatten();
-        }
-        if !is_covered() {
-            return exchange(peers, follower, member, &mut self.stream, request).await;
-        }
-        reached!("lease/extended");
-        if self.renewal.is_none() {
-            let (peers, member, mut stream) = (peers.clone(), member.clone(), self.stream.take());
-            self.renewal = Some(tokio::spawn(async move {
-                let _ = exchange(&peers, follower, &member, &mut stream, request).await;
-                stream
-            }));
-        }
-        // The clock is read under the lock, so that the value never goes back.
-        peers.extensions.last_used.lock().replace(Moment::now());
-        Ok(Ok(None))
+        let answered = async {
+            let mut stream = match self.0.get_mut().take().and_then(HeartbeatStream::if_open) {
+                Some(open) => open,
+                None => HeartbeatStream::open(peers, id, member)?,
+            };
+            let answer = stream.exchange(peers, follower, &request, peers.timeout(id, member)).await?;
+            *self.0.get_mut() = Some(stream);
+            Ok(answer)
+        };
+        answered.await.unwrap_or_else(|status| {
+            peers.latency.note_heartbeat(id, Moment::now());
+            peers.latency.note_failure(id);
+            peers.extensions.end(id);
+            Err(peers.unreachable(id, status))
+        })
     }
 }
 
-/// Sends a heartbeat and waits for its response. If that takes too long, or this future is dropped, the stream is dropped
-/// too, so that a late response is never taken for that to a later heartbeat.
-async fn exchange(
-    peers: &Peers,
-    follower: Follower,
-    member: &Member,
-    stream: &mut Option<HeartbeatStream>,
-    mut request: AppendEntriesRequest<Types>,
-) -> Answer {
-    let id = follower.id;
-    peers.announced_commit.announce(request.leader_commit.as_ref());
-    let named_by_openraft = request.prev_log_id;
-    request.prev_log_id = peers.acknowledged.last(follower).max(named_by_openraft);
-    let names_more = request.prev_log_id > named_by_openraft;
-    let round_trip = peers.latency.round_trip_to_cover(id).filter(|_| !without!("lease-extension")).unwrap_or_default();
-    let extension_ms = milliseconds(EXTENSION_ROUND_TRIPS * round_trip);
-    let route = Some(peers.route(id, member.incarnation));
-    let request = v1::AppendRequest { extension_ms, ..append_to_wire(route, request) };
-    let answered = within(peers.timeout(id, member), async {
-        let mut open = match stream.take().and_then(HeartbeatStream::if_open) {
-            Some(open) => open,
-            None => HeartbeatStream::open(peers, id, member).await?,
-        };
-        let sent = Moment::now();
-        let answer = open.ask(request).await?;
-        *stream = Some(open);
-        Ok((sent, answer))
-    });
-    let (sent, answer) = answered.await.map_err(|status| {
-        peers.priorities.note_failed_heartbeat(id, Moment::now());
-        peers.latency.note(id, None);
-        peers.extensions.ends.lock().remove(&id);
-        peers.unreachable(id, status)
-    })?;
-    peers.latency.note(id, Some(Moment::now().since(sent)));
-    peers.promises.note(id, &answer);
-    let result = match append_result_from_wire(answer, peers.local.node_id) {
-        // openraft knows already, or learns it by its next append.
-        Ok(Err(AppendError::Conflict { .. })) if names_more => Ok(Ok(None)),
-        result => result,
-    };
-    let confirmed_ms = if matches!(result, Ok(Ok(_))) { answer.extension_ms.min(extension_ms) } else { 0 };
-    peers.extensions.note(follower, sent, confirmed_ms);
-    result
-}
-
+/// The responses arrive in the order of the heartbeats. Those without one end with their stream, so a response is never
+/// taken for that to a later heartbeat.
 struct HeartbeatStream {
     requests: mpsc::Sender<v1::AppendRequest>,
-    answers: Streaming<v1::AppendResponse>,
+    responses: BoxStream<'static, Result<v1::AppendResponse, Status>>,
+    unanswered: VecDeque<Heartbeat>,
+    /// How long the next response has been waited for. Counted in intervals, so that a pause of this process does not
+    /// count.
+    waited: Duration,
+    /// When this stream was last polled, and when this process last resumed from a pause.
+    polled: Moment,
+    resumed: Moment,
+}
+
+struct Heartbeat {
+    sent: Moment,
+    extension_ms: u64,
+    /// Whether it names a later entry than openraft knows the member to have: see `acknowledged`.
+    names_more: bool,
 }
 
 impl HeartbeatStream {
-    async fn open(peers: &Peers, id: u32, member: &Member) -> Result<Self, Status> {
-        let (requests, outgoing) = mpsc::channel(1);
+    fn open(peers: &Peers, id: u32, member: &Member) -> Result<Self, Status> {
+        let (requests, outgoing) = mpsc::channel(HEARTBEATS_IN_FLIGHT_MAX);
         let (mut client, outgoing) =
             peers.stream_to(id, member, ConnectionClass::Control, ReceiverStream::new(outgoing))?;
-        Ok(Self { requests, answers: client.heartbeat(outgoing).await?.into_inner() })
+        let opened = async move { client.heartbeat(outgoing).await.map(Response::into_inner) };
+        let (responses, now) = (opened.try_flatten_stream().boxed(), Moment::now());
+        Ok(Self { requests, responses, unanswered: VecDeque::new(), waited: Duration::ZERO, polled: now, resumed: now })
     }
 
-    /// Between two heartbeats, nothing but the end of the stream can arrive.
+    /// While no heartbeat needs a response, nothing but the end of the stream can arrive.
     fn if_open(mut self) -> Option<Self> {
-        self.answers.message().now_or_never().is_none().then_some(self)
+        (!self.unanswered.is_empty() || self.responses.next().now_or_never().is_none()).then_some(self)
     }
 
-    async fn ask(&mut self, request: v1::AppendRequest) -> Result<v1::AppendResponse, Status> {
+    /// Sends `request` in every interval, until the member has responded to it or an extension covers it.
+    async fn exchange(
+        &mut self,
+        peers: &Peers,
+        follower: Follower,
+        request: &AppendEntriesRequest<Types>,
+        timeout: Duration,
+    ) -> Result<Answer, Status> {
+        // A sole voter elects itself without a request that its promise could hold back.
+        let is_covered =
+            || peers.extensions.covers(follower, Moment::now()) && !peers.latency.is_sole_voter(follower.id);
+        let interval = peers.latency.timings.heartbeat;
+        let mut earlier = self.unanswered.len();
+        loop {
+            // During a transfer, openraft stops its heartbeats, so that the others can elect a leader.
+            let is_repeat = self.unanswered.len() > earlier;
+            let is_transferring = is_repeat && peers.leadership.lease_was_given_up(follower.leader.leader_id().term);
+            if !peers.failover.is_silent() && !is_transferring {
+                self.send(peers, follower, request.clone());
+            } else if self.unanswered.is_empty() {
+                return Ok(Err(unreachable(Status::unavailable("this leader has no quorum"))));
+            }
+            // With an extension, the wait only collects responses, and ends before openraft's next heartbeat is due.
+            let was_covered = is_covered();
+            let pause = if was_covered { interval * 3 / 4 } else { interval };
+            let until = Instant::now() + pause;
+            self.waited += pause;
+            while let Some(answer) = self.receive(peers, follower, until).await? {
+                if earlier == 0 || matches!(answer, Ok(Err(AppendError::HigherVote(_)))) {
+                    return Ok(answer);
+                }
+                earlier -= 1;
+                if !was_covered && is_covered() {
+                    break;
+                }
+            }
+            if self.waited >= timeout {
+                return Err(Status::deadline_exceeded(format!("the peer did not respond within {timeout:?}")));
+            }
+            if is_covered() {
+                reached!("lease/extended");
+                // The clock is read under the lock, so that the value never goes back.
+                peers.extensions.last_used.lock().replace(Moment::now());
+                return Ok(Ok(Ok(None)));
+            }
+        }
+    }
+
+    fn send(&mut self, peers: &Peers, follower: Follower, mut request: AppendEntriesRequest<Types>) {
+        if self.unanswered.len() >= HEARTBEATS_IN_FLIGHT_MAX {
+            return;
+        }
+        peers.announced_commit.announce(request.leader_commit.as_ref());
+        let named_by_openraft = request.prev_log_id;
+        request.prev_log_id = peers.acknowledged.last(follower).max(named_by_openraft);
+        let names_more = request.prev_log_id > named_by_openraft;
+        let (extension_ms, sent) = (milliseconds(peers.latency.extension(follower.id)), Moment::now());
+        let route = Some(peers.route(follower.id, follower.incarnation));
+        // There is room, and the responses tell of a stream that has ended.
+        let _ = self.requests.try_send(v1::AppendRequest { extension_ms, ..append_to_wire(route, request) });
+        if self.unanswered.is_empty() {
+            (self.polled, self.waited) = (sent, Duration::ZERO);
+        }
+        self.unanswered.push_back(Heartbeat { sent, extension_ms, names_more });
+        peers.latency.note_heartbeat(follower.id, sent);
+    }
+
+    /// The next response, if it arrives in time.
+    async fn receive(&mut self, peers: &Peers, follower: Follower, until: Instant) -> Result<Option<Answer>, Status> {
+        let (id, response) = (follower.id, timeout_at(until, self.responses.next()).await);
+        let now = Moment::now();
+        if now.since(std::mem::replace(&mut self.polled, now)) > 2 * peers.latency.timings.heartbeat {
+            self.resumed = now;
+        }
+        let Ok(response) = response else { return Ok(None) };
         let ended = || Status::unavailable("the peer closed the heartbeat stream");
-        self.requests.send(request).await.map_err(|_| ended())?;
-        self.answers.message().await?.ok_or_else(ended)
+        let response = response.ok_or_else(ended)??;
+        let Heartbeat { sent, extension_ms, names_more } = self.unanswered.pop_front().ok_or_else(ended)?;
+        self.waited = Duration::ZERO;
+        peers.latency.note_acknowledgement(id, sent, !self.unanswered.is_empty());
+        if sent >= self.resumed {
+            peers.latency.note_round_trip(id, sent);
+        }
+        peers.promises.note(id, &response);
+        let answer = match append_result_from_wire(response, peers.local.node_id) {
+            // openraft knows already, or learns it by its next append.
+            Ok(Err(AppendError::Conflict { .. })) if names_more => Ok(Ok(None)),
+            answer => answer,
+        };
+        match answer {
+            Ok(Ok(_)) => peers.extensions.note(follower, sent, response.extension_ms.min(extension_ms)),
+            // So that openraft gets the response to a later heartbeat.
+            _ => peers.extensions.end(id),
+        }
+        Ok(Some(answer))
     }
 }
 
@@ -185,11 +243,12 @@ mod tests {
     fn extension_counts_for_one_term_and_data_directory_and_allows_for_clock_drift() {
         let (extensions, at) = (Extensions::default(), |ms| Moment::default() + Duration::from_millis(ms));
         let follower = Follower { id: 2, incarnation: 7, leader: RaftVote::new_committed(3, 1) };
+        extensions.note(follower, at(0), 0);
+        assert!(!extensions.covers(follower, at(0)), "as from a release that knows no extensions");
         extensions.note(follower, at(0), 1050);
+        extensions.note(follower, at(1), 100);
         assert!(extensions.covers(follower, at(990)) && !extensions.covers(follower, at(1000)));
         assert!(!extensions.covers(Follower { incarnation: 8, ..follower }, at(1)));
         assert!(!extensions.covers(Follower { leader: RaftVote::new_committed(4, 1), ..follower }, at(1)));
-        extensions.note(follower, at(1), 0);
-        assert!(!extensions.covers(follower, at(1)), "as from a release that knows no extensions");
     }
 }

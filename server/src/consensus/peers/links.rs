@@ -27,17 +27,21 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::address_book::{AddressBook, Reached};
 use super::addresses::Addresses;
-use super::timeouts::{GROWTH_MAX, LinkTimeout};
+use super::timeouts::LinkTimeout;
 use crate::clock::Moment;
+use crate::consensus::election::GROWTH_MAX;
 use crate::limits::{CONNECTION_WINDOW_BYTES, PEER_MESSAGE_BYTES_MAX, STREAM_WINDOW_BYTES, slowest_transfer};
 use crate::tls::Tls;
 
 /// Flow-control window for the responses of one stream. Those to forwarded requests can be large.
 const RESPONSE_WINDOW_BYTES: u32 = 8 << 20;
 
-/// How long TCP may retransmit without any acknowledgement, in multiples of `Links::stall`. On a congested link, a few
+/// How long TCP may retransmit without any acknowledgement, in multiples of the link's timeout. On a congested link, a few
 /// retransmissions in a row are normal.
 const UNACKNOWLEDGED_STALLS: u32 = 5;
+
+/// The shortest timeout of a link. Its connections outlast round trips that jump to a second before it can be measured.
+const TIMEOUT_MIN: Duration = Duration::from_millis(1500);
 
 /// What a connection carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -140,7 +144,7 @@ pub(crate) struct Links {
     destinations: Mutex<BTreeMap<String, Destination>>,
     pub(super) address_book: Arc<AddressBook>,
     tls: Option<Arc<Tls>>,
-    /// How long a small request may go without a response, unless its link is slow.
+    /// The unit of the pauses and timeouts between members.
     pub(super) stall: Duration,
     /// How many other members share this node's uplink.
     peer_count: AtomicUsize,
@@ -200,7 +204,7 @@ impl Links {
             dialer: Dialer::new(address, self.address_book.get(address)),
             pinned: Pinned::default(),
             links: BTreeMap::new(),
-            timeout: Arc::new(Mutex::new(LinkTimeout::new(self.stall))),
+            timeout: Arc::new(Mutex::new(LinkTimeout::new(self.shortest_timeout()))),
             measurement: None,
         });
         let timeout = destination.timeout.lock().current;
@@ -211,7 +215,12 @@ impl Links {
 
     /// How long a small request to `address` may go without a response.
     pub(super) fn timeout(&self, address: &str) -> Duration {
-        self.destinations.lock().get(address).map_or(self.stall, |destination| destination.timeout.lock().current)
+        let measured = self.destinations.lock().get(address).map(|destination| destination.timeout.lock().current);
+        measured.unwrap_or(self.shortest_timeout())
+    }
+
+    fn shortest_timeout(&self) -> Duration {
+        self.stall.max(TIMEOUT_MIN)
     }
 
     /// Sends a hello on `link`, which leads to `address`. If it is slow, later requests may get more time.
@@ -236,7 +245,7 @@ impl Links {
 
     /// Starts a measurement for a [`LinkTimeout`].
     fn measure(&self, address: &str, destination: &mut Destination, request: v1::HelloRequest) {
-        let longest = GROWTH_MAX * self.stall;
+        let longest = GROWTH_MAX * self.shortest_timeout();
         let [first, second] = [request.clone(), request].map(|request| {
             let pinned = Arc::new(Mutex::new(*destination.pinned.lock()));
             let link = self.open(address, ConnectionClass::Control, destination.dialer.clone(), pinned, longest);

@@ -11,9 +11,9 @@ use std::time::Duration;
 use d_engine_common::{guard, without};
 use d_engine_proto::v1::peer_client::PeerClient;
 use d_engine_proto::{LogIndex, v1};
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::BoxStream;
-use futures_util::{Stream, StreamExt, TryFutureExt, TryStreamExt, stream};
+use futures_util::{FutureExt, Stream, StreamExt, TryFutureExt, TryStreamExt, stream};
 use openraft::OptionalSend;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{
@@ -42,15 +42,12 @@ use super::replication_monitor::ReplicationHealth;
 use super::silent_leader::SilentLeaderCheck;
 use super::snapshot_sender::send_snapshot;
 use super::state_hash::StateHash;
-use super::timeouts::AppendTimeout;
 use super::wire::{
     append_result_from_wire, append_to_wire, log_id_to_wire, unreachable, vote_request_to_wire,
     vote_response_from_wire, vote_to_wire,
 };
 use crate::clock::Moment;
-use crate::consensus::election::{
-    ElectionBackoff, Latency, LeaderInfo, Leadership, Priorities, Promises, VOTE_TIMEOUT,
-};
+use crate::consensus::election::{Failover, Latency, LeaderInfo, Leadership, Priorities, Promises, VOTE_TIMEOUT};
 use crate::consensus::log::RaftSnapshot;
 use crate::consensus::snapshots::{CatchUps, Snapshot};
 use crate::consensus::types::{LogId, Member, RaftVote, Types, to_position};
@@ -82,7 +79,7 @@ pub(crate) struct Confirmation {
 pub(crate) struct Peers {
     pub(super) local: Arc<LocalIdentity>,
     pub(super) links: Arc<Links>,
-    leadership: Arc<Leadership>,
+    pub(super) leadership: Arc<Leadership>,
     pub(crate) addresses: Arc<Addresses>,
     /// Where each member was last looked for, and the process that responded there.
     processes: Arc<Mutex<HashMap<u32, (String, u64)>>>,
@@ -99,7 +96,7 @@ pub(crate) struct Peers {
     pub(crate) priorities: Arc<Priorities>,
     pub(crate) latency: Arc<Latency>,
     pub(crate) extensions: Arc<Extensions>,
-    election_backoff: Arc<Mutex<ElectionBackoff>>,
+    pub(crate) failover: Arc<Failover>,
     pub(super) acknowledged: Arc<Acknowledged>,
     /// Up to this index the log is purged even if a peer still needs it: a peer that matches less gets a snapshot
     /// instead.
@@ -119,13 +116,13 @@ impl Peers {
         metrics: Arc<Metrics>,
         file_access: FileAccess,
     ) -> Self {
-        let addresses = Arc::new(addresses);
+        let (addresses, priorities) = (Arc::new(addresses), Arc::<Priorities>::default());
         Self {
             connectivity: Arc::new(Connectivity::new(local.node_id, local.process)),
+            failover: Arc::new(Failover::new(Arc::clone(&latency), Arc::clone(&leadership), Arc::clone(&priorities))),
             local,
             latency,
             extensions: Arc::default(),
-            election_backoff: Arc::default(),
             links: Arc::new(links.confined_by(Arc::clone(&addresses))),
             leadership,
             addresses,
@@ -136,7 +133,7 @@ impl Peers {
             failures: Arc::default(),
             announced_commit: Arc::default(),
             promises: Arc::default(),
-            priorities: Arc::default(),
+            priorities,
             acknowledged: Arc::default(),
             snapshot_below: Arc::default(),
             replication: Arc::default(),
@@ -226,34 +223,28 @@ impl Peers {
         self.links.timeout(&self.address_of(id, member))
     }
 
-    /// To be called when this node has granted a pre-vote. Over a slow link, the lower ID campaigns first.
-    pub(crate) fn note_pre_vote(&self, candidate: u32, term: u64) {
-        if let Some(round_trip) = self.latency.slow_round_trip(candidate).filter(|_| candidate < self.local.node_id) {
-            let sync = self.latency.writes.lock().last.min(self.links.stall);
-            self.election_backoff.lock().defer(term, Moment::now() + 2 * (round_trip + sync));
-        }
+    /// Says hello to a member. `None` unless that member responds.
+    pub(super) async fn ask_member(&self, id: u32) -> Option<v1::HelloResponse> {
+        let member = self.addresses.current().record(id)?.clone();
+        let hello = self.hello(id, &self.address_of(id, &member), Vec::new(), None).await.ok()?;
+        ((hello.node_id, hello.incarnation) == (id, member.incarnation)).then_some(hello)
     }
 
-    /// Fails if this node must not send `request` now. openraft tries again after its election timeout.
-    fn check_promise(&self, request: &VoteRequest<Types>) -> Result<(), Status> {
-        if self.leadership.extended_promise.forbids(Moment::now(), request) {
-            return Err(Status::failed_precondition("the leader may still hold its lease"));
+    /// Whether this node has fast links to a quorum without `leader`. The regular hellos would notice too late that all
+    /// links have become slow, so this measures them.
+    pub(crate) async fn has_fast_quorum_without(&self, leader: u32, voters: Vec<u32>) -> bool {
+        if !self.latency.has_fast_quorum_without(leader) {
+            return false;
         }
-        Ok(())
-    }
-
-    /// As [`check_promise`](Self::check_promise), for a pre-vote.
-    fn check_campaign(&self, request: &VoteRequest<Types>) -> Result<(), Status> {
-        self.check_promise(request)?;
-        if without!("election-backoff") {
-            return Ok(());
-        }
-        let (term, vote) = (request.vote.leader_id().term, self.latency.writes.lock().vote);
-        let (led_term, round_trip) = (self.leadership.led_term(), self.latency.quorum_round_trip());
-        if Moment::now() < self.election_backoff.lock().ends(term, vote, led_term, round_trip, self.latency.timings) {
-            return Err(Status::failed_precondition("another election may still be under way"));
-        }
-        Ok(())
+        let (sent, timeout) = (Moment::now(), self.latency.fast_round_trip_max() + Duration::from_millis(1));
+        let is_fast =
+            |id: &u32| ![leader, self.local.node_id].contains(id) && self.latency.slow_round_trip(*id).is_none();
+        let measure = async |id: u32| match tokio::time::timeout(timeout, self.ask_member(id)).await {
+            Ok(None) => self.latency.note_failure(id),
+            Ok(Some(_)) | Err(_) => self.latency.note_round_trip(id, sent),
+        };
+        join_all(voters.into_iter().filter(|id| is_fast(id) && self.latency.responds(*id)).map(measure)).await;
+        self.latency.has_fast_quorum_without(leader)
     }
 
     fn client(&self, address: &str, class: ConnectionClass) -> Result<PeerClient<Channel>, Status> {
@@ -340,7 +331,14 @@ impl Peers {
         let link = self.links.get(&self.address_of(to, member), ConnectionClass::Control)?;
         // The leader may have to ask members that are further away.
         let timeout = link.timeout + self.latency.quorum_round_trip();
-        let response = within(timeout, link.client().read_index(request)).await?.into_inner();
+        let (mut client, mut leaders) = (link.client(), self.leadership.subscribe());
+        let is_replaced =
+            |leader: &Option<LeaderInfo>| leader.is_some_and(|leader| leader.term > vote.leader_id().term);
+        let response = tokio::select! {
+            biased;
+            response = within(timeout, client.read_index(request)) => response?.into_inner(),
+            true = leaders.wait_for(is_replaced).map(|it| it.is_ok()) => return Err(Status::unavailable("it was replaced")),
+        };
         let store_time = StoreTime(Duration::from_nanos(response.store_time_ns));
         Ok(Confirmation { index: LogIndex(response.index), store_time })
     }
@@ -419,6 +417,7 @@ impl RaftNetworkFactory<Types> for Peers {
     }
 
     async fn new_heartbeat_client(&mut self, target: u32, node: &Member) -> Connection {
+        self.latency.forget_heartbeats(target);
         Connection::new(self, target, node, ConnectionClass::Control)
     }
 }
@@ -430,7 +429,6 @@ pub(crate) struct Connection {
     member: Member,
     class: ConnectionClass,
     heartbeats: LeaseHeartbeats,
-    append_timeout: Arc<Mutex<AppendTimeout>>,
     /// Why snapshots did not arrive, as logged.
     snapshot_failures: Vec<String>,
 }
@@ -443,7 +441,6 @@ impl Connection {
             member: member.clone(),
             class,
             heartbeats: LeaseHeartbeats::default(),
-            append_timeout: Arc::default(),
             snapshot_failures: Vec::new(),
         }
     }
@@ -466,7 +463,25 @@ impl Connection {
     }
 
     fn append_timeout(&self) -> Duration {
-        self.append_timeout.lock().get(Moment::now(), self.timeout())
+        self.peers.latency.append_timeout(self.target, self.timeout())
+    }
+
+    /// Fails while this leader must send nothing. openraft tries again soon.
+    fn check_silence(&self) -> Result<(), Unreachable<Types>> {
+        if self.peers.failover.is_silent() {
+            Err(Unreachable::from_string("this leader has no quorum"))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Fails while this node must not campaign. openraft tries again after its election timeout.
+    fn check_campaign(&self, request: &VoteRequest<Types>) -> Result<(), Unreachable<Types>> {
+        if self.peers.failover.delays(request) {
+            Err(Unreachable::from_string("it is too early to campaign"))
+        } else {
+            Ok(())
+        }
     }
 
     /// Finds the response to a request that opens a stream without sending its entries, if the member has some of them
@@ -543,12 +558,14 @@ impl NetStreamAppend<Types> for Connection {
         }
         Box::pin(async move {
             let Some(first) = input.next().await else { return Ok(stream::empty().boxed()) };
+            // A stream that is open goes on. Without a quorum, it gets no new entries.
+            self.check_silence()?;
             let (peer, replication) = (self.target, Arc::clone(&self.peers.replication));
             let (stall, began) = (self.append_timeout(), Moment::now());
-            let (timeout, latency) = (Arc::clone(&self.append_timeout), Arc::clone(&self.peers.latency));
+            let latency = Arc::clone(&self.peers.latency);
             let note_failure = move |_: &RPCError<Types>| {
                 replication.note_failure(peer);
-                timeout.lock().note_failure(Moment::now(), began, stall, latency.responds(peer));
+                latency.note_append_failure(peer, began, stall);
             };
             if let Some(answer) = self.answer_without_entries(&first).await.inspect_err(&note_failure)? {
                 return Ok(stream::iter([Ok(answer)]).boxed());
@@ -586,7 +603,9 @@ impl NetVote<Types> for Connection {
         rpc: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.peers.check_promise(&rpc).map_err(unreachable)?;
+        if self.peers.leadership.promise.forbids(Moment::now(), &rpc) {
+            return Err(unreachable(Status::failed_precondition("the leader may still hold its lease")));
+        }
         let timeout = if without!("election-backoff") { option.soft_ttl() } else { VOTE_TIMEOUT.max(self.timeout()) };
         let mut client = self.control_client()?;
         let call = client.vote(vote_request_to_wire(self.route(), &rpc, &self.peers.own_address()));
@@ -599,13 +618,14 @@ impl NetVote<Types> for Connection {
         rpc: VoteRequest<Types>,
         _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.peers.check_campaign(&rpc).map_err(unreachable)?;
+        self.check_campaign(&rpc)?;
         let mut client = self.control_client()?;
         let call = client.pre_vote(vote_request_to_wire(self.route(), &rpc, &self.peers.own_address()));
-        let response = within(self.timeout(), call).await.map_err(unreachable)?.into_inner();
+        // The voter may first have to find this node at its address.
+        let response = within(2 * self.timeout(), call).await.map_err(unreachable)?.into_inner();
         if response.granted {
-            // This node may have deferred to another candidate meanwhile.
-            self.peers.check_campaign(&rpc).map_err(unreachable)?;
+            // This node may have heard its leader meanwhile, or have deferred to another candidate.
+            self.check_campaign(&rpc)?;
         }
         vote_response_from_wire(response, self.peers.local.node_id)
     }
@@ -640,6 +660,7 @@ impl NetSnapshot<Types> for Connection {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        self.check_silence()?;
         let index = snapshot.snapshot.position().index.get();
         // Looked up for every attempt: openraft retries with the member as it was at the first one.
         let address = self.peers.address_of(self.target, &self.member);

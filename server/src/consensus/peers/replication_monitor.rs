@@ -1,5 +1,4 @@
-//! A leader notices members that respond to heartbeats but take no log entries, finds out why, and gives way if the
-//! others can do better.
+//! A leader notices members that respond to heartbeats but take no log entries, and finds out why.
 //!
 //! Heartbeats are small and need no disk, so they prove little:
 //! ```text
@@ -7,15 +6,11 @@
 //! heartbeats ────────────────────────► arrive: nobody campaigns, and every member is ready
 //! an entry of 3 kB ─────╳              no write is ever committed again
 //! ```
-//! To tell the network from the member's disk, the leader sends a small and a large hello on a new connection. It
-//! transfers leadership only if the network is at fault, and the other voters are a quorum. A quorum of hung disks could
+//! To tell the network from the member's disk, the leader sends a small and a large hello on a new connection. A
+//! transfer of leadership helps only if the network is at fault, and the other voters are a quorum. A quorum of hung disks could
 //! elect nobody, and this leader at least serves reads.
 //!
-//! The successor lacks entries, so it declines to take over at once. But openraft sends no more heartbeats after a
-//! transfer has begun, and so the others elect a leader among themselves. The former leader still gets no large entries,
-//! and as a follower it reports that it is not ready.
-//!
-//! If all links lose large packets, no successor does better. So a node pauses longer after each of its transfers.
+//! The former leader still gets no large entries, and as a follower it reports that it is not ready.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -33,7 +28,8 @@ use tokio::sync::watch;
 use super::links::ConnectionClass;
 use super::network::Peers;
 use crate::clock::Moment;
-use crate::consensus::election::{Transfer, TransferError, responsive_members};
+use crate::consensus::election::responsive_members;
+use crate::consensus::log::Raft;
 use crate::consensus::types::Member;
 use crate::storage::LogPosition;
 
@@ -46,10 +42,6 @@ const STARVED_AFTER_STALLS: u32 = 5;
 
 const STARVED: &str = "this node is behind: it receives the leader's heartbeats but no log entries; the link is slow \
                        or loses large packets, or a snapshot is on its way";
-
-/// The shortest and the longest pause after a transfer of leadership, in multiples of `Links::stall`.
-const BACKOFF_STALLS_MIN: u32 = 10;
-const BACKOFF_STALLS_MAX: u32 = 160;
 
 /// The pause between two checks.
 const ROUND: Duration = Duration::from_millis(250);
@@ -66,7 +58,8 @@ pub(crate) struct ReplicationHealth {
     receiving_snapshot: Mutex<BTreeSet<u32>>,
     /// The members to which this node has sent a snapshot, until a consistency check has confirmed their state.
     pub(crate) copies: Mutex<BTreeSet<u32>>,
-    problem: Mutex<Option<String>>,
+    /// With whether a transfer of leadership would solve it.
+    problem: Mutex<Option<(String, bool)>>,
 }
 
 impl ReplicationHealth {
@@ -87,7 +80,12 @@ impl ReplicationHealth {
 
     /// Why this node cannot commit entries as the leader, or receives none as a follower.
     pub(crate) fn problem(&self) -> Option<String> {
-        self.problem.lock().clone()
+        self.problem.lock().as_ref().map(|(problem, _)| problem.clone())
+    }
+
+    /// Whether this leader's entries reach no quorum, and the other voters could elect a leader.
+    pub(super) fn others_could_replicate(&self) -> bool {
+        matches!(*self.problem.lock(), Some((_, true)))
     }
 
     fn has_failed_since(&self, id: u32, since: Moment) -> bool {
@@ -146,7 +144,6 @@ struct Lag {
 /// The cluster as its leader sees it.
 struct View {
     me: u32,
-    term: u64,
     last_index: u64,
     /// The members that respond to heartbeats, with how many entries each lacks.
     responsive: BTreeMap<u32, u64>,
@@ -177,33 +174,10 @@ impl View {
     }
 }
 
-/// What this node has done about stalled members.
-#[derive(Default)]
-struct Attempts {
-    /// When it last transferred leadership, and how long it then pauses.
-    backoff: Option<(Moment, Duration)>,
-    /// The last warning, and why the last transfer failed. Neither is logged twice in a row.
-    warning: Option<String>,
-    error: Option<TransferError>,
-}
-
-impl Attempts {
-    fn may_transfer(&self, now: Moment) -> bool {
-        self.backoff.is_none_or(|(at, pause)| now.since(at) >= pause)
-    }
-
-    /// Doubles the pause, unless the previous transfer was long ago.
-    fn note_transfer(&mut self, now: Moment, stall: Duration) {
-        let longest = BACKOFF_STALLS_MAX * stall;
-        let recent = self.backoff.filter(|(at, _)| now.since(*at) < 2 * longest);
-        self.backoff = Some((now, recent.map_or(BACKOFF_STALLS_MIN * stall, |(_, pause)| longest.min(2 * pause))));
-    }
-}
-
 /// The task that watches replication from and to this node.
 pub(crate) struct ReplicationMonitor {
     pub(crate) peers: Peers,
-    pub(crate) transfer: Transfer,
+    pub(crate) raft: Raft,
     /// The last entry on this node's disk.
     pub(crate) durable: watch::Receiver<Option<LogPosition>>,
 }
@@ -211,21 +185,20 @@ pub(crate) struct ReplicationMonitor {
 impl ReplicationMonitor {
     /// Runs until openraft stops.
     pub(crate) async fn run(self) {
-        let (mut lags, mut waiting, mut attempts) = (BTreeMap::new(), None, Attempts::default());
-        while self.transfer.raft.metrics().borrow_watched().running_state.is_ok() {
+        let (mut lags, mut waiting) = (BTreeMap::new(), None);
+        while self.raft.metrics().borrow_watched().running_state.is_ok() {
             match self.view() {
                 Some(view) => {
                     waiting = None;
                     update(&mut lags, &view);
-                    self.act(&view, &lags, &mut attempts).await;
+                    self.publish(&view, &lags);
                     self.diagnose_stalled(&view, &mut lags).await;
                 }
                 None => {
                     lags.clear();
-                    (attempts.warning, attempts.error) = (None, None);
                     self.peers.replication.failed.lock().clear();
                     let is_starved = self.is_starved(&mut waiting);
-                    *self.peers.replication.problem.lock() = is_starved.then(|| STARVED.to_owned());
+                    *self.peers.replication.problem.lock() = is_starved.then(|| (STARVED.to_owned(), false));
                 }
             }
             tokio::time::sleep(ROUND).await;
@@ -236,13 +209,13 @@ impl ReplicationMonitor {
     /// idle. `waiting` has the end of its log, and since when it has been waiting there.
     fn is_starved(&self, waiting: &mut Option<(u64, Moment)>) -> bool {
         let (last, committed) = {
-            let metrics = self.transfer.raft.metrics();
+            let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
             (metrics.last_log_index.unwrap_or(0), metrics.cluster_committed.as_ref().map_or(0, |id| id.index()))
         };
         let durable = self.durable.borrow().map_or(0, |position| position.index.get());
-        let leadership = &self.transfer.leadership;
-        let hears_leader = leadership.leader_silent_for() < self.transfer.timings.liveness_timeout();
+        let leadership = &self.peers.leadership;
+        let hears_leader = leadership.leader_silent_for() < self.peers.latency.timings.liveness_timeout();
         if committed <= last || durable < last || !hears_leader || !leadership.has_caught_up() {
             *waiting = None;
             return false;
@@ -255,53 +228,34 @@ impl ReplicationMonitor {
 
     /// `None` unless this node leads.
     fn view(&self) -> Option<View> {
-        let metrics = self.transfer.raft.metrics();
+        let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         Some(View {
-            responsive: responsive_members(&metrics, self.transfer.timings.liveness_timeout())?,
+            responsive: responsive_members(&metrics, &self.peers.latency)?,
             me: metrics.id,
-            term: metrics.current_term,
             last_index: metrics.last_log_index.unwrap_or(0),
             members: membership.nodes().map(|(id, member)| (*id, member.clone())).collect(),
             configurations: membership.get_joint_config().clone(),
         })
     }
 
-    async fn act(&self, view: &View, lags: &BTreeMap<u32, Lag>, attempts: &mut Attempts) {
+    fn publish(&self, view: &View, lags: &BTreeMap<u32, Lag>) {
         let stalled: BTreeMap<u32, &Cause> =
             lags.iter().filter_map(|(id, lag)| Some((*id, &lag.cause.as_ref()?.0))).collect();
         let verdict = view.verdict(&stalled);
         let problem = (verdict != Verdict::Fine).then(|| {
             let causes: Vec<String> = stalled.iter().map(|(id, cause)| format!("member {id}: {cause}")).collect();
-            format!("this leader cannot replicate log entries to a quorum ({})", causes.join(". "))
+            let problem = format!("this leader cannot replicate log entries to a quorum ({})", causes.join(". "));
+            (problem, verdict == Verdict::Transfer)
         });
-        self.peers.replication.problem.lock().clone_from(&problem);
-        let may_transfer = attempts.may_transfer(Moment::now());
-        let action = match verdict {
-            Verdict::Transfer if may_transfer => "transferring leadership",
-            Verdict::Transfer => "it remains the leader for now, because its last transfer did not help",
-            _ => "it remains the leader, because the other voters could not elect one",
-        };
-        let warning = problem.map(|problem| format!("{problem}; {action}"));
-        // Once a transfer has begun, the membership manager tries again until a successor is elected.
-        if self.transfer.leadership.lease_was_given_up(view.term) {
-            return;
-        }
-        if let Some(warning) = warning.as_ref().filter(|_| warning != attempts.warning) {
-            tracing::warn!("{warning}");
-            attempts.error = None;
-        }
-        attempts.warning = warning;
-        if verdict == Verdict::Transfer && may_transfer {
-            let error = self.transfer.run(None).await.err();
-            if matches!(error, None | Some(TransferError::NotTaken { .. })) {
-                attempts.note_transfer(Moment::now(), self.peers.links.stall);
+        let before = std::mem::replace(&mut *self.peers.replication.problem.lock(), problem.clone());
+        match problem.filter(|problem| Some(problem) != before.as_ref()) {
+            Some((problem, true)) => tracing::warn!("{problem}"),
+            Some((problem, false)) => {
+                tracing::warn!("{problem}; it remains the leader, because the other voters could not elect one");
             }
-            if let Some(error) = error.as_ref().filter(|_| error != attempts.error) {
-                tracing::warn!(%error, "cannot transfer leadership");
-            }
-            attempts.error = error;
+            None => {}
         }
     }
 
@@ -383,26 +337,12 @@ mod tests {
     fn verdict(voters: u32, responsive: &[u32], stalled: &[(u32, Cause)]) -> Verdict {
         let view = View {
             me: 1,
-            term: 1,
             last_index: 9,
             responsive: responsive.iter().map(|id| (*id, 1)).collect(),
             members: BTreeMap::new(),
             configurations: vec![(1..=voters).collect()],
         };
         view.verdict(&stalled.iter().map(|(id, cause)| (*id, cause)).collect())
-    }
-
-    #[test]
-    fn pause_after_a_transfer_doubles_up_to_a_limit_and_starts_over_after_a_quiet_time() {
-        let (second, mut now, mut attempts) = (Duration::from_secs(1), Moment::default(), Attempts::default());
-        for (quiet, pause) in [(0, 10), (0, 20), (0, 40), (0, 80), (0, 160), (0, 160), (160, 10)] {
-            now = now + quiet * second;
-            assert!(attempts.may_transfer(now));
-            attempts.note_transfer(now, second);
-            assert!(!attempts.may_transfer(now + (pause - 1) * second));
-            now = now + pause * second;
-        }
-        assert!(attempts.may_transfer(now));
     }
 
     #[test]

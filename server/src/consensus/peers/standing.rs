@@ -114,10 +114,12 @@ async fn check(
     let response = peers.links.hello(address, &link, peers.hello_request(id)).await;
     if class == ConnectionClass::Control {
         let hello = response.as_ref().ok().filter(|hello| (hello.node_id, hello.incarnation) == (id, incarnation));
-        peers.latency.note(id, hello.map(|_| Moment::now().since(began)));
-        match hello {
-            Some(hello) => peers.priorities.note_response(id, hello.candidacy.as_ref()),
-            None => peers.priorities.note_no_response(id),
+        if let Some(hello) = hello {
+            peers.latency.note_round_trip(id, began);
+            peers.priorities.note_response(id, hello.candidacy.as_ref());
+        } else {
+            peers.latency.note_failure(id);
+            peers.priorities.note_no_response(id);
         }
     }
     if let Some(moved) = find_at_new_address(peers, id, address, &link).await {

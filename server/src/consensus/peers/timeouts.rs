@@ -1,20 +1,15 @@
-//! Timeouts that grow for a member that is slow, and stay short for one that is down or partitioned, so that its return
-//! is noticed soon.
+//! A timeout that grows for an address that is slow, and stays short for one that is down or partitioned, so that its
+//! return is noticed soon.
 
 use std::time::Duration;
 
 use d_engine_common::{reached, without};
 
 use crate::clock::Moment;
-
-/// How many times as long a timeout can get.
-pub(super) const GROWTH_MAX: u32 = 16;
+use crate::consensus::election::GROWTH_MAX;
 
 /// The pause between two measurements of a link.
 const MEASUREMENT_PAUSE: Duration = Duration::from_secs(2);
-
-/// After this long without a timeout, new append streams have the shortest timeout again.
-const APPENDS_QUIET: Duration = Duration::from_secs(60);
 
 /// The timeout for connection setup, pings and small requests to one address. A request that times out does not tell
 /// slow from dead. So separate connections with the longest timeout measure the link.
@@ -51,30 +46,6 @@ impl LinkTimeout {
     }
 }
 
-/// The timeout for appends to one member, which also wait for its disk.
-#[derive(Debug, Default)]
-pub(super) struct AppendTimeout {
-    /// The last timeout that was too short, and when.
-    exceeded: Option<(Duration, Moment)>,
-}
-
-impl AppendTimeout {
-    pub(super) fn get(&self, now: Moment, of_link: Duration) -> Duration {
-        let exceeded = self.exceeded.filter(|(_, at)| now.since(*at) < APPENDS_QUIET && !without!("append-timeout"));
-        exceeded.map_or(of_link, |(timeout, _)| (2 * timeout).clamp(of_link, GROWTH_MAX * of_link))
-    }
-
-    /// Records that a stream with `timeout` has failed. `responds`: the member still responds to heartbeats.
-    pub(super) fn note_failure(&mut self, now: Moment, opened: Moment, timeout: Duration, responds: bool) {
-        if !responds {
-            self.exceeded = None;
-        } else if now.since(opened) >= timeout {
-            reached!("peer/append-timeout-grown");
-            self.exceeded = Some((timeout, now));
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -98,18 +69,5 @@ mod tests {
             assert_eq!(timeout.current, expected * SECOND, "{case}");
             now = now + MEASUREMENT_PAUSE;
         }
-    }
-
-    #[test]
-    fn append_timeout_doubles_while_the_member_responds_to_heartbeats() {
-        let (mut timeout, mut now) = (AppendTimeout::default(), Moment::default());
-        let seconds = [true, true, true, true, true, false, true].map(|responds| {
-            let (opened, current) = (now, timeout.get(now, SECOND));
-            now = now + current;
-            timeout.note_failure(now, opened, current, responds);
-            current.as_secs()
-        });
-        assert_eq!(seconds, [1, 2, 4, 8, 16, 16, 1]);
-        assert_eq!(timeout.get(now + APPENDS_QUIET, SECOND), SECOND);
     }
 }

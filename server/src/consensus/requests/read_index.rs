@@ -266,8 +266,8 @@ impl Local {
         if state.is_quorum_with(&[]) {
             return true;
         }
-        // A leader that hears no quorum must not keep the others from electing a new one, so openraft pauses its
-        // heartbeats.
+        // A leader that hears no quorum must not keep the others from electing a new one: see
+        // `election::failover`.
         if !self.leadership.lease_is_valid() {
             return false;
         }

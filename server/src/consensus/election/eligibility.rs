@@ -1,15 +1,7 @@
-//! Decides when a leader gives way to a voter of higher priority, and to which. Reads no clock and sends nothing.
+//! Which voter may lead: what a node reports about itself, and what its leader checks. Reads no clock and sends nothing.
 //!
-//! Every transfer pauses writes, and one that fails pauses them for a whole election. So a voter has to be eligible for
-//! [`ELIGIBLE_FOR`] without interruption, and each transfer to it doubles the pause before the next. That pause also
-//! follows a transfer that succeeded. Otherwise a voter that is healthy only while it follows would get leadership back
-//! as fast as it loses it:
-//! ```text
-//! A, priority 0                 B, priority 1, with a disk that hangs under a leader's load
-//! transfers ──────────────────► leads, hangs
-//! leads     ◄────────────────── transfers, recovers
-//! transfers ──────────────────► ...
-//! ```
+//! A leader with an obstacle prefers an eligible successor. A healthy leader gives way only to an eligible voter of higher
+//! priority, and only after [`ELIGIBLE_FOR`], because a transfer that fails pauses writes for a whole election.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,20 +9,42 @@ use std::time::Duration;
 
 use d_engine_proto::v1;
 
+use super::transfer_backoff::{Reason, TransferBackoff};
 use crate::clock::Moment;
 use crate::limits::LEARNER_LAG_ENTRIES_MAX;
 
 /// How long a voter has to be eligible before it gets leadership.
 const ELIGIBLE_FOR: Duration = Duration::from_secs(10);
 
-/// The shortest and the longest pause between two transfers to the same voter.
-const BACKOFF_MIN: Duration = Duration::from_secs(30);
-const BACKOFF_MAX: Duration = Duration::from_secs(600);
+/// Why a node should not lead. Its text goes to the leader, which logs it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+pub(crate) enum Obstacle {
+    #[error("its state machine is hung")]
+    HungStateMachine,
+    #[error("it was too slow to lead, and its last write was slow too")]
+    Lag,
+    #[error("its links to the other voters are slow")]
+    SlowLinks,
+    #[error("no other voter can connect to it")]
+    Unreachable,
+    #[error("it has just restarted, or its disk was rolled back")]
+    Restarted,
+    #[error("it is stopping after a fatal error")]
+    Failed,
+    #[error("it receives no log entries")]
+    Replication,
+    #[error("its snapshot is corrupt")]
+    CorruptSnapshot,
+    #[error("it is shutting down")]
+    Stopping,
+    #[error("its disk is full")]
+    FullDisk,
+    /// Leaders compare this text, so it must not change.
+    #[error("its disk is stalled")]
+    StalledDisk,
+}
 
-/// The obstacle that a voter reports during a long fsync. Leaders compare the text, so it must not change.
-pub(crate) const STALLED_DISK: &str = "its disk is stalled";
-
-/// Why a voter of higher priority does not get leadership.
+/// Why a voter is not eligible.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Ineligible {
     #[error("it does not respond")]
@@ -58,8 +72,8 @@ pub(crate) struct Requirements {
     pub(crate) allows_slow_disk: bool,
 }
 
-/// A voter of higher priority, as its leader sees it in one check.
-#[derive(Clone, Debug)]
+/// A voter, as its leader sees it in one check.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Candidate {
     pub(crate) id: u32,
     /// Changes when it restarts.
@@ -70,9 +84,19 @@ pub(crate) struct Candidate {
 }
 
 impl Candidate {
+    /// The greatest is the best successor.
+    pub(crate) fn rank(&self, required: &Requirements) -> impl Ord + use<> {
+        let has_caught_up = self.log.is_some_and(|(_, behind)| behind <= LEARNER_LAG_ENTRIES_MAX);
+        (has_caught_up, self.check(required).is_ok(), self.report.priority, self.report.applied_index)
+    }
+
+    pub(crate) fn has_stalled_disk(&self) -> bool {
+        self.report.obstacle == Obstacle::StalledDisk.to_string()
+    }
+
     fn check(&self, required: &Requirements) -> Result<(), Ineligible> {
         let (matched, behind) = self.log.ok_or(Ineligible::Unresponsive)?;
-        let is_allowed = required.allows_slow_disk && self.report.obstacle == STALLED_DISK;
+        let is_allowed = required.allows_slow_disk && self.has_stalled_disk();
         if !self.report.obstacle.is_empty() && !is_allowed {
             return Err(Ineligible::Reported(self.report.obstacle.clone()));
         }
@@ -92,20 +116,23 @@ pub(crate) struct Decision {
     pub(crate) ineligible: BTreeMap<u32, Ineligible>,
 }
 
-/// What a node remembers between checks.
+/// What a leader remembers between two checks of the voters of higher priority.
 #[derive(Debug, Default)]
 pub(crate) struct Preference {
     /// The process of each eligible voter, and since when it has been eligible.
     eligible: BTreeMap<u32, (u64, Moment)>,
-    /// When this node last transferred leadership to each voter, and the pause after that. Outlasts a term.
-    backoffs: BTreeMap<u32, (Moment, Duration)>,
 }
 
 impl Preference {
     /// Chooses the eligible candidate with the highest priority, once it has been eligible for long enough. One of lower
     /// priority does not get leadership meanwhile, which would take two transfers.
-    pub(crate) fn decide(&mut self, now: Moment, required: &Requirements, candidates: &[Candidate]) -> Decision {
-        self.backoffs.retain(|_, (at, _)| now.since(*at) < 2 * BACKOFF_MAX);
+    pub(crate) fn decide(
+        &mut self,
+        now: Moment,
+        required: &Requirements,
+        candidates: &[Candidate],
+        backoff: &TransferBackoff,
+    ) -> Decision {
         let before = std::mem::take(&mut self.eligible);
         let (mut ineligible, mut ranked) = (BTreeMap::new(), Vec::new());
         for candidate in candidates {
@@ -116,8 +143,8 @@ impl Preference {
             }
             let since = before.get(&id).filter(|(known, _)| *known == process).map_or(now, |(_, since)| *since);
             self.eligible.insert(id, (process, since));
-            match self.backoffs.get(&id).filter(|(at, pause)| now.since(*at) < *pause) {
-                Some((_, pause)) => drop(ineligible.insert(id, Ineligible::Backoff(*pause))),
+            match backoff.pause(now, Reason::Priority(id)) {
+                Some(pause) => drop(ineligible.insert(id, Ineligible::Backoff(pause))),
                 None => ranked.push((Reverse(candidate.report.priority), since, id)),
             }
         }
@@ -128,13 +155,6 @@ impl Preference {
     /// Makes every voter wait for the whole delay again.
     pub(crate) fn start_over(&mut self) {
         self.eligible.clear();
-    }
-
-    /// To be called after each transfer that paused writes, whatever its outcome.
-    pub(crate) fn note_transfer(&mut self, now: Moment, to: u32) {
-        let pause = self.backoffs.get(&to).map_or(BACKOFF_MIN, |(_, pause)| BACKOFF_MAX.min(2 * *pause));
-        self.backoffs.insert(to, (now, pause));
-        self.start_over();
     }
 }
 
@@ -160,11 +180,12 @@ mod tests {
     /// Checks once a second, and returns the second and the successor of each transfer. The leader stays the same, as
     /// if every transfer failed or was undone.
     fn transfers(seconds: u64, candidates: impl Fn(u64) -> Vec<Candidate>) -> Vec<(u64, u32)> {
-        let mut preference = Preference::default();
+        let (mut preference, mut backoff) = (Preference::default(), TransferBackoff::default());
         let check = |second| {
             let now = Moment::default() + Duration::from_secs(second);
-            let successor = preference.decide(now, &required(), &candidates(second)).successor?;
-            preference.note_transfer(now, successor);
+            let successor = preference.decide(now, &required(), &candidates(second), &backoff).successor?;
+            preference.start_over();
+            backoff.note_transfer(now, Reason::Priority(successor));
             Some((second, successor))
         };
         (0..seconds).filter_map(check).collect()
@@ -220,11 +241,11 @@ mod tests {
     }
 
     #[test]
-    fn pause_between_transfers_doubles_up_to_a_limit_and_starts_over_after_a_quiet_time() {
-        let seconds = |transfers: Vec<(u64, u32)>| transfers.into_iter().map(|(second, _)| second).collect::<Vec<_>>();
-        assert_eq!(seconds(transfers(2200, |_| vec![healthy(2, 1)])), [10, 40, 100, 220, 460, 940, 1540, 2140]);
-        let with_quiet_time = |second| if (101..2000).contains(&second) { vec![] } else { vec![healthy(2, 1)] };
-        assert_eq!(seconds(transfers(2050, with_quiet_time)), [10, 40, 100, 2010, 2040]);
+    fn eligible_voter_ranks_before_a_higher_priority() {
+        let mut full = healthy(3, 9);
+        full.report.obstacle = Obstacle::FullDisk.to_string();
+        let voters = [silent(4, 9), full, healthy(2, 0), healthy(2, 1)];
+        assert!(voters.is_sorted_by(|worse, better| worse.rank(&required()) < better.rank(&required())));
     }
 
     #[test]

@@ -1,0 +1,265 @@
+//! When a leader is given up: by its followers, which campaign, and by itself, which falls silent.
+//!
+//! A follower waits for the leader timeout, so that a pause costs no election. Until then it neither asks for a pre-vote
+//! nor grants one. But the system closes the connections of a process that has exited, while one that is paused or
+//! partitioned keeps them. So if all of the leader's streams have ended, a follower only keeps its [promise](super::promise):
+//! ```text
+//! leader 1 is killed ─── promise ──┬─ 2 campaigns ─ a heartbeat later ─ 3 campaigns ─ ...
+//! leader 1 hangs ───────────────── leader timeout ──────────────────┬─ 2 campaigns ─ ...
+//! ```
+//! The voters take turns, so that they do not split the vote. If that elects no leader, openraft's random timer takes
+//! over. That timer cannot be delayed by itself, so its pre-votes are held back where they leave the node.
+//!
+//! A leader that reaches only a minority, or can only send, would keep those followers from voting. So once a quorum has
+//! left its heartbeats without a response, it sends nothing for as long as an election takes, and then tries again.
+//! Any late response of a quorum ends that silence. A leader that was paused has asked nothing meanwhile, and so goes on.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use d_engine_common::{reached, without};
+use openraft::ServerState;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::VoteRequest;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::backoff::ElectionBackoff;
+use super::latency::Latency;
+use super::leadership::{Leadership, Role};
+use super::priorities::Priorities;
+use crate::clock::Moment;
+use crate::config::consensus::Timings;
+use crate::consensus::log::Raft;
+use crate::consensus::types::{Types, server_state};
+
+/// The members hear the last of the leader at different moments. Until enough of them have given it up, the first one
+/// asks so many times in the time of a heartbeat.
+const REQUESTS_PER_HEARTBEAT: u32 = 4;
+
+/// How long a leader goes on without a lease although a quorum responds, as when no member extends it on slow links.
+const LEASELESS_MAX: Duration = Duration::from_secs(10);
+
+/// Decides when this node may campaign, grant a pre-vote, and send as a leader.
+pub(crate) struct Failover {
+    latency: Arc<Latency>,
+    leadership: Arc<Leadership>,
+    priorities: Arc<Priorities>,
+    may_campaign: AtomicBool,
+    backoff: Mutex<ElectionBackoff>,
+    streams: watch::Sender<Streams>,
+}
+
+/// The streams on which the latest leader sends entries and heartbeats to this node.
+#[derive(Clone, Copy, Default)]
+struct Streams {
+    term: u64,
+    open: usize,
+    is_transferring: bool,
+}
+
+/// How long a follower waits for its leader.
+struct Wait {
+    term: u64,
+    ends: Moment,
+    /// When this node campaigns; `None` unless it is a voter.
+    turn: Option<Moment>,
+}
+
+impl Failover {
+    pub(crate) fn new(latency: Arc<Latency>, leadership: Arc<Leadership>, priorities: Arc<Priorities>) -> Self {
+        let (may_campaign, backoff, streams) = Default::default();
+        Self { latency, leadership, priorities, may_campaign, backoff, streams }
+    }
+
+    /// Whether this node may campaign from now on. To be called again whenever its role changes.
+    pub(crate) fn allow(&self, raft: &Raft, may_campaign: bool) {
+        self.may_campaign.store(may_campaign, Ordering::Release);
+        // openraft lets a leader campaign once its transfer has taken an election timeout. If that leader won, it would
+        // serve nothing in the new term either: see `transfer`.
+        let leads = server_state(raft).borrow_watched().state == ServerState::Leader;
+        raft.runtime_config().elect(may_campaign && !leads);
+    }
+
+    pub(crate) fn may_campaign(&self) -> bool {
+        self.may_campaign.load(Ordering::Acquire)
+    }
+
+    /// Returns what has to be dropped together with a stream from the leader of `term`.
+    pub(crate) fn follow(self: &Arc<Self>, term: u64) -> StreamOfLeader {
+        self.change_streams(term, |streams| streams.open += 1);
+        StreamOfLeader { failover: Arc::clone(self), term }
+    }
+
+    /// To be called when the leader of `term` transfers leadership. It has given up its lease, and is not waited for.
+    pub(crate) fn note_transfer(&self, term: u64) {
+        self.leadership.promise.release(term);
+        self.change_streams(term, |streams| streams.is_transferring = true);
+    }
+
+    fn change_streams(&self, term: u64, change: impl FnOnce(&mut Streams)) {
+        self.streams.send_if_modified(|streams| {
+            if term > streams.term {
+                *streams = Streams { term, ..Streams::default() };
+            }
+            if term == streams.term {
+                change(streams);
+            }
+            streams.open == 0
+        });
+    }
+
+    /// Campaigns whenever it is this node's turn. Runs until openraft stops.
+    pub(crate) async fn run(self: Arc<Self>, raft: Raft) {
+        let Timings { election_min, election_max, heartbeat, .. } = self.latency.timings;
+        let (mut node, mut streams) = (server_state(&raft), self.streams.subscribe());
+        loop {
+            let now = Moment::now();
+            let pause = match self.wait().and_then(|wait| wait.turn) {
+                // openraft's lease ends after that moment.
+                Some(turn) if now <= turn => turn.since(now) + Duration::from_millis(1),
+                Some(turn) if now < turn + election_min => {
+                    if self.may_campaign() && raft.trigger().elect(true).await.is_err() {
+                        return;
+                    }
+                    heartbeat / REQUESTS_PER_HEARTBEAT
+                }
+                // No wait for a leader that is heard from now on is shorter.
+                _ => election_max,
+            };
+            tokio::select! {
+                // A turn comes sooner if the priorities or the members change.
+                () = tokio::time::sleep(pause.min(election_max)) => {}
+                // Its sender lives as long as this task.
+                _ = streams.changed() => {}
+                changed = WatchReceiver::changed(&mut node) => if changed.is_err() {
+                    return;
+                },
+            }
+        }
+    }
+
+    /// `None` unless this node follows a leader.
+    fn wait(&self) -> Option<Wait> {
+        let (me, leader, heard, membership) = self.latency.with_metrics(|metrics| {
+            let heard = metrics.last_leader_contact?.into_inner().0;
+            Some((metrics.id, *metrics.vote.leader_id(), heard, Arc::clone(&metrics.membership_config)))
+        })??;
+        let Timings { election_max, heartbeat, .. } = self.latency.timings;
+        let timeout = match *self.streams.borrow() {
+            Streams { term, is_transferring: true, .. } if term == leader.term => return None,
+            Streams { term, open: 0, .. } if term == leader.term => election_max,
+            _ if without!("leader-timeout") => election_max,
+            _ => self.latency.leader_timeout,
+        };
+        let ends = (heard + timeout).max(self.leadership.promise.ends());
+        let before = voters_before(leader.voted_for, me, membership.voter_ids(), |id| self.priorities.of(id));
+        Some(Wait { term: leader.term, ends, turn: before.map(|before| ends + heartbeat * before) })
+    }
+
+    /// Whether this node must not ask for this pre-vote now, nor count one that was granted.
+    pub(crate) fn delays(&self, request: &VoteRequest<Types>) -> bool {
+        let (now, term) = (Moment::now(), request.vote.leader_id().term);
+        if self.leadership.promise.forbids(now, request)
+            || self.wait().is_some_and(|wait| now < wait.turn.unwrap_or(wait.ends))
+        {
+            return true;
+        }
+        let (vote, round_trip) = (self.latency.writes.lock().vote, self.latency.quorum_round_trip());
+        let ends = self.backoff.lock().ends(term, vote, self.leadership.led_term(), round_trip, self.latency.timings);
+        now < ends && !without!("election-backoff")
+    }
+
+    /// Whether this node denies a pre-vote because it still counts on its leader, or on itself as the leader.
+    pub(crate) fn keeps_leader(&self, request: &VoteRequest<Types>) -> bool {
+        let (now, own_term) = (Moment::now(), self.leadership.term().get());
+        let term = match self.wait() {
+            Some(wait) => (now < wait.ends).then_some(wait.term),
+            None if self.leadership.role() != Role::Leader || self.leadership.lease_was_given_up(own_term) => None,
+            None => self.silence_begins().is_none_or(|begins| now < begins).then_some(own_term),
+        };
+        // A candidate that is in a later term already deposes the leader as soon as it hears from it.
+        term.is_some_and(|term| request.vote.leader_id().term <= term.saturating_add(1))
+    }
+
+    /// To be called when this node, `me`, has granted a pre-vote. Over a slow link, the lower ID campaigns first.
+    pub(crate) fn note_pre_vote(&self, me: u32, candidate: u32, term: u64) {
+        if let Some(round_trip) = self.latency.slow_round_trip(candidate).filter(|_| candidate < me) {
+            let sync = self.latency.writes.lock().last.min(self.latency.leader_timeout);
+            self.backoff.lock().defer(term, Moment::now() + 2 * (round_trip + sync));
+        }
+    }
+
+    /// Whether this leader must send nothing now, so that the others can elect its successor.
+    pub(crate) fn is_silent(&self) -> bool {
+        let now = Moment::now();
+        let Some(began) = self.silence_begins().filter(|begins| *begins <= now) else { return false };
+        let election = self.latency.leader_timeout + 2 * self.latency.timings.election_max;
+        let is_silent = (now.since(began).as_nanos() / election.as_nanos()).is_multiple_of(2);
+        if is_silent {
+            reached!("leader/silent");
+        }
+        is_silent && !without!("leader-silence")
+    }
+
+    /// `None` unless this node leads and has lost its quorum.
+    fn silence_begins(&self) -> Option<Moment> {
+        let lost = self.leadership.quorum_lost_at()?;
+        let timeout = self.latency.timings.election_max + 2 * self.latency.quorum_round_trip();
+        let unanswered = self.latency.quorum_overdue_since().map(|since| lost.max(since + timeout));
+        unanswered.into_iter().chain([lost + LEASELESS_MAX]).min()
+    }
+}
+
+/// How many voters come before `node_id` when they take turns after `leader`: the highest priority first. Among equals,
+/// the next larger id is first, and after the largest the smallest. `None` for a node that is not a voter.
+fn voters_before(
+    leader: u32,
+    node_id: u32,
+    voters: impl Iterator<Item = u32>,
+    priority: impl Fn(u32) -> u32,
+) -> Option<u32> {
+    let distance = |id: u32| (Reverse(priority(id)), id.wrapping_sub(leader).wrapping_sub(1));
+    let (mut is_voter, mut before) = (false, 0);
+    for voter in voters.filter(|voter| *voter != leader) {
+        is_voter |= voter == node_id;
+        before += u32::from(distance(voter) < distance(node_id));
+    }
+    is_voter.then_some(before)
+}
+
+/// Lives as long as a stream on which a leader sends entries or heartbeats.
+pub(crate) struct StreamOfLeader {
+    failover: Arc<Failover>,
+    term: u64,
+}
+
+impl Drop for StreamOfLeader {
+    fn drop(&mut self) {
+        self.failover.change_streams(self.term, |streams| streams.open -= 1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn voters_take_turns_by_priority_and_then_by_id() {
+        // The leader, the priorities of nodes 1 to 5, and the turns of the others.
+        for (leader, priorities, turns) in [
+            (1, [0, 0, 0, 0, 0], [0, 1, 2, 3]),
+            (3, [0, 0, 0, 0, 0], [2, 3, 0, 1]),
+            (1, [9, 7, 7, 7, 7], [0, 1, 2, 3]),
+            (1, [0, 0, 0, 0, 1], [1, 2, 3, 0]),
+            (1, [2, 0, 1, 2, 1], [3, 1, 0, 2]),
+        ] {
+            let priority = |id: u32| priorities[id as usize - 1];
+            let found: Vec<_> = (1..=5).filter_map(|id| voters_before(leader, id, 1..=5, priority)).collect();
+            assert_eq!(found, turns, "{priorities:?}");
+            assert_eq!(voters_before(leader, 5, 1..=4, priority), None, "a learner");
+        }
+    }
+}

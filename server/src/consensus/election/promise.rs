@@ -1,0 +1,284 @@
+//! The promises of a voter that openraft cannot keep: to help elect no other leader, itself included, after a restart
+//! and on a slow link.
+//!
+//! ```text
+//! leader A                 voter B                          candidate C
+//! heartbeat ──────────────► acknowledges: no other vote
+//! lease runs until t        killed, restarted
+//!                           forgot the promise  ◄────────── vote for me
+//!                           grants              ──────────► leads, acknowledges a write
+//! reads under its lease: stale
+//! ```
+//! So a node that starts keeps the longest promise that it can have given. openraft does so only if the stored vote is
+//! for an elected leader, and makes an exception for a candidate with that leader's ID. The current election timeout is
+//! used, so a node restarted with a shorter one forgets an older promise too early. That is why members are given shorter
+//! timeouts one at a time: the others keep their promises until the leader knows the new timeouts.
+//!
+//! A heartbeat may ask for an extension: see `peers::lease_heartbeats`. That promise is made before openraft sees the
+//! heartbeat, and checked after openraft has cast a vote. So a vote either makes openraft reject the heartbeat, or is held
+//! back. The follower confirms no longer an extension than a file in its data directory names, for its next start.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use d_engine_common::{reached, without};
+use openraft::raft::VoteRequest;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::clock::{Moment, milliseconds};
+use crate::consensus::types::{StoredMembership, Types};
+use crate::storage::{FileAccess, Identity, StorageState};
+use crate::work::spawn_blocking;
+
+/// The longest extension, and so the most that it adds to a failover.
+const EXTENSION_MAX: Duration = Duration::from_secs(10);
+
+/// The pause between two checks whether the file is still needed.
+const ROUND: Duration = Duration::from_millis(500);
+
+/// What this node has promised beyond what openraft knows.
+#[derive(Debug, Default)]
+pub(crate) struct Promise {
+    state: Mutex<State>,
+    /// Notified when the file has to name a longer extension.
+    outgrown: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The term of the latest leader, the extension that it last asked for and got, and the end of the promise to it.
+    term: u64,
+    asked: Duration,
+    extension: Duration,
+    until: Moment,
+    /// The end of what an earlier process may have promised.
+    inherited_until: Moment,
+    /// Never more than the file names.
+    recorded: Duration,
+    /// Also after a write that failed.
+    has_file: bool,
+}
+
+impl Promise {
+    /// Whether an earlier process can have promised anything, given what it has stored.
+    pub(crate) fn may_be_inherited(identity: &Identity, state: &StorageState, membership: &StoredMembership) -> bool {
+        let is_unused = state.vote.is_none() && state.last.is_none() && state.purged.is_none();
+        // The recorded voter may have this node's id but another incarnation: then its directory was lost, and it is
+        // another node.
+        let is_me = |id| membership.get_node(&id).is_some_and(|member| member.incarnation == identity.incarnation);
+        let is_sole_voter = matches!(membership.voter_ids().collect::<Vec<_>>()[..], [only] if is_me(only));
+        // The only voter has promised nothing, unless its last vote was for a leader that has removed itself since.
+        let has_voted_for_itself = state.vote.is_none_or(|vote| vote.node_id == identity.node_id);
+        !(is_unused || (is_sole_voter && has_voted_for_itself) || without!("vote-withholding"))
+    }
+
+    /// Takes over the promise of an earlier process. To be called before this node can vote.
+    pub(crate) async fn inherit(&self, path: PathBuf, election_max: Duration) {
+        let recorded = spawn_blocking(move || read(&path)).await.unwrap_or(EXTENSION_MAX);
+        let extension = if without!("extended-promise") { Duration::ZERO } else { recorded };
+        if !extension.is_zero() {
+            reached!("vote/extended-promise");
+        }
+        let mut state = self.state.lock();
+        (state.inherited_until, state.has_file) = (Moment::now() + extension + election_max, !recorded.is_zero());
+    }
+
+    /// For how much longer the promise of an earlier process holds.
+    pub(crate) fn inherited(&self) -> Duration {
+        self.state.lock().inherited_until.since(Moment::now())
+    }
+
+    /// To be called with every heartbeat, before openraft sees it. Grants at most `limit`, and returns the extension to
+    /// confirm.
+    pub(crate) fn make(
+        &self,
+        now: Moment,
+        term: u64,
+        asked: Duration,
+        limit: Duration,
+        election_max: Duration,
+    ) -> Duration {
+        let mut state = self.state.lock();
+        if term > state.term {
+            // The earlier leader's lease ended before this one was elected.
+            (state.term, state.until) = (term, Moment::default());
+        }
+        if term < state.term || asked.is_zero() {
+            return Duration::ZERO;
+        }
+        state.asked = asked.min(EXTENSION_MAX);
+        state.extension = state.asked.min(limit);
+        state.until = state.until.max(now + state.extension + election_max);
+        if state.asked > state.recorded {
+            self.outgrown.notify_one();
+        }
+        state.extension.min(state.recorded)
+    }
+
+    /// To be called when the leader of `term` has given up its lease.
+    pub(super) fn release(&self, term: u64) {
+        let mut state = self.state.lock();
+        if state.term == term {
+            state.until = Moment::default();
+        }
+    }
+
+    /// How much longer than usual the leader may be silent.
+    pub(super) fn extension(&self, now: Moment) -> Duration {
+        let state = self.state.lock();
+        if now < state.until { state.extension } else { Duration::ZERO }
+    }
+
+    /// When this node may vote again, as far as these promises go.
+    pub(super) fn ends(&self) -> Moment {
+        self.state.lock().ends()
+    }
+
+    /// Whether this node must neither send nor grant `request`. A leader that authorizes one has given up its lease.
+    pub(crate) fn forbids(&self, now: Moment, request: &VoteRequest<Types>) -> bool {
+        let forbids = now < self.ends() && request.leadership_transfer_from.is_none();
+        if forbids {
+            reached!("vote/withheld");
+        }
+        forbids
+    }
+
+    /// Keeps the file up to date, until nothing else uses the promise or the node stops.
+    pub(crate) async fn keep_recorded(self: Arc<Self>, path: PathBuf, access: FileAccess) {
+        let mut is_logged = false;
+        while Arc::strong_count(&self) > 1 {
+            let due = self.state.lock().due_record(Moment::now());
+            if let Some(extension) = due {
+                let file = path.clone();
+                match spawn_blocking(access.guard(move || write(&file, extension))).await {
+                    Ok(Ok(Ok(()))) => self.state.lock().recorded = extension,
+                    Ok(Ok(Err(error))) if !is_logged => {
+                        is_logged = true;
+                        let path = path.display();
+                        tracing::warn!(%error, "cannot write {path}, which the leader lease needs on a slow network");
+                    }
+                    Ok(Ok(Err(_))) => {}
+                    _ => return,
+                }
+            }
+            let _ = tokio::time::timeout(ROUND, self.outgrown.notified()).await;
+        }
+    }
+}
+
+impl State {
+    fn ends(&self) -> Moment {
+        if without!("extended-promise") { self.inherited_until } else { self.until.max(self.inherited_until) }
+    }
+
+    /// What the file has to name from now on, if that has changed; zero: it is to be removed.
+    fn due_record(&mut self, now: Moment) -> Option<Duration> {
+        if now >= self.until.max(self.inherited_until) {
+            self.recorded = Duration::ZERO;
+            return std::mem::take(&mut self.has_file).then_some(Duration::ZERO);
+        }
+        let is_outgrown = self.asked > self.recorded;
+        self.has_file |= is_outgrown;
+        // With some room, so that jitter causes few writes.
+        let wanted = (self.asked * 5 / 4).max(self.inherited_until.since(now)).min(EXTENSION_MAX);
+        is_outgrown.then(|| Duration::from_millis(milliseconds(wanted)))
+    }
+}
+
+/// A file that cannot be read may name any extension.
+fn read(path: &Path) -> Duration {
+    match fs::read_to_string(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Duration::ZERO,
+        text => {
+            let ms = text.ok().and_then(|text| text.strip_suffix('\n')?.parse().ok());
+            ms.map_or(EXTENSION_MAX, Duration::from_millis).min(EXTENSION_MAX)
+        }
+    }
+}
+
+/// Writes in place: a torn file lacks its line break, and so counts as the longest extension.
+fn write(path: &Path, extension: Duration) -> io::Result<()> {
+    if extension.is_zero() {
+        return fs::remove_file(path);
+    }
+    let mut file = File::create(path)?;
+    writeln!(file, "{}", milliseconds(extension))?;
+    file.sync_all()?;
+    File::open(path.with_file_name("."))?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::consensus::types::RaftVote;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn at(seconds: u32) -> Moment {
+        Moment::default() + seconds * SECOND
+    }
+
+    fn campaign() -> VoteRequest<Types> {
+        VoteRequest::new(RaftVote::new(9, 2), None)
+    }
+
+    #[test]
+    fn promise_holds_until_it_expires_or_its_leader_has_no_lease() {
+        let promise = Promise::default();
+        for (term, asked) in [(5, 4), (5, 1), (5, 0), (4, 9)] {
+            promise.make(at(0), term, asked * SECOND, Duration::MAX, SECOND);
+        }
+        promise.release(4);
+        assert!(promise.forbids(at(4), &campaign()) && !promise.forbids(at(5), &campaign()));
+        let transfer = VoteRequest { leadership_transfer_from: Some(RaftVote::new_committed(5, 1)), ..campaign() };
+        assert!(!promise.forbids(at(4), &transfer));
+        promise.make(at(1), 6, Duration::ZERO, Duration::MAX, SECOND);
+        assert!(!promise.forbids(at(1), &campaign()), "a later leader");
+        promise.make(at(1), 6, Duration::MAX, Duration::MAX, SECOND);
+        assert!(promise.forbids(at(11), &campaign()) && !promise.forbids(at(12), &campaign()));
+        promise.release(6);
+        assert!(!promise.forbids(at(1), &campaign()));
+    }
+
+    #[test]
+    fn limit_shortens_no_promise_that_was_given() {
+        let promise = Promise::default();
+        promise.state.lock().recorded = EXTENSION_MAX;
+        assert_eq!(promise.make(at(0), 5, 4 * SECOND, SECOND, SECOND), SECOND);
+        assert_eq!(promise.ends(), at(2));
+        promise.make(at(0), 5, 4 * SECOND, Duration::MAX, SECOND);
+        promise.make(at(1), 5, 4 * SECOND, SECOND, SECOND);
+        assert_eq!(promise.ends(), at(5));
+    }
+
+    #[test]
+    fn only_a_recorded_extension_is_confirmed() {
+        let promise = Promise::default();
+        assert_eq!(promise.state.lock().due_record(at(0)), None, "fast links need no file");
+        assert_eq!(promise.make(at(0), 5, 4 * SECOND, Duration::MAX, SECOND), Duration::ZERO);
+        assert_eq!(promise.state.lock().due_record(at(0)), Some(5 * SECOND));
+        promise.state.lock().recorded = 5 * SECOND;
+        assert_eq!(promise.make(at(0), 5, 7 * SECOND, Duration::MAX, SECOND), 5 * SECOND);
+        assert_eq!(promise.state.lock().due_record(at(8)), Some(Duration::ZERO));
+        assert_eq!(promise.make(at(8), 5, SECOND, Duration::MAX, SECOND), Duration::ZERO, "the file is being removed");
+    }
+
+    #[tokio::test]
+    async fn promise_outlasts_a_restart() {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, promise, start) = (directory.path().join("FILE"), Promise::default(), Moment::now());
+        promise.inherit(path.clone(), SECOND).await;
+        assert!(promise.forbids(start, &campaign()) && promise.inherited() <= SECOND);
+        write(&path, 4 * SECOND).unwrap();
+        assert_eq!(read(&path), 4 * SECOND);
+        promise.inherit(path.clone(), SECOND).await;
+        promise.make(start, 5, Duration::ZERO, Duration::MAX, SECOND);
+        assert!(promise.forbids(start + 4 * SECOND, &campaign()));
+        fs::write(&path, "40").unwrap();
+        assert_eq!(read(&path), EXTENSION_MAX, "a torn file");
+    }
+}
