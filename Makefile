@@ -13,7 +13,7 @@ ESCAPED_PREFIX = $(subst $() ,\ ,$(PREFIX))
 
 # The list has the lines that begin with `##`, and each target with its text after `##`.
 help:
-	@sed -n -e 's/^## \(.*\)/\n\1/p' -e 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
+	@sed -n -e 's/^## \(.*\)/\n\1/p' -e 's/^\([^[:space:]:]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
 
 ## Common tasks
 
@@ -135,7 +135,7 @@ kubernetes: setup-test setup-faults ## Runs Kubernetes' storage tests and a kube
 
 ## Benchmarks
 
-bench-programs:
+bench-programs: ## Only builds the server and the benchmarks
 	@$(XTASK) bench build
 
 # WHAT is a subcommand of `d-engine-bench`, with its options.

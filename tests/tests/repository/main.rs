@@ -10,6 +10,7 @@ mod doc_examples;
 mod docs;
 mod formats;
 mod helm;
+mod makefile;
 mod sessions;
 mod tidy;
 mod troubleshooting;
