@@ -35,6 +35,55 @@ const RETRY_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
 /// The SHA-256 of each prebuilt library, as `sha256sum VERSION/LIBRARY` prints it.
 const HASHES: &str = "xtask/rocksdb.sha256";
 
+/// The versions in a Cargo.lock.
+struct Locked {
+    /// That of the crate `librocksdb-sys`.
+    sys: String,
+    rocksdb: String,
+}
+
+impl Locked {
+    fn read(x: &Checkout) -> Result<Self> {
+        let lock_file = x.read_file("Cargo.lock")?;
+        let line = lock_file.lines().skip_while(|line| *line != r#"name = "librocksdb-sys""#).nth(1);
+        let versions = line.and_then(|line| line.split('"').nth(1)?.split_once('+'));
+        let (sys, rocksdb) = versions.with_context(|| not_locked(x))?;
+        Ok(Self { sys: sys.to_owned(), rocksdb: rocksdb.to_owned() })
+    }
+}
+
+/// Returns a shell in the root of the user's workspace. If its Cargo.lock is missing or has no RocksDB yet, cargo
+/// completes it, as the first build would. The library must be the version for which that build generates bindings, so
+/// the checkout's version is no substitute.
+pub fn callers_project(x: &Checkout) -> Result<Checkout> {
+    let x = x.at(&x.caller);
+    if Locked::read(&x).is_ok() {
+        return Ok(x);
+    }
+    let manifest = cmd!(x, "cargo locate-project --workspace --message-format plain").read();
+    let manifest = manifest.context("run this in the checkout, or in a Cargo project that depends on d-engine")?;
+    let x = x.at(Path::new(&manifest).with_file_name(""));
+    if Locked::read(&x).is_err() {
+        // Keeps the versions that are already locked.
+        cmd!(x, "cargo update --workspace").run_to_stderr()?;
+        Locked::read(&x).context("add d-engine, with its server, to the dependencies in Cargo.toml first")?;
+    }
+    Ok(x)
+}
+
+/// Like [`prebuilt`], for the user's workspace, in which cargo may have chosen a newer RocksDB than the checkout's.
+pub fn prebuilt_for_caller(x: &Checkout) -> Result<PathBuf> {
+    let project = callers_project(x)?;
+    let (theirs, ours) = (Locked::read(&project)?.rocksdb, Locked::read(&x.at(&x.root))?);
+    ensure!(
+        theirs == ours.rocksdb || x.read_file(x.root.join(HASHES))?.contains(&format!(" {theirs}/")),
+        "this project uses RocksDB {theirs}, for which {HASHES} pins no prebuilt library: run \
+         `cargo update librocksdb-sys --precise {}`, or compile RocksDB with scripts/rocksdb",
+        ours.sys
+    );
+    prebuilt(&project)
+}
+
 /// A library that RocksDB's authors publish.
 struct Prebuilt {
     version: String,
@@ -52,10 +101,7 @@ impl Prebuilt {
             "linux aarch64" | "aarch64-unknown-linux-gnu" => "librocksdbjni-linux-aarch64.so",
             _ => bail!("there is no prebuilt RocksDB for {platform}"),
         };
-        let lock_file = x.read_file("Cargo.lock")?;
-        let version = lock_file.lines().skip_while(|line| *line != r#"name = "librocksdb-sys""#).nth(1);
-        let version = version.and_then(|line| line.rsplit_once('+')?.1.strip_suffix('"'));
-        let version = version.with_context(|| not_locked(x))?.to_owned();
+        let version = Locked::read(x)?.rocksdb;
         let name = format!("{version}-prebuilt{}", target.map(|target| format!("-{target}")).unwrap_or_default());
         Ok(Self { version, library, name })
     }

@@ -73,9 +73,9 @@ enum Task {
     Cargo(Forwarded),
     /// Runs cargo for ARM64 Linux, and its binaries under QEMU
     Arm64(Forwarded),
-    /// Compiles RocksDB for the Cargo.lock of the current directory, and prints the directory of the archive
+    /// Compiles RocksDB for the Cargo project in the current directory, and prints the directory of the archive
     Rocksdb,
-    /// Downloads RocksDB as a shared library, and prints its directory
+    /// Downloads RocksDB as a shared library for that project, and prints its directory
     RocksdbPrebuilt,
 
     /// Starts three servers, injects faults, and checks every guarantee
@@ -211,8 +211,10 @@ fn run(x: &Checkout, task: Task) -> Result<()> {
             cargo::prepare(x, cargo::Rocksdb::for_arguments(&args))?.at(&x.caller).cmd("cargo").args(args).exec()
         }
         Task::Arm64(Forwarded { args }) => rust::arm64(x, &args),
-        Task::Rocksdb => librocksdb::compiled(&x.at(&x.caller)).map(|path| println!("{}", path.display())),
-        Task::RocksdbPrebuilt => librocksdb::prebuilt(&x.at(&x.caller)).map(|path| println!("{}", path.display())),
+        Task::Rocksdb => {
+            librocksdb::compiled(&librocksdb::callers_project(x)?).map(|path| println!("{}", path.display()))
+        }
+        Task::RocksdbPrebuilt => librocksdb::prebuilt_for_caller(x).map(|path| println!("{}", path.display())),
         Task::Demo => rust::demo(x),
         Task::BuildForClients => languages::build_for_clients(x),
         Task::Binaries { names } => rust::build_binaries(x, &Vec::from_iter(names.iter().map(String::as_str))),

@@ -20,6 +20,8 @@ const UNPACK: &str = r#"
 
 const UNPACKED_SHA256: &str = "b57b236c9bcd2a61fcd627b69ae2d7a6eb5bc13f2dc25311348ee08df43bc0c4";
 
+const NEEDS_ROCKSDB: &str = r#"librocksdb-sys = { path = "../../librocksdb-sys-0.1.0" }"#;
+
 /// A temporary checkout with its own cache, and fake programs at the front of the PATH.
 struct Machine(tempfile::TempDir);
 
@@ -71,12 +73,33 @@ impl Machine {
     fn run(&self, args: &str) -> Output {
         self.xtask(args).output().unwrap()
     }
+
+    /// Runs a task with the real cargo, in a member of a user's workspace that has these dependencies. Beside it lies a
+    /// `librocksdb-sys` of this version.
+    fn run_in_project(&self, task: &str, dependencies: &str, version: &str) -> Output {
+        let package = |name: &str, version: &str| format!("[package]\nname = {name:?}\nversion = {version:?}\n");
+        self.write("librocksdb-sys-0.1.0/Cargo.toml", &package("librocksdb-sys", version));
+        self.write("librocksdb-sys-0.1.0/src/lib.rs", "");
+        self.write("project/Cargo.toml", "[workspace]\nmembers = [\"app\"]\n");
+        self.write("project/app/Cargo.toml", &format!("{}[dependencies]\n{dependencies}", package("app", "0.1.0")));
+        self.write("project/app/src/lib.rs", "");
+        self.program("cargo", concat!("exec '", env!("CARGO"), "' \"$@\""));
+        let mut xtask = self.xtask(task);
+        xtask.env("CARGO_HOME", self.at("cargo")).env("RUSTC", Path::new(env!("CARGO")).with_file_name("rustc"));
+        xtask.current_dir(self.at("project/app")).output().unwrap()
+    }
 }
 
 /// The path that a successful task printed.
 fn printed(output: Output) -> PathBuf {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8(output.stdout).unwrap().trim().into()
+}
+
+/// The error of a task that failed and printed no path.
+fn error(output: Output) -> String {
+    assert!(!output.status.success() && output.stdout.is_empty(), "{output:?}");
+    String::from_utf8(output.stderr).unwrap()
 }
 
 fn age(path: &Path) {
@@ -133,6 +156,32 @@ fn each_platform_gets_its_own_library() {
         directory
     });
     assert_ne!(intel, arm);
+}
+
+#[test]
+fn project_without_a_lock_file_gets_rocksdb() {
+    for (task, library) in [("rocksdb-prebuilt", "librocksdb.so"), ("rocksdb", "librocksdb.a")] {
+        let machine = Machine::new();
+        let directory = printed(machine.run_in_project(task, NEEDS_ROCKSDB, "0.1.0+9.9.9"));
+        assert!(directory.join(library).is_file(), "{task}: {}", directory.display());
+    }
+}
+
+#[test]
+fn project_gets_rocksdb_once_it_depends_on_it() {
+    let machine = Machine::new();
+    let error = error(machine.run_in_project("rocksdb-prebuilt", "", "0.1.0+9.9.9"));
+    assert!(error.contains("add d-engine"), "{error}");
+    assert!(machine.at("project/Cargo.lock").exists());
+    printed(machine.run_in_project("rocksdb-prebuilt", NEEDS_ROCKSDB, "0.1.0+9.9.9"));
+}
+
+#[test]
+fn project_with_a_newer_rocksdb_is_told_how_to_select_the_pinned_one() {
+    let machine = Machine::new();
+    let error = error(machine.run_in_project("rocksdb-prebuilt", NEEDS_ROCKSDB, "0.1.1+9.9.10"));
+    assert!(error.contains("`cargo update librocksdb-sys --precise 0.1.0`"), "{error}");
+    assert!(!machine.at("cache/rocksdb").exists(), "nothing is downloaded");
 }
 
 #[test]

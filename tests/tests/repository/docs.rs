@@ -1,5 +1,7 @@
 //! The documents agree with the code: tables are compared with their source, and examples are parsed.
 
+use std::process::Command;
+
 use d_engine_tests::source::pages::{blocks, documents, read};
 use d_engine_tests::source::tidy::{SourceFile, read_tree};
 
@@ -37,6 +39,23 @@ fn every_program_shown_is_compiled() {
     let compiled = ["src/lib.rs", "client-rust/src/lib.rs"].map(read).concat();
     for (document, _) in documents().into_iter().filter(|(_, text)| !blocks(text, "rust").is_empty()) {
         assert!(compiled.contains(&format!("/{document}\")]")), "{document}: no `lib.rs` compiles its programs");
+    }
+}
+
+/// `export NAME=$(command)` succeeds even if the command fails, and Cargo would then compile RocksDB without notice.
+#[test]
+fn documented_build_stops_if_rocksdb_cannot_be_downloaded() {
+    for page in ["docs/guides/embedding.md", "docs/internals/building.md"] {
+        let text = read(page);
+        let block = blocks(&text, "sh").into_iter().find(|block| block.contains("rocksdb-prebuilt")).expect(page);
+        let block = block.replace("../d-engine/", "").replace("scripts/rocksdb-prebuilt", "download");
+        let run = |download: &str| {
+            let script = format!("download() {{ {download}; }}\ncargo() {{ printenv ROCKSDB_LIB_DIR; }}\n{block}");
+            let output = Command::new("sh").args(["-c", &script]).env_remove("ROCKSDB_LIB_DIR").output().unwrap();
+            (output.status.success(), String::from_utf8(output.stdout).unwrap())
+        };
+        assert_eq!(run("echo library"), (true, "library\n".to_owned()), "{page}");
+        assert_eq!(run("false"), (false, String::new()), "{page}");
     }
 }
 
