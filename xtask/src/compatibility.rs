@@ -18,7 +18,7 @@ use crate::languages::rust;
 use crate::setup;
 
 /// The release that the next one has to work with.
-pub const LAST_RELEASE: &str = "4c327bcb";
+pub const LAST_RELEASE: &str = "28c08c4a";
 
 /// The path in a variable, or else one in the cache directory.
 fn cached(x: &Checkout, variable: &str, default: &str) -> PathBuf {

@@ -21,13 +21,14 @@ macro_rules! release {
     };
 }
 
-pub(crate) const RELEASES: [Release; 6] = [
+pub(crate) const RELEASES: [Release; 7] = [
     release!("f600031"),
     release!("dd2df5d3"),
     release!("c2d6f1e9"),
     release!("795dfbb8"),
     release!("7b35e835"),
     release!("4c327bcb"),
+    release!("28c08c4a"),
 ];
 
 impl Release {

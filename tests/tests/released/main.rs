@@ -3,10 +3,11 @@
 //!
 //! A new release adds a folder, and its new lines to the lists in `api/`. In the released checkout, built, in a
 //! network of its own:
-//! `D_ENGINE_RECORD=<commit> unshare --net --uts sh -c 'hostname recorder; scripts/cargo test --offline --workspace --test released record -- --ignored'`
+//! `D_ENGINE_RECORD=<commit> unshare --net --uts sh -c 'hostname recorder; scripts/cargo test --offline --workspace --test released --test embedded record -- --ignored'`
 //! Then the lists of the other languages: `D_ENGINE_RECORD=<commit> scripts/test go_client c_client python kotlin swift`
 //! Then add the commit to the README's table, `released_programs.rs` and `tests/simulation/src/released.rs`, set
-//! `LAST_RELEASE` in `xtask/src/compatibility.rs`, and delete the `corrected` lines of `exceptions.txt`.
+//! `LAST_RELEASE` in `xtask/src/compatibility.rs`, and delete the lines of `exceptions.txt` that the new
+//! release's tests do not need: all `corrected` ones, and `internal` ones whose test is gone.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a failed step ends the test")]
 
 mod api;

@@ -271,6 +271,16 @@ fn kind(path: &str, ask: &DynamicMessage) -> String {
     }
 }
 
+/// The [`kind`] of the append that a response matches.
+fn matched_kind(path: &str, answer: &DynamicMessage) -> Option<String> {
+    if path != APPEND || !answer.has_field_by_name("matched") {
+        return None;
+    }
+    let part = |message: &DynamicMessage, field| message.get_field_by_name(field)?.as_message().cloned();
+    let index = part(&part(answer, "matched")?, "last")?.get_field_by_name("index")?.as_u64()?;
+    Some(format!("{path} {index}"))
+}
+
 fn learn(schema: &Schema, conversation: &Conversation) -> HashMap<String, VecDeque<Reply>> {
     /// The questions of one call so far, each with its reply.
     #[derive(Default)]
@@ -300,6 +310,11 @@ fn learn(schema: &Schema, conversation: &Conversation) -> HashMap<String, VecDeq
             }
             // One for each question, or several for the last one.
             Event::Answer(bytes) => {
+                // From 0.7.0 on, a follower omits the response to an append that would only repeat the previous match.
+                if let Some(matched) = matched_kind(path, &schema.answer(path, bytes)) {
+                    let mut open = call.questions.iter().skip(call.answers);
+                    call.answers += open.position(|(kind, ..)| *kind == matched).unwrap_or_default();
+                }
                 let question = call.answers.min(call.questions.len() - 1);
                 call.questions[question].2.answers.push(bytes.clone());
                 call.answers += 1;

@@ -10,7 +10,7 @@ use super::folder::{Release, promised};
 
 const LIST: &str = "protocol.txt";
 /// What differs between two runs of one and the same program.
-const OF_THE_MOMENT: [&str; 16] = [
+const OF_THE_MOMENT: [&str; 17] = [
     ".remaining_ms",
     ".uptime_ms",
     ".unix_time_ms",
@@ -29,6 +29,8 @@ const OF_THE_MOMENT: [&str; 16] = [
     ".StatusResponse.load",
     ".HelloResponse.process",
     ".HelloResponse.connected",
+    // Follows from the latencies that a member has measured.
+    ".HelloResponse.has_fast_quorum",
 ];
 
 #[derive(Clone, Debug)]

@@ -16,6 +16,7 @@ mod operations;
 mod ownership;
 mod parts;
 mod portable;
+mod released_machine;
 mod released_programs;
 mod replica;
 mod send;

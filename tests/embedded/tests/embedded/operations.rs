@@ -19,11 +19,11 @@ use super::parts::{Parts, assert_fails, configured, until};
 
 const LISTENS: &str = "listen_address = \"127.0.0.1:0\"\n";
 
-fn address(engine: &EmbeddedEngine) -> String {
+pub(super) fn address(engine: &EmbeddedEngine) -> String {
     engine.listen_address().unwrap().to_string()
 }
 
-fn operator(engine: &EmbeddedEngine) -> Client {
+pub(super) fn operator(engine: &EmbeddedEngine) -> Client {
     Client::builder().endpoints([address(engine)]).call_timeout(PATIENCE).build().unwrap()
 }
 
@@ -41,7 +41,7 @@ async fn leader(engines: &[EmbeddedEngine]) -> &EmbeddedEngine {
     &engines[engines[0].wait_ready(PATIENCE).await.unwrap().leader_id as usize - 1]
 }
 
-async fn save(engine: &EmbeddedEngine, fleet: &Fleet) -> PathBuf {
+pub(super) async fn save(engine: &EmbeddedEngine, fleet: &Fleet) -> PathBuf {
     let (client, file) = (operator(engine), fleet.config(1).with_file_name("backup"));
     let (mut snapshot, mut bytes) = (client.snapshot(&address(engine)).await.unwrap(), Vec::new());
     while let Some(piece) = snapshot.next().await.unwrap() {
