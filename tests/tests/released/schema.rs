@@ -10,7 +10,7 @@ use super::folder::{Release, promised};
 
 const LIST: &str = "protocol.txt";
 /// What differs between two runs of one and the same program.
-const OF_THE_MOMENT: [&str; 17] = [
+const OF_THE_MOMENT: [&str; 18] = [
     ".remaining_ms",
     ".uptime_ms",
     ".unix_time_ms",
@@ -31,6 +31,8 @@ const OF_THE_MOMENT: [&str; 17] = [
     ".HelloResponse.connected",
     // Follows from the latencies that a member has measured.
     ".HelloResponse.has_fast_quorum",
+    // A member's current health and progress. Up to 0.7.0, a member with leader priority 0 reports none.
+    ".HelloResponse.candidacy",
 ];
 
 #[derive(Clone, Debug)]
