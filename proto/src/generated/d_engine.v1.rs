@@ -5653,7 +5653,7 @@ pub struct Addresses {
     #[prost(string, tag = "3")]
     pub application: ::prost::alloc::string::String,
 }
-/// A node's report on itself. Up to 0.7.0, priority 0 reports none.
+/// What a node reports about itself.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Candidacy {
     #[prost(uint32, tag = "1")]
@@ -5698,7 +5698,7 @@ pub struct HelloResponse {
     pub client_address: ::prost::alloc::string::String,
     #[prost(string, tag = "7")]
     pub application_address: ::prost::alloc::string::String,
-    /// Unset: the responding node has leader priority 0, or is of a release without priorities.
+    /// Unset: the responding node has leader priority 0, and is of a release up to 0.7.0.
     #[prost(message, optional, tag = "40")]
     pub candidacy: ::core::option::Option<Candidacy>,
     /// The incarnation under which the answering node's membership knows the sender; 0: not a member.
@@ -5848,6 +5848,10 @@ pub struct AppendResponse {
     /// How much of the requested extension the follower adds to `promise_ms`. Releases up to 0.6.0 add none.
     #[prost(uint64, tag = "5")]
     pub extension_ms: u64,
+    /// The follower has limited the extension, because it has fast links to a quorum without the sender. Releases up to 0.7.0
+    /// never do.
+    #[prost(bool, tag = "6")]
+    pub has_fast_quorum: bool,
     #[prost(oneof = "append_response::Result", tags = "1, 2, 3")]
     pub result: ::core::option::Option<append_response::Result>,
 }

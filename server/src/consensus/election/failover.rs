@@ -7,6 +7,8 @@
 //! leader 1 is killed ─── promise ──┬─ 2 campaigns ─ a heartbeat later ─ 3 campaigns ─ ...
 //! leader 1 hangs ───────────────── leader timeout ──────────────────┬─ 2 campaigns ─ ...
 //! ```
+//! A follower's own pause does not count: the leader's heartbeats may be waiting in its socket.
+//!
 //! The voters take turns, so that they do not split the vote. If that elects no leader, openraft's random timer takes
 //! over. That timer cannot be delayed by itself, so its pre-votes are held back where they leave the node.
 //!
@@ -35,9 +37,12 @@ use crate::config::consensus::Timings;
 use crate::consensus::log::Raft;
 use crate::consensus::types::{Types, server_state};
 
-/// The members hear the last of the leader at different moments. Until enough of them have given it up, the first one
-/// asks so many times in the time of a heartbeat.
-const REQUESTS_PER_HEARTBEAT: u32 = 4;
+/// So many times in a heartbeat interval, a follower of a silent leader checks that it is running itself. In its turn, it
+/// asks for pre-votes as often, because the others give the leader up at slightly different moments.
+const CHECKS_PER_HEARTBEAT: u32 = 4;
+
+/// A timer that is no later than this shows no pause.
+const TIMER_JITTER: Duration = Duration::from_millis(20);
 
 /// How long a leader goes on without a lease although a quorum responds, as when no member extends it on slow links.
 const LEASELESS_MAX: Duration = Duration::from_secs(10);
@@ -50,6 +55,7 @@ pub(crate) struct Failover {
     may_campaign: AtomicBool,
     backoff: Mutex<ElectionBackoff>,
     streams: watch::Sender<Streams>,
+    pauses: Mutex<Pauses>,
 }
 
 /// The streams on which the latest leader sends entries and heartbeats to this node.
@@ -60,9 +66,30 @@ struct Streams {
     is_transferring: bool,
 }
 
+/// Measures the pauses of this process by how late [`Failover::run`] wakes up.
+#[derive(Default)]
+struct Pauses {
+    wakes_at: Moment,
+    /// When the leader was last heard, and for how long this process has been paused since.
+    heard: Moment,
+    total: Duration,
+}
+
+impl Pauses {
+    fn since(&mut self, heard: Moment, now: Moment) -> Duration {
+        if std::mem::replace(&mut self.heard, heard) != heard {
+            self.total = Duration::ZERO;
+        }
+        self.total += Some(now.since(self.wakes_at.max(heard))).filter(|late| *late > TIMER_JITTER).unwrap_or_default();
+        self.wakes_at = self.wakes_at.max(now);
+        self.total
+    }
+}
+
 /// How long a follower waits for its leader.
 struct Wait {
     term: u64,
+    heard: Moment,
     ends: Moment,
     /// When this node campaigns; `None` unless it is a voter.
     turn: Option<Moment>,
@@ -70,8 +97,8 @@ struct Wait {
 
 impl Failover {
     pub(crate) fn new(latency: Arc<Latency>, leadership: Arc<Leadership>, priorities: Arc<Priorities>) -> Self {
-        let (may_campaign, backoff, streams) = Default::default();
-        Self { latency, leadership, priorities, may_campaign, backoff, streams }
+        let (may_campaign, backoff, streams, pauses) = Default::default();
+        Self { latency, leadership, priorities, may_campaign, backoff, streams, pauses }
     }
 
     /// Whether this node may campaign from now on. To be called again whenever its role changes.
@@ -116,22 +143,23 @@ impl Failover {
         let Timings { election_min, election_max, heartbeat, .. } = self.latency.timings;
         let (mut node, mut streams) = (server_state(&raft), self.streams.subscribe());
         loop {
-            let now = Moment::now();
-            let pause = match self.wait().and_then(|wait| wait.turn) {
+            let (now, step) = (Moment::now(), heartbeat / CHECKS_PER_HEARTBEAT);
+            let pause = match self.wait().and_then(|wait| Some((wait.heard + election_max, wait.turn?))) {
                 // openraft's lease ends after that moment.
-                Some(turn) if now <= turn => turn.since(now) + Duration::from_millis(1),
-                Some(turn) if now < turn + election_min => {
+                Some((promised, _)) if now <= promised => promised.since(now) + Duration::from_millis(1),
+                Some((_, turn)) if now < turn => turn.since(now).min(step),
+                Some((_, turn)) if now < turn + election_min => {
                     if self.may_campaign() && raft.trigger().elect(true).await.is_err() {
                         return;
                     }
-                    heartbeat / REQUESTS_PER_HEARTBEAT
+                    step
                 }
                 // No wait for a leader that is heard from now on is shorter.
                 _ => election_max,
             };
+            self.pauses.lock().wakes_at = Moment::now() + pause;
             tokio::select! {
-                // A turn comes sooner if the priorities or the members change.
-                () = tokio::time::sleep(pause.min(election_max)) => {}
+                () = tokio::time::sleep(pause) => {}
                 // Its sender lives as long as this task.
                 _ = streams.changed() => {}
                 changed = WatchReceiver::changed(&mut node) => if changed.is_err() {
@@ -154,9 +182,11 @@ impl Failover {
             _ if without!("leader-timeout") => election_max,
             _ => self.latency.leader_timeout,
         };
-        let ends = (heard + timeout).max(self.leadership.promise.ends());
+        // Bounded, so that a node that stalls all the time still campaigns.
+        let paused = self.pauses.lock().since(heard, Moment::now()).min(self.latency.leader_timeout);
+        let ends = (heard + timeout + paused).max(self.leadership.promise.ends());
         let before = voters_before(leader.voted_for, me, membership.voter_ids(), |id| self.priorities.of(id));
-        Some(Wait { term: leader.term, ends, turn: before.map(|before| ends + heartbeat * before) })
+        Some(Wait { term: leader.term, heard, ends, turn: before.map(|before| ends + heartbeat * before) })
     }
 
     /// Whether this node must not ask for this pre-vote now, nor count one that was granted.
@@ -245,6 +275,17 @@ impl Drop for StreamOfLeader {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_pauses_since_the_leader_was_heard_count() {
+        let at = |ms| Moment::default() + Duration::from_millis(ms);
+        let mut pauses = Pauses { wakes_at: at(375), ..Pauses::default() };
+        assert_eq!(pauses.since(at(0), at(300)).as_millis(), 0);
+        assert_eq!(pauses.since(at(0), at(1000)).as_millis(), 625);
+        pauses.wakes_at = at(1020);
+        assert_eq!(pauses.since(at(0), at(1120)).as_millis(), 725);
+        assert_eq!(pauses.since(at(2000), at(2000)).as_millis(), 0);
+    }
 
     #[test]
     fn voters_take_turns_by_priority_and_then_by_id() {

@@ -79,7 +79,7 @@ impl Latency {
 
     /// Forgets the heartbeats of an earlier term or membership, which get no response any more.
     pub(crate) fn forget_heartbeats(&self, id: u32) {
-        self.estimate(id, |peer| peer.waiting_since = None);
+        self.estimate(id, |peer| (peer.waiting_since, peer.fast_quorum_reports) = (None, 0));
     }
 
     /// Records the response to a heartbeat. `awaits_more`: later heartbeats are still without a response.
@@ -88,7 +88,15 @@ impl Latency {
         self.estimate(id, |peer| {
             (peer.responds, peer.acknowledged) = (true, Some((now, now.since(sent))));
             peer.waiting_since = awaits_more.then_some(now);
+            if !self.exceeds_lease(peer) {
+                peer.fast_quorum_reports = 0;
+            }
         });
+    }
+
+    /// Records that the last acknowledgement says that its sender has fast links to a quorum without this leader.
+    pub(crate) fn note_fast_quorum(&self, id: u32) {
+        self.estimate(id, |peer| peer.fast_quorum_reports = peer.fast_quorum_reports.saturating_add(1));
     }
 
     /// Records that an append stream with `timeout` has failed.
@@ -155,23 +163,46 @@ impl Latency {
 
     /// Whether a quorum responds, but only over slow links.
     pub(crate) fn quorum_is_slow(&self) -> bool {
-        self.quorum_exceeds_lease() || self.has_quorum_only_with(|peer| peer.slow_in_a_row >= SLOW_IN_A_ROW)
+        self.has_quorum_only_with(|peer| peer.slow_in_a_row >= SLOW_IN_A_ROW) || !self.faster_voters().is_empty()
     }
 
-    /// Whether a quorum responds, but has twice in a row taken longer than the lease lasts.
-    pub(crate) fn quorum_exceeds_lease(&self) -> bool {
-        let exceeds = |sample: &&Duration| **sample > self.timings.lease.max(SLOW_ROUND_TRIP_MIN);
-        self.has_quorum_only_with(|peer| peer.samples.iter().take_while(exceeds).count() >= 2)
+    /// If round trips to a quorum outlast this leader's lease, the members that have a fast quorum without it.
+    pub(crate) fn faster_voters(&self) -> Vec<u32> {
+        // A single report may have been delayed by a pause.
+        let faster = self.peers_that(|peer| peer.responds && peer.fast_quorum_reports >= 2 && self.exceeds_lease(peer));
+        if faster.is_empty() || self.has_quorum_only_with(|peer| self.exceeds_lease(peer)) {
+            faster
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// The members that respond, and whose links are not known to be slow.
+    pub(crate) fn fast_peers(&self) -> Vec<u32> {
+        self.peers_that(Estimate::may_be_fast)
+    }
+
+    /// Whether this node is known to have no fast links to a quorum without that member.
+    pub(crate) fn is_slow_without(&self, excluded: u32) -> bool {
+        !self.is_quorum(|id, peer| id != excluded && peer.may_be_fast())
     }
 
     pub(crate) fn has_fast_quorum_without(&self, excluded: u32) -> bool {
-        self.is_quorum(|id, peer| id != excluded && peer.responds && !peer.is_slow && peer.slow_in_a_row == 0)
+        self.is_quorum(|id, peer| id != excluded && peer.may_be_fast() && peer.slow_in_a_row == 0)
     }
 
     /// Whether a member is, or is about to be, the only voter.
     pub(crate) fn is_sole_voter(&self, id: u32) -> bool {
         self.with_metrics(|metrics| metrics.membership_config.get_joint_config().iter().any(|set| set.iter().eq([&id])))
             .unwrap_or(false)
+    }
+
+    fn exceeds_lease(&self, peer: &Estimate) -> bool {
+        peer.latest() > self.timings.lease
+    }
+
+    fn peers_that(&self, holds: impl Fn(&Estimate) -> bool) -> Vec<u32> {
+        self.peers.lock().iter().filter(|(_, peer)| holds(peer)).map(|(id, _)| *id).collect()
     }
 
     fn quorum_responds(&self) -> bool {
@@ -211,6 +242,8 @@ struct Estimate {
     acknowledged: Option<(Moment, Duration)>,
     /// Since when heartbeats have had no response, while any needs one.
     waiting_since: Option<Moment>,
+    /// How often it has reported a fast quorum since an acknowledgement last arrived within the lease.
+    fast_quorum_reports: u32,
     /// The last append timeout that was too short, and when.
     exceeded: Option<(Duration, Moment)>,
 }
@@ -234,6 +267,11 @@ impl Estimate {
         let mut samples: Vec<_> = self.is_slow.then(|| self.samples.iter().copied().collect())?;
         samples.sort_unstable();
         samples.into_iter().nth_back(SLOW_IN_A_ROW - 1)
+    }
+
+    /// A single slow round trip may have been a pause.
+    fn may_be_fast(&self) -> bool {
+        self.responds && !self.is_slow && self.slow_in_a_row <= 1
     }
 
     fn latest(&self) -> Duration {

@@ -64,7 +64,7 @@ impl Priorities {
     }
 
     /// The priority of a member, if it has reported no obstacle to leading.
-    pub(super) fn of_healthy(&self, id: u32) -> Option<u32> {
+    pub(crate) fn of_healthy(&self, id: u32) -> Option<u32> {
         let is_healthy = self.responding.lock().get(&id) == Some(&true);
         is_healthy.then(|| self.of(id))
     }

@@ -4,7 +4,7 @@
 //! the member hears its leader in every interval, however slow the link is.
 //!
 //! An acknowledgement counts from when its heartbeat was sent. Over a slow link it has expired when it arrives, and
-//! openraft takes no writes. So the leader asks such a member to extend its promise: see `election::promise`. During
+//! openraft takes no writes. So the leader asks such a member to extend its promise: see `extension`. During
 //! the extension, the member has already promised all that a further heartbeat could ask for, and the leader
 //! acknowledges openraft's heartbeats in its place:
 //! ```text
@@ -218,6 +218,9 @@ impl HeartbeatStream {
         peers.latency.note_acknowledgement(id, sent, !self.unanswered.is_empty());
         if sent >= self.resumed {
             peers.latency.note_round_trip(id, sent);
+            if response.has_fast_quorum {
+                peers.latency.note_fast_quorum(id);
+            }
         }
         peers.promises.note(id, &response);
         let answer = match append_result_from_wire(response, peers.local.node_id) {

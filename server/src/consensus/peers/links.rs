@@ -40,8 +40,9 @@ const RESPONSE_WINDOW_BYTES: u32 = 8 << 20;
 /// retransmissions in a row are normal.
 const UNACKNOWLEDGED_STALLS: u32 = 5;
 
-/// The shortest timeout of a link. Its connections outlast round trips that jump to a second before it can be measured.
-const TIMEOUT_MIN: Duration = Duration::from_millis(1500);
+/// By how much a link's timeout outlasts the leader timeout, so that no pause that the members tolerate breaks a connection.
+/// By default, neither does a round trip that jumps to a second.
+const TIMEOUT_MARGIN: Duration = Duration::from_millis(500);
 
 /// What a connection carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -146,6 +147,8 @@ pub(crate) struct Links {
     tls: Option<Arc<Tls>>,
     /// The unit of the pauses and timeouts between members.
     pub(super) stall: Duration,
+    /// How long a small request may go without a response, unless its link is slow.
+    shortest_timeout: Duration,
     /// How many other members share this node's uplink.
     peer_count: AtomicUsize,
     /// Decides where this node may connect to. `None`: anywhere.
@@ -159,9 +162,14 @@ impl Links {
             address_book,
             tls,
             stall,
+            shortest_timeout: stall,
             peer_count: AtomicUsize::new(0),
             addresses: None,
         }
+    }
+
+    pub(crate) fn outlasting(self, leader_timeout: Duration) -> Self {
+        Self { shortest_timeout: self.stall.max(leader_timeout + TIMEOUT_MARGIN), ..self }
     }
 
     pub(super) fn confined_by(self, addresses: Arc<Addresses>) -> Self {
@@ -204,7 +212,7 @@ impl Links {
             dialer: Dialer::new(address, self.address_book.get(address)),
             pinned: Pinned::default(),
             links: BTreeMap::new(),
-            timeout: Arc::new(Mutex::new(LinkTimeout::new(self.shortest_timeout()))),
+            timeout: Arc::new(Mutex::new(LinkTimeout::new(self.shortest_timeout))),
             measurement: None,
         });
         let timeout = destination.timeout.lock().current;
@@ -216,11 +224,7 @@ impl Links {
     /// How long a small request to `address` may go without a response.
     pub(super) fn timeout(&self, address: &str) -> Duration {
         let measured = self.destinations.lock().get(address).map(|destination| destination.timeout.lock().current);
-        measured.unwrap_or(self.shortest_timeout())
-    }
-
-    fn shortest_timeout(&self) -> Duration {
-        self.stall.max(TIMEOUT_MIN)
+        measured.unwrap_or(self.shortest_timeout)
     }
 
     /// Sends a hello on `link`, which leads to `address`. If it is slow, later requests may get more time.
@@ -245,7 +249,7 @@ impl Links {
 
     /// Starts a measurement for a [`LinkTimeout`].
     fn measure(&self, address: &str, destination: &mut Destination, request: v1::HelloRequest) {
-        let longest = GROWTH_MAX * self.shortest_timeout();
+        let longest = GROWTH_MAX * self.shortest_timeout;
         let [first, second] = [request.clone(), request].map(|request| {
             let pinned = Arc::new(Mutex::new(*destination.pinned.lock()));
             let link = self.open(address, ConnectionClass::Control, destination.dialer.clone(), pinned, longest);

@@ -8,6 +8,7 @@ mod appends;
 mod confinement;
 mod connectivity;
 mod exited;
+mod extension;
 mod forwarder;
 mod health;
 mod heartbeats;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use d_engine_common::{guard, without};
 use d_engine_proto::v1::peer_client::PeerClient;
 use d_engine_proto::{LogIndex, v1};
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, Stream, StreamExt, TryFutureExt, TryStreamExt, stream};
 use openraft::OptionalSend;
@@ -228,23 +228,6 @@ impl Peers {
         let member = self.addresses.current().record(id)?.clone();
         let hello = self.hello(id, &self.address_of(id, &member), Vec::new(), None).await.ok()?;
         ((hello.node_id, hello.incarnation) == (id, member.incarnation)).then_some(hello)
-    }
-
-    /// Whether this node has fast links to a quorum without `leader`. The regular hellos would notice too late that all
-    /// links have become slow, so this measures them.
-    pub(crate) async fn has_fast_quorum_without(&self, leader: u32, voters: Vec<u32>) -> bool {
-        if !self.latency.has_fast_quorum_without(leader) {
-            return false;
-        }
-        let (sent, timeout) = (Moment::now(), self.latency.fast_round_trip_max() + Duration::from_millis(1));
-        let is_fast =
-            |id: &u32| ![leader, self.local.node_id].contains(id) && self.latency.slow_round_trip(*id).is_none();
-        let measure = async |id: u32| match tokio::time::timeout(timeout, self.ask_member(id)).await {
-            Ok(None) => self.latency.note_failure(id),
-            Ok(Some(_)) | Err(_) => self.latency.note_round_trip(id, sent),
-        };
-        join_all(voters.into_iter().filter(|id| is_fast(id) && self.latency.responds(*id)).map(measure)).await;
-        self.latency.has_fast_quorum_without(leader)
     }
 
     fn client(&self, address: &str, class: ConnectionClass) -> Result<PeerClient<Channel>, Status> {

@@ -144,6 +144,13 @@ impl TransferMonitor {
         if due.is_empty() || Moment::now() < self.memory.next_search {
             return false;
         }
+        // These have said so already, and asking again would take another slow round trip.
+        let faster = self.transfer.latency.faster_voters();
+        let faster = view.responsive_voters().filter(|id| faster.contains(id) && due.contains(&Obstacle::SlowLinks));
+        if let Some(successor) = faster.max_by_key(|id| self.transfer.priorities.of_healthy(*id)) {
+            self.give_way(view, Obstacle::SlowLinks, successor).await;
+            return true;
+        }
         let candidates = self.ask(view, view.responsive_voters()).await;
         self.memory.next_search = Moment::now() + SEARCH_PAUSE;
         // The obstacle may have gone meanwhile.
@@ -152,8 +159,7 @@ impl TransferMonitor {
         for obstacle in due {
             let better = candidates.iter().filter(|(voter, hello)| self.does_better(&view, obstacle, voter, hello));
             if let Some((successor, _)) = better.max_by_key(|(voter, _)| voter.rank(&required)) {
-                self.warn(self.explain(&view, obstacle, successor.id));
-                self.transfer_to(successor.id, Reason::Obstacle(obstacle)).await;
+                self.give_way(&view, obstacle, successor.id).await;
                 return true;
             } else if let Some(member) = view.needs_snapshot().filter(|_| obstacle == Obstacle::CorruptSnapshot) {
                 self.warn(format!(
@@ -175,7 +181,7 @@ impl TransferMonitor {
                 (lag.overdue_entry().is_some() && !without!("slow-leader"), lag.hangs())
             }
             Obstacle::SlowLinks => (
-                lasted >= NETWORK_PROBLEM_MIN || peers.latency.quorum_exceeds_lease(),
+                lasted >= NETWORK_PROBLEM_MIN || !peers.latency.faster_voters().is_empty(),
                 self.transfer.leadership.has_lost_quorum(),
             ),
             Obstacle::Unreachable => (lasted >= NETWORK_PROBLEM_MIN && !without!("unreachable-leader"), false),
@@ -221,6 +227,11 @@ impl TransferMonitor {
         }
         let hellos = self.health.peers.last_hellos.lock();
         !view.responsive_voters().any(|id| hellos.get(&id).is_some_and(|(hello, _)| connects(hello, view.me)))
+    }
+
+    async fn give_way(&mut self, view: &View, obstacle: Obstacle, successor: u32) {
+        self.warn(self.explain(view, obstacle, successor));
+        self.transfer_to(successor, Reason::Obstacle(obstacle)).await;
     }
 
     fn explain(&self, view: &View, obstacle: Obstacle, successor: u32) -> String {
