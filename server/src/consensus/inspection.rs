@@ -30,6 +30,12 @@ impl Consensus {
         self.inner.applied.borrow().store_time
     }
 
+    /// The last applied entry. [`progress`](Self::progress) follows that with a delay.
+    #[must_use]
+    pub fn applied_index(&self) -> LogIndex {
+        self.inner.applied.borrow().position.map_or(LogIndex(0), |position| position.index)
+    }
+
     /// The entry that a linearizable read would wait for; `None` if no leader confirms the read.
     pub async fn read_index(&self) -> Option<LogIndex> {
         Some(self.inner.read_index.anywhere().await.ok()?.index)

@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 use std::pin::pin;
 use std::time::Duration;
 
+use d_engine_common::{reached, without};
 use futures_util::{StreamExt, TryFutureExt};
 use openraft::raft::AppendError;
 use parking_lot::Mutex;
@@ -70,7 +71,12 @@ impl Heartbeats {
         if !preferred.is_empty() {
             self.send(&round, |id| preferred.contains(&id));
             if let Ok(voters) = timeout(HEDGE_DELAY, &mut quorum).await {
+                reached!("read/quickest-quorum");
                 return voters.is_some();
+            }
+            reached!("read/hedged");
+            if without!("quickest-quorum") {
+                return true;
             }
             *self.preferred.lock() = None;
         }
