@@ -42,7 +42,7 @@ impl Grace {
     /// Records the return of a holder whose lease has this TTL. `now` never decreases.
     pub(super) fn note_return(&mut self, ttl: Duration, now: StoreTime) {
         let is_late = now > self.began.after(ttl / 2) || without!("punctual-return");
-        if is_late && now < self.end(ttl) {
+        if is_late && now < self.end(ttl) && !without!("late-return") {
             self.returns.truncate(self.returns.partition_point(|(other, _)| *other < ttl));
             self.returns.push((ttl, now));
         }
