@@ -1,4 +1,4 @@
-// Package cluster runs the members of d-engine or of another store on loopback.
+// Package cluster runs the members of d-engine or of another store, on loopback or on simulated hosts.
 package cluster
 
 import (
@@ -45,6 +45,14 @@ type Options struct {
 	// MayExit lets a member exit by itself without failing the benchmark.
 	MayExit bool
 	// Launch starts the members. The default is (*exec.Cmd).Start.
+	Launch process.Launcher
+	// Hosts replaces loopback and Launch with a host for each member.
+	Hosts []Host
+}
+
+// Host is a network namespace in which only one member runs.
+type Host struct {
+	IP     string
 	Launch process.Launcher
 }
 
@@ -110,15 +118,22 @@ func New(options Options) *Cluster {
 	return c
 }
 
-func (c *Cluster) host(number int) string { return fmt.Sprintf("%s.%d", c.network, number+1) }
+func (c *Cluster) host(number int) string {
+	if c.Hosts != nil {
+		return c.Hosts[number].IP
+	}
+	return fmt.Sprintf("%s.%d", c.network, number+1)
+}
 
 // FreeAddress returns an address on a host of the cluster's network. Hosts from [Size] on have no member. It fails the
 // benchmark if the address is in use, so that no load reaches a server that the benchmark did not start.
 func (c *Cluster) FreeAddress(host, port int) string {
 	address := net.JoinHostPort(c.host(host), strconv.Itoa(port))
-	listener, err := net.Listen("tcp", address)
-	process.Check(err)
-	process.Check(listener.Close())
+	if c.Hosts == nil {
+		listener, err := net.Listen("tcp", address)
+		process.Check(err)
+		process.Check(listener.Close())
+	}
 	return address
 }
 
@@ -136,7 +151,11 @@ func (c *Cluster) StartMember(member int) {
 	if c.MayExit {
 		start = process.StartLogged
 	}
-	m.Process = start(c.System.command(c, member), c.Launch, m.Log())
+	launch := c.Launch
+	if c.Hosts != nil {
+		launch = c.Hosts[member].Launch
+	}
+	m.Process = start(c.System.command(c, member), launch, m.Log())
 }
 
 // Stop kills all members and removes their files.

@@ -106,22 +106,33 @@ func holdFsyncs(notifications uintptr, delay time.Duration, held *samples) error
 	go func() {
 		for call := range calls {
 			process.Check(timer.SleepUntil(call.began.Add(delay)))
-			resume := response{id: call.id, flags: unix.SECCOMP_USER_NOTIF_FLAG_CONTINUE}
-			if err := ioctl(notifications, unix.SECCOMP_IOCTL_NOTIF_SEND, unsafe.Pointer(&resume)); !errors.Is(err, unix.ENOENT) {
-				process.Check(err)
-			}
+			process.Check(resumeFsync(notifications, call.id))
 			held.add(time.Since(call.began))
 		}
 	}()
 	for {
-		var paused notification
-		// ENOENT means that the caller was interrupted or killed.
-		if err := ioctl(notifications, unix.SECCOMP_IOCTL_NOTIF_RECV, unsafe.Pointer(&paused)); err == nil {
-			calls <- call{paused.id, time.Now()}
+		if id, err := receiveFsync(notifications); err == nil {
+			calls <- call{id, time.Now()}
 		} else if !errors.Is(err, unix.ENOENT) {
 			return err
 		}
 	}
+}
+
+// Waits for a paused fsync. ENOENT means that its caller was interrupted or killed.
+func receiveFsync(notifications uintptr) (id uint64, err error) {
+	var paused notification
+	err = ioctl(notifications, unix.SECCOMP_IOCTL_NOTIF_RECV, unsafe.Pointer(&paused))
+	return paused.id, err
+}
+
+// Lets a paused fsync continue, unless its caller was killed.
+func resumeFsync(notifications uintptr, id uint64) error {
+	resume := response{id: id, flags: unix.SECCOMP_USER_NOTIF_FLAG_CONTINUE}
+	if err := ioctl(notifications, unix.SECCOMP_IOCTL_NOTIF_SEND, unsafe.Pointer(&resume)); !errors.Is(err, unix.ENOENT) {
+		return err
+	}
+	return nil
 }
 
 func ioctl(descriptor, request uintptr, argument unsafe.Pointer) error {

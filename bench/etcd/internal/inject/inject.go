@@ -1,7 +1,9 @@
 // Package inject delays the traffic between members and their fsyncs, for any store alike.
 //
-// Both delays are applied by an injector: a separate process with high priority, so that they do not grow with the load.
-// The injector also measures the delays that it achieves.
+// Short, constant delays are applied by an [Injector]: a separate process with high priority, so that they do not grow
+// with the load. The injector also measures the delays that it achieves.
+//
+// A [Network] applies long delays and partitions to single members, and changes them while the members run.
 package inject
 
 import (

@@ -142,6 +142,9 @@ func (p *Process) ExitStatus() string {
 	}
 }
 
+// Signal sends a signal, and does not wait for its effect.
+func (p *Process) Signal(signal syscall.Signal) { Check(p.command.Process.Signal(signal)) }
+
 // Terminate sends a signal and waits until the process has exited. After 30 seconds, it kills the process.
 func (p *Process) Terminate(signal syscall.Signal) {
 	mutex.Lock()
