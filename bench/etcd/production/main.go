@@ -1,6 +1,6 @@
 // Command production compares d-engine with etcd under production conditions: members in different zones, slower disks,
-// load that arrives at its own rate, a connection for each client, TLS, and noisy neighbours. It prints Markdown tables
-// on standard output and its progress on standard error. bench/README.md describes the method.
+// load that arrives at its own rate, a connection for each client, TLS, noisy neighbours, and stalls. It prints Markdown
+// tables on standard output and its progress on standard error. bench/README.md describes the method.
 package main
 
 import (
@@ -26,12 +26,14 @@ type part struct {
 	describe func(*settings) string
 	// Measures one system once, on a new cluster.
 	measure func(*trial)
+	// Replaces measure in a part that runs all systems at the same time.
+	measureTogether func(s *settings, workspace string) *table
 }
 
 var (
 	defaultParts = []part{latencyPart, clientsPart, tlsPart, locksPart, catchUpPart, neighbourPart, deletionPart}
-	// The registry takes long, and its sizes depend on the machine.
-	parts = append(slices.Clone(defaultParts), registryPart)
+	// The stalls need root. The registry takes long, and its sizes depend on the machine.
+	parts = append(slices.Clone(defaultParts), stallsPart, registryPart)
 )
 
 type settings struct {
@@ -49,6 +51,12 @@ type settings struct {
 	catchUpMiB     int
 	deletedKeys    int
 	picture        string
+
+	// The stalls part has a column for each server, whatever its client.
+	servers      []system
+	before       string
+	disturbances []disturbance
+	stallRounds  int
 }
 
 // The defaults that -quick changes.
@@ -89,6 +97,9 @@ func main() {
 }
 
 func measure(s *settings, part part, workspace string) *table {
+	if part.measureTogether != nil {
+		return part.measureTogether(s, workspace)
+	}
 	table, order := newTable(s.systems), slices.Clone(s.systems)
 	for round := range s.rounds {
 		for _, system := range order {
@@ -103,23 +114,25 @@ func measure(s *settings, part part, workspace string) *table {
 func parse(arguments []string) (*settings, error) {
 	var s settings
 	partName, systemName := func(p part) string { return p.name }, func(s system) string { return s.name }
-	neighbourName := func(n neighbour) string { return n.name }
+	neighbourName, disturbanceName := func(n neighbour) string { return n.name }, func(d disturbance) string { return d.name }
 	flags := flag.NewFlagSet("production", flag.ExitOnError)
 	flags.Usage = func() {
-		fmt.Fprintf(flags.Output(), "Usage: production [flags] [part...]\n\nParts (default: all but registry): %s\n\nFlags:\n", list(parts, partName))
+		fmt.Fprintf(flags.Output(), "Usage: production [flags] [part...]\n\nParts (default: all but registry; stalls only as root and without -quick): %s\n\nFlags:\n", list(parts, partName))
 		flags.PrintDefaults()
 	}
 	flags.StringVar(&s.dEngine, "d-engine", "d-engine", "the d-engine `binary`")
 	flags.StringVar(&s.etcd, "etcd", "etcd", "the etcd `binary`")
-	flags.DurationVar(&s.delay, "delay", time.Millisecond, "one-way delay between members; the neighbour, deletion and registry parts have none")
-	flags.DurationVar(&s.fsync, "fsync", 2*time.Millisecond, "time added to each fsync; the neighbour, deletion and registry parts add none")
+	flags.StringVar(&s.before, "before", "", "another d-engine `binary` for the stalls part, such as the last release")
+	flags.DurationVar(&s.delay, "delay", time.Millisecond, "one-way delay between members; the neighbour, deletion, stalls and registry parts have none")
+	flags.DurationVar(&s.fsync, "fsync", 2*time.Millisecond, "time added to each fsync; the neighbour, deletion, stalls and registry parts add none")
 	flags.DurationVar(&s.duration, "duration", 3*time.Second, "length of one measurement; twice that for each neighbour")
-	flags.IntVar(&s.rounds, "rounds", 3, "number of rounds; the tables show medians")
+	flags.IntVar(&s.rounds, "rounds", 3, "number of rounds; the tables show medians; without this flag, the stalls part has one")
 	flags.IntVar(&s.catchUpMiB, "mib", 400, "data that a member misses in the catch-up part, in MiB")
 	flags.IntVar(&s.deletedKeys, "keys", 490_000, "keys that one request deletes in the deletion part")
 	flags.StringVar(&s.picture, "picture", "", "SVG `file` for the chart of the latency part")
 	flags.BoolVar(&s.register, "register", false, "in the registry part, use Register with d-engine's client, and count deleted keys instead of lost leases")
-	systemNames := flags.String("systems", list(systems, systemName), "systems to measure")
+	systemNames := flags.String("systems", list(systems, systemName), "systems to measure; -before adds the system before")
+	disturbanceNames := flags.String("disturbances", list(disturbances, disturbanceName), "rows of the stalls part")
 	neighbourNames := flags.String("neighbours", list(neighbours, neighbourName), "neighbours in the neighbour part")
 	rates := flags.String("rates", "100,1000,2000,4000", "offered loads of the latency part, in requests/s")
 	clients := flags.String("clients", "1,64,500", "numbers of clients in the clients part")
@@ -132,9 +145,15 @@ func parse(arguments []string) (*settings, error) {
 	for _ = flags.Parse(arguments); flags.NArg() > 0; _ = flags.Parse(flags.Args()[1:]) {
 		partNames = append(partNames, flags.Arg(0))
 	}
+	given := map[string]bool{}
+	flags.Visit(func(f *flag.Flag) { given[f.Name] = true })
+	if s.stallRounds = 1; given["rounds"] {
+		s.stallRounds = s.rounds
+	}
+	if s.before != "" && !given["systems"] {
+		*systemNames += "," + before.name
+	}
 	if *isQuick {
-		given := map[string]bool{}
-		flags.Visit(func(f *flag.Flag) { given[f.Name] = true })
 		for name, value := range quick {
 			if !given[name] {
 				_ = flags.Set(name, value)
@@ -142,18 +161,43 @@ func parse(arguments []string) (*settings, error) {
 		}
 	}
 
-	var partsErr, systemsErr, neighboursErr, ratesErr, clientsErr, instancesErr, transportsErr error
+	var partsErr, disturbancesErr, neighboursErr, ratesErr, clientsErr, instancesErr, transportsErr error
 	if s.parts = defaultParts; partNames != nil {
 		s.parts, partsErr = choose("part", parts, partName, partNames)
+	} else if os.Geteuid() == 0 && !*isQuick {
+		s.parts = append(slices.Clone(defaultParts), stallsPart)
 	}
-	s.systems, systemsErr = choose("system", systems, systemName, split(*systemNames))
+	systemsErr := s.chooseSystems(split(*systemNames))
+	s.disturbances, disturbancesErr = choose("disturbance", disturbances, disturbanceName, split(*disturbanceNames))
 	s.neighbours = split(*neighbourNames)
 	_, neighboursErr = choose("neighbour", neighbours, neighbourName, s.neighbours)
 	s.rates, ratesErr = numbers("rates", *rates)
 	s.clients, clientsErr = numbers("clients", *clients)
 	s.instances, instancesErr = numbers("instances", *instances)
 	s.transports, transportsErr = choose("transport", []string{"plain", "tls"}, func(name string) string { return name }, split(*transports))
-	return &s, errors.Join(partsErr, systemsErr, neighboursErr, ratesErr, clientsErr, instancesErr, transportsErr, s.validate())
+	return &s, errors.Join(partsErr, systemsErr, disturbancesErr, neighboursErr, ratesErr, clientsErr, instancesErr, transportsErr, s.validate())
+}
+
+func (s *settings) chooseSystems(names []string) error {
+	chosen, err := choose("system", slices.Insert(slices.Clone(systems), 1, before), func(s system) string { return s.name }, names)
+	if err != nil {
+		return err
+	}
+	if slices.Contains(names, before.name) && s.before == "" {
+		return errors.New("the system before needs -before, or BEFORE with make")
+	}
+	s.systems = slices.DeleteFunc(slices.Clone(chosen), func(each system) bool { return each.name == before.name })
+	s.servers = slices.DeleteFunc(chosen, func(each system) bool {
+		return each.name == "d-engine/etcd-api" && slices.Contains(names, "d-engine")
+	})
+	if len(s.systems) == 0 && !s.runsOnlyStalls() {
+		return errors.New("the system before is measured only in the stalls part")
+	}
+	return nil
+}
+
+func (s *settings) runsOnlyStalls() bool {
+	return len(s.parts) == 1 && s.parts[0].name == stallsPart.name
 }
 
 func (s *settings) validate() error {
@@ -163,7 +207,7 @@ func (s *settings) validate() error {
 	if s.delay < 0 || s.fsync < 0 {
 		return errors.New("-delay and -fsync must not be negative")
 	}
-	for _, system := range s.systems {
+	for _, system := range s.servers {
 		if _, err := exec.LookPath(system.binary(s)); err != nil {
 			return fmt.Errorf("cannot run %s: %w", system.name, err)
 		}

@@ -151,7 +151,6 @@ func (f fleet) listServices(options ...clientv3.OpOption) (listed *clientv3.GetR
 
 // Writes the setting, and waits until all instances have it. Returns how many do not after [pushTimeout].
 func (f fleet) push() (uninformed int) {
-	const pollInterval = 50 * time.Millisecond
 	uninformed = f.size
 	var revision int64
 	for attempt, began := 0, time.Now(); uninformed > 0 && time.Since(began) < pushTimeout; attempt++ {

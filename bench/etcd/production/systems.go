@@ -38,6 +38,9 @@ var systems = []system{
 	{"d-engine", "d-engine, its own client", cluster.DEngine, func(s *settings) string { return s.dEngine }, dEngineAPI},
 }
 
+// Another d-engine binary, such as the last release. Only the stalls part measures it.
+var before = system{"before", "before", cluster.DEngine, func(s *settings) string { return s.before }, etcdAPI}
+
 // Creates one client of a load generator.
 func connect(target load.Target) (load.Client, error) {
 	switch target.API {

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 
 	"d-engine/bench/etcd/internal/summary"
 )
@@ -34,7 +35,7 @@ type role int
 const (
 	// A result, which is shown with its ratio to the baseline.
 	compared role = iota
-	// A check that the systems had the same conditions, or a limit of the machine.
+	// A check that the systems had the same conditions, a limit of the machine, or a result that needs no ratio.
 	control
 )
 
@@ -49,6 +50,14 @@ type sample struct {
 	value float64
 	// The number of failed requests.
 	failed int
+	// Whether the measurement ended before the event that it waited for.
+	isLowerBound bool
+}
+
+// A line of the printed table. It shows one row, or several whose values are separated by slashes.
+type line struct {
+	label string
+	rows  []row
 }
 
 type cell struct {
@@ -59,7 +68,9 @@ type cell struct {
 // The results of one part, with a column for each system.
 type table struct {
 	systems []system
-	rows    []row
+	// Systems that are measured together add their samples concurrently.
+	mutex sync.Mutex
+	lines []line
 	// The samples of each cell, by round.
 	samples map[cell][]sample
 }
@@ -68,17 +79,26 @@ func newTable(systems []system) *table {
 	return &table{systems: systems, samples: map[cell][]sample{}}
 }
 
-func (t *table) add(row row, system string, s sample) {
-	if !slices.Contains(t.rows, row) {
-		t.rows = append(t.rows, row)
+// Shows these rows in one line, unless the first has a line already.
+func (t *table) join(label string, rows ...row) {
+	t.mutex.Lock()
+	defer t.mutex.Unlock()
+	if !slices.ContainsFunc(t.lines, func(l line) bool { return slices.Contains(l.rows, rows[0]) }) {
+		t.lines = append(t.lines, line{label, rows})
 	}
+}
+
+func (t *table) add(row row, system string, s sample) {
+	t.join(row.label, row)
+	t.mutex.Lock()
+	defer t.mutex.Unlock()
 	t.samples[cell{row, system}] = append(t.samples[cell{row, system}], s)
 }
 
 // Returns the systems that have results.
 func (t *table) columns() []system {
 	return slices.DeleteFunc(slices.Clone(t.systems), func(s system) bool {
-		return !slices.ContainsFunc(t.rows, func(r row) bool { return t.samples[cell{r, s.name}] != nil })
+		return !slices.ContainsFunc(t.lines, func(l line) bool { return t.samples[cell{l.rows[0], s.name}] != nil })
 	})
 }
 
@@ -90,10 +110,14 @@ func (t *table) markdown() string {
 		fmt.Fprintf(&text, " %s |", system.heading)
 	}
 	fmt.Fprintf(&text, "\n|%s\n", strings.Repeat(" --- |", len(columns)+1))
-	for _, row := range t.rows {
-		fmt.Fprintf(&text, "| %s |", row.label)
+	for _, line := range t.lines {
+		fmt.Fprintf(&text, "| %s |", line.label)
 		for _, system := range columns {
-			fmt.Fprintf(&text, " %s |", t.format(cell{row, system.name}))
+			var values []string
+			for _, row := range line.rows {
+				values = append(values, t.format(cell{row, system.name}))
+			}
+			fmt.Fprintf(&text, " %s |", strings.Join(values, " / "))
 		}
 		text.WriteString("\n")
 	}
@@ -107,6 +131,9 @@ func (t *table) format(c cell) string {
 		return "n/a"
 	}
 	text := c.row.unit.format(t.median(c))
+	if slices.ContainsFunc(samples, func(s sample) bool { return s.isLowerBound }) {
+		text = "≥ " + text
+	}
 	// Ratios are taken within a round, because the machine may be slower in the next.
 	var ratios []float64
 	if c.row.role == compared && c.system != baseline {

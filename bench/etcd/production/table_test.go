@@ -34,6 +34,18 @@ func TestTableHasNoRatioIfEtcdCompletedNothing(t *testing.T) {
 	}
 }
 
+func TestTableJoinsTheRowsOfALineAndMarksLowerBounds(t *testing.T) {
+	table, elections, gap := newTable(systems), row{"hang, elections", count, control}, row{"hang, gap", seconds, control}
+	table.join("hang", elections, gap)
+	table.add(elections, baseline, sample{value: 1})
+	table.add(elections, "d-engine", sample{value: 12})
+	table.add(gap, "d-engine", sample{value: 30, isLowerBound: true})
+	table.add(gap, baseline, sample{value: 1.5})
+	if got := table.markdown(); !strings.HasSuffix(got, "--- |\n| hang | 1 / 1.50 s | 12 / ≥ 30.0 s |\n") {
+		t.Errorf("got\n%s", got)
+	}
+}
+
 func TestPictureIsValidWithOneRateAndEqualLatencies(t *testing.T) {
 	table := newTable(systems)
 	for _, operation := range putAndGet {

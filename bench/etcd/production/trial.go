@@ -188,8 +188,12 @@ func (g generator) warmUp(job load.Job) {
 }
 
 func (t *trial) record(row row, value float64, failed int) {
-	fmt.Fprintf(os.Stderr, "round %d, %s: %s: %s\n", t.round+1, t.system.name, row.label, row.unit.format(value))
-	t.table.add(row, t.system.name, sample{value, failed})
+	t.recordSample(row, sample{value: value, failed: failed})
+}
+
+func (t *trial) recordSample(row row, s sample) {
+	fmt.Fprintf(os.Stderr, "round %d, %s: %s: %s\n", t.round+1, t.system.name, row.label, row.unit.format(s.value))
+	t.table.add(row, t.system.name, s)
 }
 
 func inMilliseconds(duration time.Duration) float64 { return duration.Seconds() * 1000 }

@@ -31,7 +31,8 @@ pub enum Task {
     Quick(Forwarded),
     /// Compares with etcd, ZooKeeper and NATS, or with the binary in BEFORE. SERVER names a binary to measure, and skips cargo
     Peers(Forwarded),
-    /// Compares with etcd under production conditions. SERVER names a binary to measure, and skips cargo
+    /// Compares with etcd under production conditions, and with BEFORE in `stalls`. SERVER names a binary to measure, and
+    /// skips cargo
     Production(Forwarded),
     /// Compares with etcd how costs grow with the data. SERVER names a binary to measure, and skips cargo
     Growth(Forwarded),
@@ -79,7 +80,7 @@ impl Task {
                 compare(x, &["-rounds=2", "-seconds=0.5", "-rest=1s"].map(str::to_owned), "-quick", &args)
             }
             Self::Peers(Forwarded { args }) => with_go_client(x, "peers")?.args(rivals(x)?).args(args).exec(),
-            Self::Production(Forwarded { args }) => with_go_client(x, "production")?.args(args).exec(),
+            Self::Production(Forwarded { args }) => with_go_client(x, "production")?.args(before(x)).args(args).exec(),
             Self::Growth(Forwarded { args }) => beside_etcd(x, "growth")?.args(args).exec(),
             Self::Languages { seconds, languages } => languages::measure(x, seconds, languages),
             Self::Limiters { seconds } => limiters::measure(x, seconds),
@@ -116,10 +117,15 @@ fn compare(x: &Checkout, on_loopback: &[String], in_production: &str, args: &[St
     if args.is_empty() { beside_etcd(x, "production")?.arg(in_production).exec() } else { Ok(()) }
 }
 
+/// The flag for the binary in BEFORE.
+fn before(x: &Checkout) -> Option<String> {
+    x.setting("BEFORE").map(|binary| format!("-before={binary}"))
+}
+
 /// The flags of `peers` for the binary in BEFORE, or else for the servers other than etcd, which it installs.
 fn rivals(x: &Checkout) -> Result<Vec<String>> {
-    if let Some(binary) = x.setting("BEFORE") {
-        return Ok(vec![format!("-before={binary}")]);
+    if let Some(flag) = before(x) {
+        return Ok(vec![flag]);
     }
     let directory = x.cache.join("bench");
     cmd!(x, "go install {NATS_SERVER}").env("GOBIN", &directory).run()?;
