@@ -117,6 +117,9 @@ func (b *testbed) measure(d disturbance) {
 			lost++
 		}
 	}
+	// etcd reports the term of its last applied entry, which misses the elections since the last write.
+	b.removeLinkDelays()
+	b.awaitWrite()
 	measurement := func(name string, unit unit) row { return row{d.label + ": " + name, unit, control} }
 	elections, gap, losses := measurement("elections", count), measurement("longest gap", seconds), measurement("locks lost", count)
 	b.table.join(d.label, elections, gap, losses)

@@ -104,6 +104,13 @@ func (b *testbed) setLinksOf(member int, link inject.Link) {
 	})
 }
 
+// A partition stays, because its end could cause another election.
+func (b *testbed) removeLinkDelays() {
+	for member, link := range b.links {
+		b.setLinksOf(member, inject.Link{Down: link.Down})
+	}
+}
+
 // Returns nil if the member does not respond.
 func (b *testbed) status(member int) *pb.StatusResponse {
 	ctx, cancel := context.WithTimeout(context.Background(), inspectionTimeout)
