@@ -38,25 +38,26 @@ const (
 
 // One row of the table, which runs on a new cluster.
 type disturbance struct {
-	name, label string
-	lockTTL     time.Duration
+	name, label   string
+	lockTTL       time.Duration
+	putsPerSecond int
 	// Runs before the measurement. It may be nil.
 	prepare func(*testbed)
 	run     func(*testbed)
 }
 
 var disturbances = []disturbance{
-	{"exit", "the leader exits", shortTTL, nil, killLeader},
-	{"hang", "the leader hangs", shortTTL, nil, hangLeader},
-	{"pause-400ms", "the leader pauses for 0.4 s, 5 times", longTTL, nil, pauseLeader(400 * time.Millisecond)},
-	{"pause-800ms", "the leader pauses for 0.8 s, 5 times", longTTL, nil, pauseLeader(800 * time.Millisecond)},
-	{"all-stall", "all members stall for 0.1 to 0.5 s at random, for 30 s", longTTL, nil, stallMembers},
-	{"rtt-600ms", "round trips jump to 0.6 s, for 20 s", longTTL, nil, slowDownLinks(600 * time.Millisecond)},
-	{"rtt-1s", "round trips jump to 1 s, for 20 s", longTTL, nil, slowDownLinks(time.Second)},
-	{"slow-exit", "the leader's link becomes slow, then it exits", shortTTL, nil, killSlowLeader},
-	{"slow-partition", "the leader's link becomes slow, then it is partitioned", shortTTL, nil, partitionSlowLeader},
-	{"transfers", "a new leader every 12 s", longTTL, nil, transferRepeatedly},
-	{"slow-disk", "the leader's disk is slow for a second time", longTTL, recoverFromSlowDisk, slowDownDiskAgain},
+	{"exit", "the leader exits", shortTTL, 20, nil, killLeader},
+	{"hang", "the leader hangs", shortTTL, 20, nil, hangLeader},
+	{"pause-400ms", "the leader pauses for 0.4 s, 5 times", longTTL, 20, nil, pauseLeader(400 * time.Millisecond)},
+	{"pause-800ms", "the leader pauses for 0.8 s, 5 times", longTTL, 20, nil, pauseLeader(800 * time.Millisecond)},
+	{"all-stall", "all members stall for 0.1 to 0.5 s at random, for 30 s", longTTL, 20, nil, stallMembers},
+	{"rtt-600ms", "round trips jump to 0.6 s, for 20 s", longTTL, 5, nil, slowDownLinks(600 * time.Millisecond)},
+	{"rtt-1s", "round trips jump to 1 s, for 20 s", longTTL, 5, nil, slowDownLinks(time.Second)},
+	{"slow-exit", "the leader's link becomes slow, then it exits", shortTTL, 20, nil, killSlowLeader},
+	{"slow-partition", "the leader's link becomes slow, then it is partitioned", shortTTL, 20, nil, partitionSlowLeader},
+	{"transfers", "a new leader every 12 s", longTTL, 20, nil, transferRepeatedly},
+	{"slow-disk", "the leader's disk is slow for a second time", longTTL, 20, recoverFromSlowDisk, slowDownDiskAgain},
 }
 
 // The load is light and the results depend on timers, so all servers undergo a disturbance at the same time. No cluster
@@ -102,7 +103,7 @@ func together(n int, work func(int)) {
 func (b *testbed) measure(d disturbance) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	go b.write(ctx)
+	go b.write(ctx, d.putsPerSecond)
 	if d.prepare != nil {
 		d.prepare(b)
 	}

@@ -18,8 +18,7 @@ import (
 )
 
 const (
-	lockCount     = 6
-	putsPerSecond = 20
+	lockCount = 6
 	// The most attempts that a renewal starts within one TTL.
 	attemptsPerTTL = 40
 	// The time between two checks of a condition.
@@ -183,7 +182,7 @@ func (b *testbed) isDeleted(key string) bool {
 }
 
 // Sends puts to the members in turn, until ctx ends.
-func (b *testbed) write(ctx context.Context) {
+func (b *testbed) write(ctx context.Context, putsPerSecond int) {
 	_, err := load.OpenLoop(ctx, putsPerSecond, func(ctx context.Context, number int) error {
 		sent := time.Now()
 		err := b.put(ctx, number%cluster.Size, keyPrefix+"victim", 0)
