@@ -46,10 +46,13 @@ fn every_configuration_shown_is_accepted() {
 
 #[test]
 fn the_time_without_a_leader_is_what_follows_from_the_defaults() {
-    let times = RaftNodeConfig::default().raft.timings();
-    let [least, most] = [times.election_min, times.election_max].map(|wait| (times.election_max + wait).as_millis());
-    let text = read("docs/guides/embedding.md").split_whitespace().collect::<Vec<_>>().join(" ");
-    assert!(text.contains(&format!("{least} to {most} ms after they last heard")), "{least} to {most} ms");
+    let (settings, text) = (RaftNodeConfig::default().settings(), read("docs/internals/leadership.md"));
+    for (name, key) in
+        [("Promise", "raft.election.election_timeout_max"), ("Leader timeout", "raft.election.leader_timeout")]
+    {
+        let ms = settings.iter().find(|setting| setting.key == key).unwrap().value.as_ref().unwrap();
+        assert!(text.contains(&format!("| {name} | {ms} ms |")), "{key} is {ms}");
+    }
 }
 
 /// The keys of the table in docs/reference/configuration.md, with their defaults where these are written as code.
