@@ -140,7 +140,7 @@ impl TransferMonitor {
         self.memory.obstacles =
             obstacles.map(|it| (it, before.get(&it).copied().unwrap_or_default() + LAG_ROUND)).collect();
         let due = self.memory.obstacles.iter().filter(|(obstacle, lasted)| self.is_due(view, **obstacle, **lasted));
-        let due: Vec<Obstacle> = due.map(|(obstacle, _)| *obstacle).collect();
+        let mut due: Vec<Obstacle> = due.map(|(obstacle, _)| *obstacle).collect();
         if due.is_empty() || Moment::now() < self.memory.next_search {
             return false;
         }
@@ -155,6 +155,9 @@ impl TransferMonitor {
         self.memory.next_search = Moment::now() + SEARCH_PAUSE;
         // The obstacle may have gone meanwhile.
         let Some(view) = self.view().filter(|now| now.term == view.term) else { return false };
+        // The regular hellos are rare if the lease is long, so what they said may be out of date.
+        let is_reachable = candidates.iter().any(|(_, hello)| connects(hello, view.me));
+        due.retain(|obstacle| *obstacle != Obstacle::Unreachable || !is_reachable);
         let required = self.requirements(&view, 0, 0);
         for obstacle in due {
             let better = candidates.iter().filter(|(voter, hello)| self.does_better(&view, obstacle, voter, hello));
