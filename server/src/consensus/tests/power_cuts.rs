@@ -91,6 +91,8 @@ impl Machines {
         let Site { disk, port } = &self.sites[index];
         let listener = port.try_clone().unwrap();
         listener.set_nonblocking(true).unwrap();
+        // The port stays open between two processes, but no connection outlasts a power cut.
+        while listener.accept().is_ok() {}
         let listener = TcpListener::from_std(listener).unwrap();
         let id = self.members[index].id;
         Node::start_on(disk.clone(), persistence, TIMINGS, id, &self.members, listener).await
