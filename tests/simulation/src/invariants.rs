@@ -29,9 +29,9 @@ pub(crate) struct Invariants {
     known: LogIndex,
     /// The last entry that a leader was seen to commit.
     committed: Option<LogPosition>,
-    /// Every committed membership, and the position of the last.
+    /// Every committed membership, and the position of each.
     memberships: Vec<Rc<Membership>>,
-    membership_position: Option<LogPosition>,
+    membership_positions: Vec<LogPosition>,
     copies: Copies,
     quorums: Quorums,
     /// For each process, by its host and start: the last entry in its log that it knew to be committed.
@@ -63,6 +63,12 @@ impl Invariants {
         &self.memberships
     }
 
+    /// The committed membership as of this entry, and all later ones.
+    pub(crate) fn memberships_since(&self, entry: Option<LogPosition>) -> &[Rc<Membership>] {
+        let known = self.membership_positions.partition_point(|position| Some(*position) <= entry);
+        &self.memberships[known.saturating_sub(1)..]
+    }
+
     /// Whether the machine is no member, or has ceased to be one before it was added again.
     pub(crate) fn was_removed(&self, machine: &Machine) -> bool {
         let mut since_added = self.memberships.iter().skip_while(|members| !machine.is_in(members));
@@ -73,7 +79,7 @@ impl Invariants {
     pub(crate) fn is_left_behind(&self, machine: &Machine) -> bool {
         let member = self.memberships.last().and_then(|members| members.get(NodeId(machine.id)));
         machine.records_own_address()
-            && machine.configuration().position < self.membership_position
+            && machine.configuration().position < self.membership_positions.last().copied()
             && member
                 .is_some_and(|member| member.peer_address != machine.peer_address() && !machine.has_to_move(member))
     }
@@ -150,14 +156,14 @@ impl Invariants {
             machine.configuration.replace(Rc::new(Configuration::of(node)));
             cluster.event.notify_waiters();
         }
-        if committed > self.membership_position {
+        if committed > self.membership_positions.last().copied() {
             let members = node.committed_membership();
             trace::say(&format!("the voters are {:?} of {} members", node.voter_sets(), members.members.len()));
             if let Some(before) = self.memberships.last() {
                 self.replacements.note_commit(before, &members);
             }
             self.memberships.push(Rc::new(members));
-            self.membership_position = committed;
+            self.membership_positions.extend(committed);
         }
     }
 

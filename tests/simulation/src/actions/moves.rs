@@ -36,7 +36,7 @@ pub(super) async fn leave_behind(Turn { cluster, victim, end }: Turn) {
     let Some(image) = victim.take_image() else { return };
     let (placement, configuration) = (victim.placement.borrow().clone(), victim.configuration());
     // Otherwise the old machine may be in the middle of an earlier move by its own log, and counts as a clone.
-    let was_in_place = victim.stored().committed >= configuration.position;
+    let was_in_place = is_in_place(cluster, &victim);
     change_address(cluster, &victim, new_address());
     let has_move =
         |members: &Membership| victim.is_recorded_in(members) && members.voters().any(|voter| voter.get() == victim.id);
@@ -68,6 +68,20 @@ pub(super) async fn leave_behind(Turn { cluster, victim, end }: Turn) {
     if fastrand::bool() {
         victim.kill(end);
     }
+}
+
+/// The server's rule: neither the last membership in the machine's log nor the last committed one has it elsewhere. After a
+/// restart, the committed one is no older than the stored commit position.
+fn is_in_place(cluster: &Cluster, machine: &Machine) -> bool {
+    let is_elsewhere = |members: &Membership| {
+        members.get(NodeId(machine.id)).filter(|_| machine.is_in(members)).is_some_and(|member| {
+            let moved_from = member.application_address.split_once("moved-from=").map(|(_, address)| address);
+            moved_from.unwrap_or(&member.peer_address) != machine.peer_address()
+        })
+    };
+    let invariants = cluster.invariants.borrow();
+    !is_elsewhere(&machine.configuration().members)
+        && !invariants.memberships_since(machine.stored().committed).iter().any(|members| is_elsewhere(members))
 }
 
 pub(super) async fn move_all(Turn { cluster, .. }: Turn) {
