@@ -15,7 +15,8 @@ use crate::configuration::Configuration;
 use crate::copies::{self, Copies};
 use crate::deposed::Deposed;
 use crate::machine::Machine;
-use crate::network::Heard;
+use crate::network::{Heard, wire};
+use crate::promises::Promises;
 use crate::quorums::Quorums;
 use crate::replacement::Replacements;
 use crate::{clock, trace};
@@ -39,6 +40,7 @@ pub(crate) struct Invariants {
     /// By how many nanoseconds store time was behind the time of the run, when a leader last had its lease.
     store_time_lag: Option<i128>,
     deposed: Deposed,
+    pub(crate) promises: Promises,
     pub(crate) replacements: Replacements,
 }
 
@@ -107,7 +109,8 @@ impl Invariants {
                 self.replacements.note_running(incarnation);
             }
         }
-        let mut known = self.known;
+        let (mut known, last_term) = (self.known, self.last_term());
+        self.promises.check(machines, wire::take_sent(), last_term)?;
         for machine in machines {
             let Some(node) = &machine.node() else { continue };
             let (progress, before) = (node.progress(), machine.configuration());

@@ -12,6 +12,7 @@
 //! invariants                  what must hold at every step
 //! replacement  deposed        the same for self-replacements, and for former leaders
 //! copies  quorums             the same for the copies of a member, and for linearizable reads
+//! promises                    the same for the votes and commit positions that lease reads rely on
 //! ledger  configuration       what clients were told, and which members a node knows
 //! cluster  machine            all machines, and one of them
 //! process  host  network      what nodes and clients run on
@@ -39,6 +40,7 @@ mod network;
 mod oracle;
 mod process;
 mod progress;
+mod promises;
 mod quorums;
 mod recovery;
 mod released;

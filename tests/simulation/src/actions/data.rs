@@ -75,6 +75,7 @@ pub(super) async fn roll_back(turn: Turn) {
         trace::count("rollback");
         trace::say(&format!("{victim} is rolled back"));
         victim.kill(clock::elapsed());
+        cluster.invariants.borrow_mut().promises.forget(&victim);
         cluster.model.borrow_mut().note_rollback(cluster, &victim, || victim.load_image(&image));
     }
     for machine in cluster.machines() {

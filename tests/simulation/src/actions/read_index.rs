@@ -18,7 +18,7 @@ pub(super) async fn ask_all(Turn { cluster, .. }: Turn) {
     let times = if fastrand::bool() { 1 } else { fastrand::u32(2..12) };
     let keep_asking = async |machine: &Rc<Machine>| {
         for _ in 0..times {
-            ask(cluster, machine).await;
+            tokio::join!(ask(cluster, machine), read_by_lease(cluster, machine));
             wait::pass(time_between(5, 80)).await;
         }
     };
@@ -47,6 +47,17 @@ async fn ask(cluster: &Cluster, machine: &Rc<Machine>) -> Option<()> {
     }
     if replaced_before.is_some() && replaced_before == replacement(cluster, machine) {
         cluster.report(format!("{machine} got a read index from a leader that knows that it was replaced"));
+    }
+    Some(())
+}
+
+/// The invariants check only the lease reads that do not wait.
+async fn read_by_lease(cluster: &Cluster, machine: &Machine) -> Option<()> {
+    let (node, sent) = (machine.node()?, cluster.invariants.borrow().promises.commit_sent_by(machine));
+    let read = async move { node.confirm_read_by_lease().await.ok()?.map(|_| node.applied_index()) };
+    let applied = machine.spawn(read)?.await.ok()??;
+    if applied < sent {
+        cluster.report(format!("{machine} confirmed a lease read at entry {applied}, and had sent the commit of {sent}"));
     }
     Some(())
 }

@@ -6,6 +6,7 @@
 
 pub(crate) mod proxy;
 mod socket;
+pub(crate) mod wire;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
@@ -235,7 +236,12 @@ impl Network for Simulated {
         let (from, to) = (host::current().number, u16::from_be_bytes([high, low]));
         let connections = &mut STATE.lock().connections;
         let route = Route { connection: connections.len() as u64, from, to, is_from_caller: true };
-        let connection = Arc::new(Connection { route, at_caller: Mutex::default(), at_listener: Mutex::default() });
+        let connection = Arc::new(Connection {
+            route,
+            at_caller: Mutex::default(),
+            at_listener: Mutex::default(),
+            reader: Mutex::default(),
+        });
         connections.push(Arc::downgrade(&connection));
         Box::pin(async move {
             let end = End { connection, route };

@@ -10,7 +10,9 @@ use d_engine_common::net::{Socket, TcpStream};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use super::wire::Reader;
 use super::{Packet, Route, send, socket_address};
+use crate::host::CLIENTS;
 
 #[derive(Debug)]
 pub(super) struct Connection {
@@ -18,6 +20,7 @@ pub(super) struct Connection {
     pub(super) route: Route,
     pub(super) at_caller: Mutex<Inbox>,
     pub(super) at_listener: Mutex<Inbox>,
+    pub(super) reader: Mutex<Reader>,
 }
 
 impl Connection {
@@ -101,6 +104,9 @@ impl AsyncRead for End {
 
 impl AsyncWrite for End {
     fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        if !self.route.touches(CLIENTS) {
+            self.connection.reader.lock().read(self.route, bytes);
+        }
         self.send(Packet::Data(bytes.to_vec()));
         Poll::Ready(Ok(bytes.len()))
     }
