@@ -78,9 +78,9 @@ impl Cluster {
     }
 
     /// Runs every node and application for one step, and checks the invariants.
-    pub(crate) fn step(&self) -> Result<(), String> {
+    pub(crate) fn step(&self, step: Duration) -> Result<(), String> {
         for machine in self.machines_and_leftovers() {
-            let result = machine.step();
+            let result = machine.step(step);
             // The invariants would miss what a node has committed in its last step.
             if result.is_some()
                 && self.has(&machine)
@@ -97,7 +97,7 @@ impl Cluster {
                 Some(Err(error)) => self.handle_failure(&machine, &error)?,
             }
         }
-        self.workload.step(self.settings.step);
+        self.workload.step(step);
         let marks = simulation::rare_branches();
         if self.marks.replace(marks) < marks {
             self.event.notify_waiters();
@@ -109,7 +109,7 @@ impl Cluster {
             leader.host.old_level.take();
         }
         self.model.borrow_mut().observe(self, &machines)?;
-        self.invariants.borrow_mut().check(self, &machines)?;
+        self.invariants.borrow_mut().check(self, &machines, step)?;
         let observed = oracle::take_observed();
         self.check(|oracle| {
             oracle.follow(observed, &machines)?;

@@ -92,8 +92,8 @@ impl Invariants {
     }
 
     /// To be called after every step. Returns the first invariant that does not hold.
-    pub(crate) fn check(&mut self, cluster: &Cluster, machines: &[Rc<Machine>]) -> Result<(), String> {
-        let safety = self.check_safety(cluster, machines);
+    pub(crate) fn check(&mut self, cluster: &Cluster, machines: &[Rc<Machine>], step: Duration) -> Result<(), String> {
+        let safety = self.check_safety(cluster, machines, step);
         if cluster.model.borrow().promises_safety() {
             safety
         } else {
@@ -101,7 +101,7 @@ impl Invariants {
         }
     }
 
-    fn check_safety(&mut self, cluster: &Cluster, machines: &[Rc<Machine>]) -> Result<(), String> {
+    fn check_safety(&mut self, cluster: &Cluster, machines: &[Rc<Machine>], step: Duration) -> Result<(), String> {
         for machine in machines {
             let Some(incarnation) = machine.incarnation() else { continue };
             self.copies.note_stored(incarnation, machine);
@@ -150,7 +150,7 @@ impl Invariants {
                 }
             }
         }
-        self.deposed.check(machines, self.last_term(), cluster.settings.step)
+        self.deposed.check(machines, self.last_term(), step)
     }
 
     pub(crate) fn follow_membership(&mut self, cluster: &Cluster, machine: &Machine, node: &Consensus) {

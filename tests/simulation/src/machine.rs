@@ -106,7 +106,7 @@ impl Machine {
     }
 
     /// Starts the node if that is due, and runs it for one step. Returns its result if it has ended.
-    pub(crate) fn step(self: &Rc<Self>) -> Option<Result<(), NodeError>> {
+    pub(crate) fn step(self: &Rc<Self>, step: Duration) -> Option<Result<(), NodeError>> {
         if !self.is_running() && !self.downtime.is_active() {
             trace::say(&format!("{self} starts"));
             self.starts.fetch_add(1, Ordering::SeqCst);
@@ -114,7 +114,7 @@ impl Machine {
             self.disturbance.extend(clock::elapsed());
             self.process.replace(Some(Process::start(Rc::clone(&self.host), Rc::clone(self).run())));
         }
-        self.process.borrow_mut().as_mut()?.step(self.settings.get().step)
+        self.process.borrow_mut().as_mut()?.step(step)
     }
 
     async fn run(self: Rc<Self>) -> Result<(), NodeError> {

@@ -14,6 +14,9 @@ use tokio::task::JoinHandle;
 use crate::clock::{self, Until};
 use crate::host::Host;
 
+/// In a step that takes no time, the tasks get so many turns.
+const TURNS: usize = 4;
+
 pub(crate) struct Process<T> {
     host: Rc<Host>,
     /// `None` only while the process is dropped.
@@ -35,11 +38,20 @@ impl<T> Process<T> {
         self.running.as_ref().map(|(runtime, _)| runtime.spawn(task))
     }
 
-    /// Runs all tasks for `step`. Returns the result of `main` once it has ended; then the process must be dropped.
+    /// Runs all tasks for `step`, which may be zero. Returns the result of `main` once it has ended; then the process must be dropped.
     pub(crate) fn step(&mut self, step: Duration) -> Option<T> {
         let (runtime, main) = self.running.as_mut().filter(|_| !self.pause.is_active())?;
         let missed = clock::elapsed().saturating_sub(self.time);
         self.time = clock::elapsed() + step;
+        let pass = async {
+            if step.is_zero() {
+                for _ in 0..TURNS {
+                    tokio::task::yield_now().await;
+                }
+            } else {
+                wait::pass(step).await;
+            }
+        };
         let run = async {
             if !missed.is_zero() {
                 tokio::time::advance(missed).await;
@@ -47,7 +59,7 @@ impl<T> Process<T> {
             // If `main` yielded in the last poll of `block_on`, its wakeup would be lost.
             tokio::select! {
                 biased;
-                () = wait::pass(step) => None,
+                () = pass => None,
                 result = main => Some(result),
             }
         };

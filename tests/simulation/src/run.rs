@@ -26,6 +26,8 @@ use crate::{clock, host, liveness, network, oracle, recovery, restore, trace};
 const ROUND_MAX: Duration = Duration::from_secs(30);
 /// A round and its checks take no longer than this.
 const FINISH_MAX: Duration = Duration::from_secs(600);
+/// On a fast network, each step begins with up to so many that take no time, and so a round trip takes none.
+const INSTANT_STEPS_MAX: usize = 6;
 
 /// Steps done: a run in which it does not grow hangs.
 pub(crate) static STEPS: AtomicU64 = AtomicU64::new(0);
@@ -86,7 +88,13 @@ fn step_to_the_end(
         STEPS.fetch_add(1, Ordering::Relaxed);
         network::deliver();
         let result = clients.step(cluster.settings.step);
-        cluster.step()?;
+        for _ in 0..if network::is_fast() { INSTANT_STEPS_MAX } else { 0 } {
+            cluster.step(Duration::ZERO)?;
+            if !network::deliver() {
+                break;
+            }
+        }
+        cluster.step(cluster.settings.step)?;
         trace::verdict()?;
         if let Some(result) = result {
             return result;

@@ -2,9 +2,11 @@
 
 use std::rc::Rc;
 
+use d_engine_tests::wait;
 use fastrand::Rng;
+use tokio::time::timeout;
 
-use super::Turn;
+use super::{Turn, read_index};
 use crate::host::CLIENTS;
 use crate::machine::Machine;
 use crate::network::{self, Effect, Route};
@@ -62,6 +64,16 @@ pub(super) async fn slow_links(turn: Turn) {
 pub(super) async fn slow_network(turn: Turn) {
     turn.cluster.machines().iter().for_each(|machine| machine.disturbance.extend(turn.end));
     network::disturb(Effect::Lag(time_between(50, 400)), turn.end, |route| !route.touches(CLIENTS));
+}
+
+/// No fault: a leader asks only its quickest quorum to confirm reads if that responds within a millisecond.
+pub(super) async fn fast_network(turn: Turn) {
+    network::speed_up(turn.end);
+    while !turn.remaining().is_zero() {
+        let leader = turn.cluster.leader().unwrap_or_else(|| Rc::clone(&turn.victim));
+        let _ = timeout(turn.remaining(), read_index::ask(turn.cluster, &leader)).await;
+        wait::pass(time_between(10, 160)).await;
+    }
 }
 
 fn cut(turn: &Turn, side: &[Rc<Machine>], is_beyond: impl Fn(u16) -> bool + Send + 'static) {

@@ -96,6 +96,7 @@ pub(crate) const REQUESTS: &[Action] = actions! {
     "write-read",         8, requests::write_and_read;
     "read-read",          4, requests::read_and_read;
     "read-index",         6, read_index::ask_all;
+    "fast-network",       3, links::fast_network;
     "duplicate",          2, sessions::duplicate;
     "watch",              3, watches::watch;
     "tcp-balancer",       1, proxies::tcp_balancer;

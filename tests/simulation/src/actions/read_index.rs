@@ -36,7 +36,8 @@ pub(crate) async fn ask_after_events(cluster: &Cluster) {
     events.for_each_concurrent(None, ask_leader).await;
 }
 
-async fn ask(cluster: &Cluster, machine: &Rc<Machine>) -> Option<()> {
+/// Checks one read index; `None` if the node gets none.
+pub(crate) async fn ask(cluster: &Cluster, machine: &Rc<Machine>) -> Option<()> {
     let (node, committed) = (machine.node()?, cluster.invariants.borrow().commit_index());
     let replaced_before = replacement(cluster, machine);
     let read = async move { Some((clock::elapsed(), node.read_index().await?, network::heard())) };

@@ -20,7 +20,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-use crate::host::Delays;
+use crate::host::{CLIENTS, Delays};
 use crate::settings::PORT;
 use crate::{clock, host};
 use socket::{Connection, End};
@@ -93,6 +93,7 @@ struct State {
     faults: Vec<Fault>,
     delays: BTreeMap<u16, Delays>,
     last_late_delivery: Duration,
+    fast_until: Duration,
 }
 
 /// Makes nodes and clients use this network.
@@ -118,6 +119,16 @@ pub(crate) fn disturb(effect: Effect, end: Duration, affects: impl Fn(Route) -> 
     STATE.lock().faults.push(Fault { effect, end, affects: Box::new(affects) });
 }
 
+/// Until `end`, packets between nodes take no time, unless a fault delays them.
+pub(crate) fn speed_up(end: Duration) {
+    let fast_until = &mut STATE.lock().fast_until;
+    *fast_until = end.max(*fast_until);
+}
+
+pub(crate) fn is_fast() -> bool {
+    clock::elapsed() < STATE.lock().fast_until
+}
+
 /// From now on, every packet from or to this host is delayed.
 pub(crate) fn set_delays(host: u16, delays: Delays) {
     STATE.lock().delays.insert(host, delays);
@@ -141,14 +152,17 @@ pub(crate) fn heard() -> Heard {
     STATE.lock().heard.clone()
 }
 
-/// Delivers the packets that are due.
-pub(crate) fn deliver() {
-    for (route, InFlight { connection, packet, .. }) in take_due() {
+/// Delivers the packets that are due. Returns whether there were any.
+pub(crate) fn deliver() -> bool {
+    let due = take_due();
+    let has_packets = !due.is_empty();
+    for (route, InFlight { connection, packet, .. }) in due {
         match packet {
             Packet::Open if route.is_from_caller => accept(End { connection, route: route.reversed() }),
             packet => connection.inbox(route).lock().receive(packet),
         }
     }
+    has_packets
 }
 
 fn take_due() -> Vec<(Route, InFlight)> {
@@ -189,16 +203,18 @@ fn accept(end: End) {
 
 fn send(connection: &Arc<Connection>, route: Route, packet: Packet) {
     let mut state = STATE.lock();
+    let sent = clock::elapsed();
+    let is_fast = sent < state.fast_until && !route.touches(CLIENTS);
+    let usual = || if is_fast { Duration::ZERO } else { latency(LATENCY_MAX) };
     let delay = state.faults.iter().find_map(|fault| match fault.effect {
         Effect::Delay(time) if (fault.affects)(route) => Some(latency(time)),
-        Effect::Lag(time) if (fault.affects)(route) => Some(time + latency(LATENCY_MAX)),
+        Effect::Lag(time) if (fault.affects)(route) => Some(time + usual()),
         _ => None,
     });
-    let sent = clock::elapsed();
     let is_connecting = matches!(packet, Packet::Open) && route.is_from_caller;
     let ends = [route.from, route.to].into_iter().filter_map(|host| state.delays.get(&host));
     let lasting = ends.map(|it| it.round_trip / 2 + if is_connecting { it.connect } else { Duration::ZERO }).max();
-    let due = sent + lasting.unwrap_or_default() + delay.unwrap_or_else(|| latency(LATENCY_MAX));
+    let due = sent + lasting.unwrap_or_default() + delay.unwrap_or_else(usual);
     state.in_flight.entry(route).or_default().push_back(InFlight {
         sent,
         due,

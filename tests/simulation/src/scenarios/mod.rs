@@ -8,6 +8,7 @@ mod leadership;
 mod links;
 mod logins;
 mod outages;
+mod reads;
 mod steps;
 
 use futures_util::future::LocalBoxFuture;
@@ -59,6 +60,8 @@ pub(crate) const SCENARIOS: &[Scenario] = scenarios! {
     links::extended_lease_outlasts_restarts,             DEFAULT,    ["extended-promise"];
     links::unreachable_leader_is_replaced,               DEFAULT,    ["unreachable-leader"];
     links::hellos_continue_while_a_save_hangs,           DEFAULT,    ["background-save"];
+    reads::quickest_quorum_confirms_reads,               DEFAULT,    ["quickest-quorum"];
+    reads::lease_reads_cover_sent_commits,               DEFAULT,    ["announced-commit"];
     logins::constant_logins_do_not_starve_tokens,        DEFAULT,    ["slow-login"];
     catching_up::slow_install_needs_one_snapshot,        SNAPSHOTS,  ["catch-up-log"];
     catching_up::watches_leave_a_lagging_follower,       DEFAULT,    ["watch-freshness"];

@@ -10,8 +10,9 @@ use d_engine_tests::wait;
 use crate::actions::lasting::slow_down;
 use crate::clock::{self, NEVER};
 use crate::cluster::Cluster;
-use crate::host::Delays;
+use crate::host::{CLIENTS, Delays};
 use crate::machine::Machine;
+use crate::network::{self, Effect};
 use crate::progress::Progress;
 use crate::trace;
 
@@ -30,6 +31,12 @@ pub(super) async fn elect(candidates: &[Rc<Machine>], timeout: Duration) -> Dura
     let time = clock::elapsed().saturating_sub(start);
     trace::say(&format!("the next leader was elected after {time:?}"));
     time
+}
+
+/// Partitions a machine from the other members until `end`. Clients still reach it.
+pub(super) fn isolate(machine: &Machine, end: Duration) {
+    let host = machine.host.number;
+    network::disturb(Effect::Hold, end, move |route| route.touches(host) && !route.touches(CLIENTS));
 }
 
 /// All members get slow, and then the leader crashes for good.
