@@ -32,6 +32,7 @@ pub(crate) enum Variant {
     FrequentFaults,
     LongFaults,
     Liveness,
+    Stability,
     Delays,
 }
 
@@ -58,6 +59,9 @@ pub(crate) fn check(names: &[String]) -> Result<(), String> {
     let of_new_clusters = [Variant::FiveNodes, Variant::Authentication, Variant::Growth, Variant::OldLevel];
     if let Some(variant) = of_new_clusters.into_iter().find(is_named).filter(|_| is_named(&Variant::Release)) {
         return Err(format!("the variant release excludes {}", variant.name()));
+    }
+    if [Variant::Liveness, Variant::Stability].iter().all(is_named) {
+        return Err("the variant liveness excludes stability".to_owned());
     }
     let mut lasting = actions::SLOWNESS.iter().chain(actions::BREAKDOWNS);
     if let Some(action) = lasting.find(|action| names.iter().any(|name| name == action.name))

@@ -5,6 +5,7 @@
 //! run  settings  released     the rounds of a run, and how it begins
 //! scenarios                   scripted runs
 //! liveness  progress          a round whose faults never end, and what it demands
+//! stability                   a round of short pauses, which must cause no election
 //! generator  actions  focus   what happens in a round, and when
 //! workload  oracle            clients that share keys and leases, and what they may be told
 //! recovery  restore           how a round ends
@@ -51,6 +52,7 @@ mod scenarios;
 mod search;
 mod seed;
 mod settings;
+mod stability;
 mod trace;
 mod workload;
 

@@ -20,7 +20,7 @@ use crate::process::Process;
 use crate::restore::OldClient;
 use crate::scenarios::Scenario;
 use crate::settings::{Joining, Settings, one_in, time_between};
-use crate::{clock, host, liveness, network, oracle, recovery, restore, trace};
+use crate::{clock, host, liveness, network, oracle, recovery, restore, stability, trace};
 
 /// An episode gives up after a minute without progress, so faults must end well before.
 const ROUND_MAX: Duration = Duration::from_secs(30);
@@ -70,7 +70,7 @@ pub(crate) fn simulate(
         Some(scenario) => Process::start(host::current(), run.scenario(scenario)),
         None => Process::start(host::current(), run.all_rounds(rounds, duration / rounds)),
     };
-    // One more for a liveness round.
+    // One more for a liveness or stability round.
     let seen = step_to_the_end(cluster, &mut clients, FINISH_MAX * rounds.saturating_add(1));
     trace::count_times("simulated second", clock::elapsed().as_secs());
     // What the nodes log when they are dropped would hide the last events.
@@ -148,6 +148,8 @@ impl Run {
         }
         if is_up && Variant::Liveness.is_drawn(4) {
             liveness::round(cluster).await?;
+        } else if is_up && !cluster.has_leftover() && Variant::Stability.is_drawn(4) {
+            stability::round(cluster).await?;
         }
         Ok(self.seen)
     }

@@ -9,6 +9,7 @@ mod links;
 mod logins;
 mod outages;
 mod reads;
+mod stalls;
 mod steps;
 
 use futures_util::future::LocalBoxFuture;
@@ -55,6 +56,14 @@ pub(crate) const SCENARIOS: &[Scenario] = scenarios! {
     leadership::priorities_do_not_rotate_slow_leaders,   PRIORITIES, ["slow-successor", "transfer-drain"];
     leadership::slow_links_do_not_hide_a_slow_leader,    DEFAULT,    ["report-delay"];
     leadership::slow_links_do_not_rotate_slow_leaders,   DEFAULT,    [];
+    stalls::short_pauses_cause_no_election,              DEFAULT,    [];
+    stalls::hung_leader_is_replaced_fast,                DEFAULT,    [];
+    stalls::partitioned_leader_is_replaced_fast,         DEFAULT,    [];
+    stalls::slow_leader_does_not_delay_failover,         DEFAULT,    [];
+    stalls::writes_continue_when_links_get_slow,         DEFAULT,    [];
+    stalls::leader_of_a_minority_is_replaced,            FIVE_NODES, [];
+    stalls::leader_that_only_sends_is_replaced,          DEFAULT,    [];
+    stalls::slow_disk_is_left_as_fast_each_time,         DEFAULT,    [];
     links::slow_links_elect_a_leader,                    DEFAULT,    ["lease-extension"];
     links::slow_connections_are_opened,                  DEFAULT,    ["link-timeout", "slow-handshake"];
     links::extended_lease_outlasts_restarts,             DEFAULT,    ["extended-promise"];
