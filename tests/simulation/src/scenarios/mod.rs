@@ -4,6 +4,7 @@
 mod catching_up;
 mod clients;
 mod copies;
+mod grace;
 mod leadership;
 mod links;
 mod logins;
@@ -81,6 +82,9 @@ pub(crate) const SCENARIOS: &[Scenario] = scenarios! {
     clients::short_timeout_is_enough_for_one_response,   DEFAULT,    [];
     copies::staging_clones_stay_out_during_reboots,      DEFAULT,    ["confinement"];
     copies::drills_stop_no_member,                       DEFAULT,    ["former-quorum"];
+    grace::kept_leases_outlast_leader_changes,           DEFAULT,    ["renewals"];
+    grace::late_holders_extend_the_grace_period,         DEFAULT,    [];
+    grace::dead_holder_expires_between_leaders,          DEFAULT,    [];
     outages::only_the_cluster_ends_a_lease,              DEFAULT,    ["lapsed-lease"];
     outages::runs_expire_only_where_a_rival_may_start,   DEFAULT,    ["lapsed-lease"];
     outages::results_and_releases_outlast_an_outage,     DEFAULT,    ["late-cleanup"];
