@@ -61,7 +61,9 @@ impl Promises {
     fn check_vote(&self, voter: &Machine, candidate: u16, term: u64) -> Result<(), String> {
         trace::count("vote checked");
         match self.given.get(&(voter.host.number, term)) {
-            Some(&(end, leader)) if clock::elapsed() < end && candidate != leader && !self.transferred.contains(&term) => {
+            Some(&(end, leader))
+                if clock::elapsed() < end && candidate != leader && !self.transferred.contains(&term) =>
+            {
                 Err(format!("{voter} votes, although it has promised the leader of term {term} not to before {end:?}"))
             }
             _ => Ok(()),

@@ -58,7 +58,8 @@ async fn read_by_lease(cluster: &Cluster, machine: &Machine) -> Option<()> {
     let read = async move { node.confirm_read_by_lease().await.ok()?.map(|_| node.applied_index()) };
     let applied = machine.spawn(read)?.await.ok()??;
     if applied < sent {
-        cluster.report(format!("{machine} confirmed a lease read at entry {applied}, and had sent the commit of {sent}"));
+        cluster
+            .report(format!("{machine} confirmed a lease read at entry {applied}, and had sent the commit of {sent}"));
     }
     Some(())
 }
