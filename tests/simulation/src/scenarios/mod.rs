@@ -57,12 +57,13 @@ pub(crate) const SCENARIOS: &[Scenario] = scenarios! {
     leadership::priorities_do_not_rotate_slow_leaders,   PRIORITIES, ["slow-successor", "transfer-drain"];
     leadership::slow_links_do_not_hide_a_slow_leader,    DEFAULT,    ["report-delay"];
     leadership::slow_links_do_not_rotate_slow_leaders,   DEFAULT,    [];
-    stalls::short_pauses_cause_no_election,              DEFAULT,    [];
+    stalls::short_pauses_cause_no_election,              DEFAULT,    ["leader-timeout"];
+    stalls::short_pauses_move_no_preferred_leader,       PRIORITIES, [];
     stalls::hung_leader_is_replaced_fast,                DEFAULT,    [];
     stalls::partitioned_leader_is_replaced_fast,         DEFAULT,    [];
-    stalls::slow_leader_does_not_delay_failover,         DEFAULT,    [];
-    stalls::writes_continue_when_links_get_slow,         DEFAULT,    [];
-    stalls::leader_of_a_minority_is_replaced,            FIVE_NODES, [];
+    stalls::slow_leader_does_not_delay_failover,         DEFAULT,    ["extension-limit"];
+    stalls::writes_continue_when_links_get_slow,         DEFAULT,    ["lease-extension"];
+    stalls::leader_of_a_minority_is_replaced,            FIVE_NODES, ["leader-silence"];
     stalls::leader_that_only_sends_is_replaced,          DEFAULT,    [];
     stalls::slow_disk_is_left_as_fast_each_time,         DEFAULT,    [];
     links::slow_links_elect_a_leader,                    DEFAULT,    ["lease-extension"];
@@ -83,8 +84,8 @@ pub(crate) const SCENARIOS: &[Scenario] = scenarios! {
     copies::staging_clones_stay_out_during_reboots,      DEFAULT,    ["confinement"];
     copies::drills_stop_no_member,                       DEFAULT,    ["former-quorum"];
     grace::kept_leases_outlast_leader_changes,           DEFAULT,    ["renewals"];
-    grace::late_holders_extend_the_grace_period,         DEFAULT,    [];
-    grace::dead_holder_expires_between_leaders,          DEFAULT,    [];
+    grace::late_holders_extend_the_grace_period,         DEFAULT,    ["late-return"];
+    grace::dead_holder_expires_between_leaders,          DEFAULT,    ["punctual-return"];
     outages::only_the_cluster_ends_a_lease,              DEFAULT,    ["lapsed-lease"];
     outages::runs_expire_only_where_a_rival_may_start,   DEFAULT,    ["lapsed-lease"];
     outages::results_and_releases_outlast_an_outage,     DEFAULT,    ["late-cleanup"];

@@ -33,6 +33,12 @@ pub(super) async fn short_pauses_cause_no_election(cluster: &'static Cluster) ->
     stability::keep_term(cluster, &cluster.machines(), 30 * SECOND).await
 }
 
+pub(super) async fn short_pauses_move_no_preferred_leader(cluster: &'static Cluster) -> Result<(), String> {
+    elect(&[cluster.machine(1)], 30 * SECOND).await;
+    wait::pass(SECOND).await;
+    short_pauses_cause_no_election(cluster).await
+}
+
 pub(super) async fn hung_leader_is_replaced_fast(cluster: &'static Cluster) -> Result<(), String> {
     time_failovers(cluster, Duration::ZERO, Machine::pause, FAILOVER_AFTER_SILENCE).await
 }
