@@ -48,7 +48,8 @@ impl Peers {
     /// Measures the links that count as fast, because the regular hellos would notice too late that all have become
     /// slow. Returns false if this node was paused meanwhile.
     async fn measure_links(&self, leader: u32) -> bool {
-        let (sent, timeout) = (Moment::now(), self.latency.fast_round_trip_max() + Duration::from_millis(1));
+        // With a margin, so that a timeout counts as slow although timers have a clock of their own.
+        let (sent, timeout) = (Moment::now(), self.latency.fast_round_trip_max() * 9 / 8);
         let is_running = || Moment::now().since(sent) < 2 * timeout;
         let measure = async |id: u32| match tokio::time::timeout(timeout, self.ask_member(id)).await {
             Ok(None) => self.latency.note_failure(id),
