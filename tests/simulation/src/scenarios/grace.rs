@@ -51,12 +51,12 @@ pub(super) async fn dead_holder_expires_between_leaders(cluster: &'static Cluste
     check(&keepers)
 }
 
-/// Their renewals are spread over the whole interval.
+/// Their renewals and their deadlines in the log are spread evenly.
 async fn start_holders(cluster: &Cluster) -> Vec<LeaseKeeper> {
     let mut keepers = Vec::new();
     for _ in 0..10 {
         keepers.push(cluster.client().keep_lease(TTL).await.expect(HEALTHY));
-        wait::pass(SECOND / 3).await;
+        wait::pass(SECOND).await;
     }
     keepers
 }

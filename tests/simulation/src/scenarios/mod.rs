@@ -59,9 +59,11 @@ pub(crate) const SCENARIOS: &[Scenario] = scenarios! {
     leadership::slow_links_do_not_rotate_slow_leaders,   DEFAULT,    [];
     stalls::short_pauses_cause_no_election,              DEFAULT,    ["leader-timeout"];
     stalls::short_pauses_move_no_preferred_leader,       PRIORITIES, [];
+    stalls::exited_leader_is_replaced_fast,              DEFAULT,    [];
     stalls::hung_leader_is_replaced_fast,                DEFAULT,    [];
     stalls::partitioned_leader_is_replaced_fast,         DEFAULT,    [];
     stalls::slow_leader_does_not_delay_failover,         DEFAULT,    ["extension-limit"];
+    stalls::short_locks_outlast_a_failover,              DEFAULT,    [];
     stalls::writes_continue_when_links_get_slow,         DEFAULT,    ["lease-extension"];
     stalls::leader_of_a_minority_is_replaced,            FIVE_NODES, ["leader-silence"];
     stalls::leader_that_only_sends_is_replaced,          DEFAULT,    [];

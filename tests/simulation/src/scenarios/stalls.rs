@@ -23,6 +23,8 @@ const FAILOVER_AFTER_EXIT: Duration = Duration::from_millis(450);
 const FAILOVER_AFTER_SILENCE: Duration = Duration::from_millis(1250);
 /// How long the faults of a leader last, and how long the cluster has to recover from them.
 const FAULT_TIME: Duration = Duration::from_secs(4);
+/// After so long, the nodes have forgotten that a link was slow.
+const FORGET_TIME: Duration = Duration::from_secs(24);
 const WRITE_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) async fn short_pauses_cause_no_election(cluster: &'static Cluster) -> Result<(), String> {
@@ -39,6 +41,10 @@ pub(super) async fn short_pauses_move_no_preferred_leader(cluster: &'static Clus
     short_pauses_cause_no_election(cluster).await
 }
 
+pub(super) async fn exited_leader_is_replaced_fast(cluster: &'static Cluster) -> Result<(), String> {
+    time_failovers(cluster, Duration::ZERO, Machine::kill, FAILOVER_AFTER_EXIT).await
+}
+
 pub(super) async fn hung_leader_is_replaced_fast(cluster: &'static Cluster) -> Result<(), String> {
     time_failovers(cluster, Duration::ZERO, Machine::pause, FAILOVER_AFTER_SILENCE).await
 }
@@ -47,12 +53,31 @@ pub(super) async fn partitioned_leader_is_replaced_fast(cluster: &'static Cluste
     time_failovers(cluster, Duration::ZERO, isolate, FAILOVER_AFTER_SILENCE).await
 }
 
-/// The last packets of a leader that exits or hangs are still under way for half a round trip.
+/// The leader has asked for an extension of its lease. If it hangs or exits, its last packets are still under way for half a
+/// round trip.
 pub(super) async fn slow_leader_does_not_delay_failover(cluster: &'static Cluster) -> Result<(), String> {
     let round_trip = SECOND * 8 / 10;
     time_failovers(cluster, round_trip, isolate, FAILOVER_AFTER_SILENCE).await?;
     time_failovers(cluster, round_trip, Machine::pause, FAILOVER_AFTER_SILENCE + round_trip / 2).await?;
-    time_failovers(cluster, round_trip, Machine::kill, FAILOVER_AFTER_EXIT + round_trip / 2).await
+    time_failovers(cluster, round_trip, Machine::kill, FAILOVER_AFTER_SILENCE + round_trip / 2).await
+}
+
+/// The holders renew at different moments, and each has chosen its member by itself.
+pub(super) async fn short_locks_outlast_a_failover(cluster: &'static Cluster) -> Result<(), String> {
+    network::speed_up(NEVER);
+    let mut locks = Vec::new();
+    for number in 0..6 {
+        let lock = cluster.client().lock(format!("lock-{number}")).ttl(2 * SECOND);
+        locks.push(lock.acquire().await.expect("a healthy cluster serves"));
+        wait::pass(SECOND / 10).await;
+    }
+    for fail in [Machine::kill, Machine::pause, isolate] {
+        let [leader, ..] = members(cluster);
+        fail(&leader, clock::elapsed() + FAULT_TIME);
+        wait::pass(2 * FAULT_TIME).await;
+        locks.iter().try_for_each(|lock| lock.check().map_err(|error| format!("a lock was lost: {error}")))?;
+    }
+    Ok(())
 }
 
 pub(super) async fn writes_continue_when_links_get_slow(cluster: &'static Cluster) -> Result<(), String> {
@@ -64,8 +89,7 @@ pub(super) async fn writes_continue_when_links_get_slow(cluster: &'static Cluste
         if gap > gap_max {
             return Err(format!("with round trips of {round_trip:?}, no write has succeeded for {gap:?}"));
         }
-        // Until the nodes have forgotten that the links were slow.
-        wait::pass(20 * SECOND).await;
+        wait::pass(FORGET_TIME).await;
     }
     Ok(())
 }
@@ -131,22 +155,18 @@ async fn time_failovers(
         let serves = |it: &&Rc<Machine>| it.node().is_some_and(|node| it.host.enter(|| node.is_leader()));
         wait::until("a leader that serves", FAULT_TIME, || ready(followers.iter().find(serves))).await;
         times.push(clock::elapsed().saturating_sub(start));
-        wait::pass(2 * FAULT_TIME).await;
+        wait::pass(if round_trip.is_zero() { 2 * FAULT_TIME } else { FORGET_TIME }).await;
     }
     trace::say(&format!("the failovers took {times:?}"));
     times.sort();
     if times[times.len() / 2] > time_max { Err(format!("the failovers took {times:?}")) } else { Ok(()) }
 }
 
-/// Doubles the round trips to a machine each second, and keeps them at `round_trip` for three seconds.
-async fn slow_down_links(machine: &Machine, round_trip: Duration) {
-    let host = machine.host.number;
-    for divisor in [8, 4, 2, 1, 1, 1] {
-        // Also covers the packets that close the connections, if the process exits next.
-        let end = clock::elapsed() + SECOND + WRITE_INTERVAL;
-        network::disturb(Effect::Lag(round_trip / 2 / divisor), end, move |route| route.touches(host));
-        wait::pass(SECOND).await;
-    }
+/// Returns after about one slow round trip, because the leader would soon transfer leadership by itself.
+async fn slow_down_links(leader: &Machine, round_trip: Duration) {
+    let host = leader.host.number;
+    network::disturb(Effect::Lag(round_trip / 2), clock::elapsed() + FAULT_TIME, move |route| route.touches(host));
+    wait::pass(round_trip.mul_f64(0.9 + fastrand::f64() / 4.0)).await;
 }
 
 /// Writes at one machine after the other, and returns the longest time in which no write has succeeded.
