@@ -18,6 +18,8 @@ pub(super) async fn kept_leases_outlast_leader_changes(cluster: &'static Cluster
     for fail in [Machine::kill, Machine::pause, isolate] {
         // By then, the deadlines in the log are far behind those in the leader's memory.
         wait::pass(TTL * 12 / 10).await;
+        // The next leader continues from the store time of the last entry.
+        cluster.client().put("key", "").await.expect(HEALTHY);
         let [leader, followers @ ..] = members(cluster);
         fail(&leader, clock::elapsed() + TTL / 2);
         elect(&followers, TTL / 2).await;
