@@ -273,7 +273,8 @@ impl Topology {
         let best = proven().filter(|(_, node)| node.available(now)).min_by_key(|(address, node)| {
             let is_member = node.id.is_some_and(|id| self.members.contains_key(&id));
             let distance = node.stats.load().1 + rng.u64(..EQUALLY_NEAR_NS);
-            (tried.contains(address), !is_member, self.home.as_ref() != Some(*address), distance)
+            // Once all were tried, the first of them is next: the last one has only just failed.
+            (tried.iter().position(|it| it == *address), !is_member, self.home.as_ref() != Some(*address), distance)
         });
         match best.map(|(address, _)| address.clone()) {
             Some(address) => Pick::Node(self.home.insert(address).clone()),
