@@ -15,11 +15,21 @@ use crate::cluster::Cluster;
 use crate::cluster::direct::DirectNode;
 use crate::cluster::network::End;
 use crate::faults::disk::Disk;
-use crate::judge::timeline::Event;
 use crate::wait;
 
 /// Timeout of a call that changes the membership.
 const OPERATOR_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A fault that has happened.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Event {
+    /// When it began, since the start of the run.
+    pub at: Duration,
+    /// How long it lasted.
+    pub lasting: Duration,
+    /// Its kind.
+    pub name: &'static str,
+}
 
 /// The node that a fault hits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

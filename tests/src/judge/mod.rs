@@ -7,6 +7,5 @@ pub mod once;
 pub mod recording;
 pub mod resource;
 pub mod schedule;
-pub mod timeline;
 pub mod truth;
 pub mod watched;

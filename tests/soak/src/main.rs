@@ -6,7 +6,14 @@
 //!
 //! Long runs consist of episodes on the same cluster, each judged separately, and end with a picture of the whole run.
 //! Exits with 1 on a violation, and keeps the files that show it.
-#![allow(clippy::unwrap_used, clippy::cast_possible_truncation, reason = "a failed step ends the test")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::cast_possible_truncation,
+    reason = "a failed step ends the test"
+)]
+
+mod timeline;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -20,15 +27,16 @@ use d_engine_tests::cluster::processes;
 use d_engine_tests::cluster::{Cluster, Node, Shape};
 use d_engine_tests::faults::disk;
 use d_engine_tests::faults::dns::Dns;
-use d_engine_tests::faults::nemesis::{Schedule, follow_schedule};
+use d_engine_tests::faults::nemesis::{Event, Schedule, follow_schedule};
 use d_engine_tests::judge::history::Outcome;
-use d_engine_tests::judge::timeline::{Event, Holding, Timeline};
 use d_engine_tests::load::episode::{Episode, History, Volume};
 use d_engine_tests::load::replicas::Replicas;
 use d_engine_tests::load::workload::PACE;
 use d_engine_tests::wait;
 use fastrand::Rng;
 use tokio::sync::watch;
+
+use crate::timeline::{Holding, Timeline};
 
 const VOLUME: Volume = Volume { workers: 8, tenants: 10, contenders: 5, watches_percent: 100, pace: PACE };
 /// Small enough to be filled quickly.

@@ -8,13 +8,13 @@ use std::error::Error;
 use std::path::Path;
 use std::time::Duration;
 
+use d_engine_tests::faults::nemesis::Event;
+use d_engine_tests::judge::history::{Operation, Outcome};
 use hdrhistogram::Histogram;
 use plotters::coord::Shift;
 use plotters::coord::ranged1d::{AsRangedCoord, ValueFormatter};
 use plotters::coord::types::RangedCoordf64;
 use plotters::prelude::*;
-
-use crate::judge::history::{Operation, Outcome};
 
 const WIDTH: u32 = 1600;
 const PANEL_HEIGHT: u32 = 260;
@@ -38,28 +38,17 @@ const FAULT_COLOURS: [RGBColor; 12] = [
 /// Growth that counts as noise, caused by caches, arenas and one more log segment.
 const GROWTH_MAX: f64 = 1.3;
 
-/// A fault.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Event {
-    /// When it began, since the start of the run.
-    pub at: Duration,
-    /// How long it lasted.
-    pub lasting: Duration,
-    /// Its kind.
-    pub name: &'static str,
-}
-
 /// The resources of all processes of the cluster at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Holding {
+pub(crate) struct Holding {
     /// When, since the start of the run.
-    pub at: Duration,
+    pub(crate) at: Duration,
     /// Resident memory, in bytes.
-    pub memory: u64,
+    pub(crate) memory: u64,
     /// Open descriptors.
-    pub descriptors: u64,
+    pub(crate) descriptors: u64,
     /// Bytes in the data directories.
-    pub disk: u64,
+    pub(crate) disk: u64,
 }
 
 /// The calls that ended within one second.
@@ -76,7 +65,7 @@ type Chart<'a, 'b, Y> =
 
 /// A run, second by second.
 #[derive(Debug, Default)]
-pub struct Timeline {
+pub(crate) struct Timeline {
     seconds: Vec<Second>,
     events: Vec<Event>,
     holdings: Vec<Holding>,
@@ -84,7 +73,7 @@ pub struct Timeline {
 
 impl Timeline {
     /// Adds the calls of a history whose clock began `begun` after the start of the run.
-    pub fn add_operations(&mut self, begun: Duration, operations: &[Operation]) {
+    pub(crate) fn add_operations(&mut self, begun: Duration, operations: &[Operation]) {
         for operation in operations {
             let ended = begun + Duration::from_nanos(operation.returned);
             let second = self.second(ended.as_secs() as usize);
@@ -100,12 +89,12 @@ impl Timeline {
     }
 
     /// Adds faults.
-    pub fn add_events(&mut self, events: impl IntoIterator<Item = Event>) {
+    pub(crate) fn add_events(&mut self, events: impl IntoIterator<Item = Event>) {
         self.events.extend(events);
     }
 
     /// Adds a sample of the resources.
-    pub fn add_holding(&mut self, holding: Holding) {
+    pub(crate) fn add_holding(&mut self, holding: Holding) {
         self.holdings.push(holding);
     }
 
@@ -123,7 +112,7 @@ impl Timeline {
     ///
     /// # Errors
     /// What has grown, with both values.
-    pub fn flat(&self) -> Result<(), String> {
+    pub(crate) fn flat(&self) -> Result<(), String> {
         type Part = (&'static str, fn(&Holding) -> u64, u64);
         // Growth that is always allowed: an arena, a few connections, and a segment and a snapshot per node.
         const PARTS: [Part; 3] = [
@@ -154,7 +143,7 @@ impl Timeline {
     ///
     /// # Errors
     /// When the file cannot be written.
-    pub fn draw(&self, title: &str, path: &Path) -> Result<(), Box<dyn Error>> {
+    pub(crate) fn draw(&self, title: &str, path: &Path) -> Result<(), Box<dyn Error>> {
         let area = SVGBackend::new(path, (WIDTH, 4 * PANEL_HEIGHT + 80)).into_drawing_area();
         area.fill(&WHITE)?;
         let (head, panels) = area.titled(title, ("sans-serif", 22))?.split_vertically(40);
