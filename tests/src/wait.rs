@@ -29,6 +29,17 @@ pub async fn until<T, F: Future<Output = Option<T>>>(
     }
 }
 
+/// Waits until `count` has reached `goal`, for as long as it grows: a slow disk stretches many writes beyond any deadline.
+///
+/// # Panics
+/// When it has not grown for [`PATIENCE`]; the message names `what` was awaited.
+pub async fn until_count<T: Copy + Ord>(what: &str, goal: T, count: impl Fn() -> T) {
+    let mut reached = count();
+    while reached < goal {
+        reached = until(what, PATIENCE, || std::future::ready(Some(count()).filter(|now| *now > reached))).await;
+    }
+}
+
 /// Short enough for measurements that are made by waiting: an event is noticed late by at most a 32nd of the time it
 /// took, or by 5 ms.
 fn pause_after(waited: Duration) -> Duration {

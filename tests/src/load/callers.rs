@@ -14,7 +14,7 @@ use crate::judge::history::{Answer, Operation, Recorder};
 use crate::judge::once;
 use crate::load::watchers::Chronicle;
 use crate::load::workload::outcome;
-use crate::seed::seed;
+use crate::seed::{seed, size};
 use crate::wait;
 
 /// What a busy machine may add to a deadline.
@@ -113,7 +113,7 @@ async fn call_until(
     mut rng: Rng,
     stopped: watch::Receiver<bool>,
 ) -> (Vec<Operation>, Vec<String>) {
-    let mut pace = tokio::time::interval(Duration::from_millis(10));
+    let mut pace = tokio::time::interval(Duration::from_millis(size(50, 10)));
     pace.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut recorder, mut errors) = (Recorder::new(number, Instant::now()), Vec::new());
     let policies = [Consistency::Linearizable, Consistency::Lease, Consistency::Eventual];

@@ -8,11 +8,10 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::cluster::direct::DirectNode;
+use crate::seed::size;
 use crate::wait;
 
 const KEY: &str = "steady";
-/// Pause between the calls of one task, which leaves time for other processes.
-const PACE: Duration = Duration::from_millis(10);
 
 /// Continuous writes and lease reads. Ended by [`finish`](Self::finish); dropping it ends them too.
 #[derive(Debug)]
@@ -37,18 +36,20 @@ impl Steady {
         steady
     }
 
-    /// Waits until `count` more writes and `count` more reads have succeeded.
+    /// Waits until `count` more writes and `count` more reads have succeeded, for as long as there is progress.
     ///
     /// # Panics
-    /// When any has failed since the start.
+    /// When any has failed since the start, or a single one times out.
     pub async fn go_on(&mut self, count: u64) {
         for progress in [&mut self.written, &mut self.read] {
             let enough = *progress.borrow() + count;
-            let waited = tokio::time::timeout(wait::PATIENCE, progress.wait_for(|done| *done >= enough)).await;
-            match waited {
-                Ok(Ok(_)) => {}
-                Ok(Err(_)) => join(&mut self.tasks).await,
-                Err(_) => panic!("{count} calls did not succeed within {:?}", wait::PATIENCE),
+            while *progress.borrow_and_update() < enough {
+                match tokio::time::timeout(wait::PATIENCE, progress.changed()).await {
+                    Ok(Ok(())) => {}
+                    // Only a failed request ends a task, and joining the task reports the failure.
+                    Ok(Err(_)) => return join(&mut self.tasks).await,
+                    Err(_) => panic!("no request succeeded for {:?}", wait::PATIENCE),
+                }
             }
         }
     }
@@ -76,6 +77,11 @@ pub async fn last_write(node: &DirectNode) -> u64 {
     number(&response.kv.expect("the key was written").value)
 }
 
+/// The pause between the requests of one task, which leaves time for other processes.
+async fn pause() {
+    wait::pass(Duration::from_millis(size(25, 10))).await;
+}
+
 async fn join(tasks: &mut JoinSet<()>) {
     while let Some(ended) = tasks.join_next().await {
         ended.expect("every call succeeds");
@@ -87,7 +93,7 @@ async fn write(node: DirectNode, stopped: watch::Receiver<bool>, acknowledged: w
         if *stopped.borrow() {
             return;
         }
-        wait::pass(PACE).await;
+        pause().await;
         node.put(KEY, &next.to_string()).await.expect("a write succeeds");
         acknowledged.send_replace(next);
     }
@@ -100,7 +106,7 @@ async fn read_back(
     acknowledged: watch::Receiver<u64>,
 ) {
     while !*stopped.borrow() {
-        wait::pass(PACE).await;
+        pause().await;
         let before = *acknowledged.borrow();
         let response = node.get(KEY, Consistency::Lease, 0).await.expect("a lease read succeeds");
         let found = response.kv.map_or(0, |kv| number(&kv.value));

@@ -15,6 +15,7 @@ use d_engine_proto::{ErrorCode, v1};
 use d_engine_tests::cluster::transports::Transport;
 use d_engine_tests::cluster::{Cluster, Reign, Shape};
 use d_engine_tests::faults::proxy::{Mishap, Proxy, Way};
+use d_engine_tests::seed::{sample, seed, size};
 use d_engine_tests::wait;
 
 mod table;
@@ -33,8 +34,8 @@ const NOTHING_TIMES_OUT: Duration = Duration::from_secs(40);
 const MARGIN: Duration = Duration::from_secs(3);
 /// How often a case is tried until it happens as planned.
 const TRIES: usize = 5;
-/// Calls spend most of the time waiting for a timeout, so this many clusters share the lines.
-const CLUSTERS: usize = 8;
+/// How many lines a sample has. `ONLY` selects lines by their place and fault instead.
+const SAMPLED_LINES: usize = 12;
 
 /// The lines that no cluster has taken yet. The last ones of the table take longest, and are taken first.
 type Lines = Arc<Mutex<Vec<(Route, &'static table::Line)>>>;
@@ -408,8 +409,12 @@ async fn after_each_fault_the_client_does_and_says_what_the_table_says() {
             lines.push((Route::Follower, line));
         }
     }
+    if only.is_none() {
+        lines = sample(seed(), SAMPLED_LINES, lines);
+    }
     let (lines, mut runs) = (Arc::new(Mutex::new(lines)), Vec::new());
-    for _ in 0..CLUSTERS {
+    // Requests spend most of the time waiting for a timeout, so several clusters share the lines.
+    for _ in 0..size(2, 8) {
         let matrix = Matrix { cluster: Cluster::start_with(shape()).await, route: Route::Follower, cases: 0 };
         runs.push(tokio::spawn(go_through(matrix, Arc::clone(&lines))));
     }

@@ -168,23 +168,13 @@ async fn a_member_that_was_away_for_long_gets_its_snapshot_through_tls() {
     cluster.node_mut(away).stop().await;
     let left: Vec<u32> = cluster.nodes().iter().map(|node| node.id).filter(|id| *id != away).collect();
     let applied = cluster.node(left[0]).metric("d_engine_raft_applied_index").await.unwrap();
-    // More than fits into one piece of a snapshot.
-    let mut written = 0;
-    wait::until("the log to be purged", wait::PATIENCE, || {
-        written += 1;
-        let put = client.put(format!("large/{}", written % 20), "x".repeat(100_000));
-        let (cluster, left) = (&cluster, &left);
-        async move {
-            put.await.unwrap();
-            for id in left {
-                if cluster.node(*id).metric("d_engine_raft_purged_index").await? <= applied {
-                    return None;
-                }
-            }
-            (written > 20).then_some(())
-        }
-    })
-    .await;
+    // Enough entries for a snapshot, and more bytes than fit into one piece of it.
+    for number in 0..50 {
+        client.put(format!("large/{}", number % 20), "x".repeat(100_000)).await.unwrap();
+    }
+    for id in &left {
+        cluster.node(*id).until_metric("d_engine_raft_purged_index", |index| index > applied).await;
+    }
     client.put("key", "after").await.unwrap();
     cluster.node_mut(away).start();
     cluster.node_mut(away).ready().await;
@@ -482,10 +472,7 @@ async fn certificates_are_replaced_under_load_without_a_failed_call() {
     });
     let goes_on = async || {
         let enough = done.load(Ordering::Relaxed) + 3;
-        wait::until("the load to go on", wait::PATIENCE, || async {
-            (done.load(Ordering::Relaxed) >= enough).then_some(())
-        })
-        .await;
+        wait::until_count("the load to go on", enough, || done.load(Ordering::Relaxed)).await;
     };
     goes_on().await;
 

@@ -101,9 +101,9 @@ async fn a_client_goes_on_while_users_are_switched_on_and_its_password_is_change
         };
         let goes_on = async |what: &str| {
             let until = written.load(Ordering::Relaxed) + 5;
-            wait::until(what, wait::PATIENCE, || async {
+            wait::until_count(what, until, || {
                 assert!(!worker.is_finished(), "a call failed: {what}");
-                (written.load(Ordering::Relaxed) >= until).then_some(())
+                written.load(Ordering::Relaxed)
             })
             .await;
         };

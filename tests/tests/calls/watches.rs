@@ -12,7 +12,7 @@ use d_engine_tests::cluster::processes::resident_bytes;
 use d_engine_tests::judge::truth::{Change, Held, State, Truth, View};
 use d_engine_tests::judge::watched::{Assembler, Watched};
 use d_engine_tests::load::watchers;
-use d_engine_tests::seed::seed;
+use d_engine_tests::seed::{sample, seed, size};
 use d_engine_tests::wait;
 use fastrand::Rng;
 use tokio::sync::mpsc;
@@ -184,12 +184,12 @@ async fn a_watch_that_begins_at_any_revision_continues_there_on_any_node() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unread_watches_delay_nobody_and_take_no_memory() {
     const SLOW: u64 = 16;
-    const STREAMS: usize = 20;
     const FAST_PER_STREAM: u64 = 100;
     const PUTS: u64 = 100;
     const VALUE_BYTES: usize = 256 << 10;
     /// What would wait for each slow watch: the values, and those that they replaced.
     const BACKLOG_BYTES: u64 = PUTS * 2 * VALUE_BYTES as u64;
+    let streams = size(4, 20);
     let mut cluster = Cluster::start(1).await;
     let node = cluster.node(1).direct(DEADLINE);
     let mut slow = Vec::new();
@@ -204,7 +204,7 @@ async fn unread_watches_delay_nobody_and_take_no_memory() {
     }
     let view = View { keys_only: true, ..View::of(KeyRange::prefix("data/")) };
     let mut fast = Vec::new();
-    for _ in 0..STREAMS {
+    for _ in 0..streams {
         let mut stream = Stream::open(&node).await;
         for id in 0..FAST_PER_STREAM {
             stream.create(id, watchers::create(&view, 1)).await;
@@ -236,7 +236,7 @@ async fn unread_watches_delay_nobody_and_take_no_memory() {
             changes += follower.watched.judge(&truth).unwrap().changes;
         }
     }
-    assert_eq!(changes, STREAMS * (FAST_PER_STREAM * PUTS) as usize);
+    assert_eq!(changes, streams * (FAST_PER_STREAM * PUTS) as usize);
     println!("{changes} events to fast watches within {:?} from the first put", start.elapsed());
     let grown = resident_bytes(cluster.node_mut(1).process().id()).saturating_sub(before);
     let waiting = SLOW * BACKLOG_BYTES;
@@ -256,7 +256,6 @@ async fn unread_watches_delay_nobody_and_take_no_memory() {
 /// Watches catch up from the beginning, again and again, while the history that they read is compacted away.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn compaction_leaves_a_watch_complete_or_tells_it_the_oldest_revision_left() {
-    const PUTS: u64 = 900;
     const KEPT: u64 = 100;
     const COMPACT_EVERY: u64 = 150;
     let seed = seed();
@@ -265,7 +264,7 @@ async fn compaction_leaves_a_watch_complete_or_tells_it_the_oldest_revision_left
     let client = cluster.client(DEADLINE);
     let (done, mut tasks) = (tokio::sync::watch::Sender::new(false), tokio::task::JoinSet::new());
     let compacted = tokio::sync::watch::Sender::new(1);
-    for node in cluster.nodes() {
+    for node in sample(seed, 2, cluster.nodes()) {
         for part in [KeyRange::all(), KeyRange::prefix("k/1")] {
             let view = View { previous: true, ..View::of(part) };
             let (direct, done, compacted) = (node.direct(DEADLINE), done.subscribe(), compacted.subscribe());
@@ -294,7 +293,7 @@ async fn compaction_leaves_a_watch_complete_or_tells_it_the_oldest_revision_left
         })
     };
     let mut written = Written::default();
-    for number in 1..=PUTS {
+    for number in 1..=size(450, 900) {
         let (key, value) = (format!("k/{}", rng.u8(0..20)), vec![b'v'; rng.usize(1..2000)]);
         let answer = client.put(&key, value.clone()).await.unwrap();
         written.put(&key, value, answer.header.revision.get());

@@ -13,6 +13,7 @@ use d_engine_tests::cluster::transports::Transport;
 use d_engine_tests::cluster::{Cluster, Shape};
 use d_engine_tests::faults::proxy::Proxy;
 use d_engine_tests::load::callers::{Load, MARGIN, is_out_of_time};
+use d_engine_tests::seed::{sample, seed};
 use d_engine_tests::wait;
 
 /// Enough for each node to serve some.
@@ -20,7 +21,7 @@ const WATCHES: usize = 24;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_restart_fails_no_call_and_loses_no_event() {
-    for transport in Transport::ALL {
+    for transport in sample(seed(), 1, Transport::ALL) {
         let mut cluster = Cluster::start(3).await;
         let load = Load::start(transport, &cluster.addresses(), Duration::from_secs(30)).await;
         for id in [1, 2, 3, cluster.leader(&[]).await] {

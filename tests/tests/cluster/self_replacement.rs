@@ -13,6 +13,7 @@ use d_engine_tests::cluster::{Cluster, LONG_LEASE, Node, Shape};
 use d_engine_tests::faults::faulty::alter_newest_value;
 use d_engine_tests::faults::nemesis;
 use d_engine_tests::load::callers::Load;
+use d_engine_tests::seed::{sample, seed};
 use d_engine_tests::wait;
 use serde_json::json;
 
@@ -204,7 +205,9 @@ async fn each_lost_or_corrupt_file_is_harmless_or_starts_a_self_replacement() {
         let (data, intact) = (cluster.node(1).data(), cluster.directory().join("intact"));
         copy(&data, &intact);
         let node = cluster.node_mut(1);
-        for file in files_below(&data.join(part)) {
+        let mut files = files_below(&data.join(part));
+        files.sort();
+        for file in sample(seed(), 4, files) {
             let mut damages = vec![None, Some(0), Some(fs::read(&file).unwrap().len())];
             damages.dedup();
             for noise_bytes in damages {

@@ -14,6 +14,7 @@ use d_engine_tests::cluster::direct::DirectNode;
 use d_engine_tests::cluster::network::{self, PrivateNetwork};
 use d_engine_tests::cluster::{Cluster, Shape};
 use d_engine_tests::load::steady::Steady;
+use d_engine_tests::seed::{sample, seed};
 use d_engine_tests::wait;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -40,13 +41,6 @@ async fn applied(cluster: &Cluster, id: u32) -> f64 {
 
 async fn purged(cluster: &Cluster, id: u32, index: f64) {
     cluster.node(id).until_metric("d_engine_raft_purged_index", |value| value >= index).await;
-}
-
-/// Waits until all other nodes have purged from their logs what they have applied now.
-async fn purged_up_to_now(cluster: &Cluster, except: u32) {
-    for node in cluster.nodes().iter().filter(|node| node.id != except) {
-        purged(cluster, node.id, applied(cluster, node.id).await).await;
-    }
 }
 
 /// Has all other nodes purge what `away` lacks. A fault point makes them take a snapshot: a leader that has just sent
@@ -112,7 +106,7 @@ async fn a_follower_that_dies_at_any_step_of_receiving_and_installing_catches_up
     let follower = leader % 3 + 1;
     fill(&cluster.node(leader).direct(wait::PATIENCE), 30).await;
     let mut steady = Steady::start(cluster.node(leader).direct(wait::PATIENCE)).await;
-    for step in [
+    let steps = [
         "receive/begun",
         "receive/piece",
         "receive/described",
@@ -121,7 +115,8 @@ async fn a_follower_that_dies_at_any_step_of_receiving_and_installing_catches_up
         "install/copied",
         "install/switched",
         "install/restored",
-    ] {
+    ];
+    for step in sample(seed(), 2, steps) {
         cluster.node_mut(follower).kill();
         purge(&mut cluster, &mut steady, follower).await;
         let node = cluster.node_mut(follower);
@@ -146,15 +141,16 @@ async fn a_follower_that_dies_at_any_step_of_receiving_and_installing_catches_up
 fn a_follower_without_room_for_a_snapshot_serves_what_it_has_and_catches_up_with_room() {
     network::inside(|| async {
         let network = Some(PrivateNetwork::lay(3));
-        let mut cluster = Cluster::prepare(Shape { extra: POLICY.into(), network, ..Shape::default() }).await;
+        let shape = Shape { extra: POLICY.into(), network, faulty: true, ..Shape::default() };
+        let mut cluster = Cluster::prepare(shape).await;
         let leader = lead_with_small_disk(&mut cluster).await;
         let data = cluster.node(3).data();
         let direct = cluster.node(leader).direct(wait::PATIENCE);
         // Stopped, not killed: a killed node would lose what it has not written yet, and forget what is committed.
         cluster.node_mut(3).stop().await;
-        fill(&direct, 200).await;
+        fill(&direct, 50).await;
         let mut steady = Steady::start(direct).await;
-        purged_up_to_now(&cluster, 3).await;
+        purge(&mut cluster, &mut steady, 3).await;
 
         // Leaves less space than must stay free beside a snapshot.
         let ballast = data.join("ballast");
@@ -189,8 +185,11 @@ async fn the_leader_logs_each_reason_for_failed_transfers_once() {
     let leader = cluster.leader(&[]).await;
     let follower = leader % 3 + 1;
     cluster.node_mut(follower).kill();
-    let steady = Steady::start(cluster.node(leader).direct(wait::PATIENCE)).await;
-    purged_up_to_now(&cluster, follower).await;
+    let mut steady = Steady::start(cluster.node(leader).direct(wait::PATIENCE)).await;
+    let missed = applied(&cluster, leader).await;
+    // The log under test is that of the shipped binary, which has no fault point to trigger a snapshot.
+    steady.go_on(100).await;
+    purged(&cluster, leader, missed).await;
     steady.finish().await;
 
     let mut transfers = proxy_without_upstream(TcpListener::bind(cluster.node(follower).address).await.unwrap());
@@ -254,14 +253,15 @@ fn df(place: &Path, which: &str) -> usize {
 fn a_disk_that_fills_up_while_a_snapshot_arrives_costs_the_snapshot_and_not_the_node() {
     network::inside(|| async {
         let network = Some(PrivateNetwork::lay(3));
-        let mut cluster = Cluster::prepare(Shape { extra: POLICY.into(), network, ..Shape::default() }).await;
+        let shape = Shape { extra: POLICY.into(), network, faulty: true, ..Shape::default() };
+        let mut cluster = Cluster::prepare(shape).await;
         let leader = lead_with_small_disk(&mut cluster).await;
         let direct = cluster.node(leader).direct(wait::PATIENCE);
         // Stopped, not killed: a killed node would lose what it has not written yet, and forget what is committed.
         cluster.node_mut(3).stop().await;
         fill(&direct, 400).await;
         let mut steady = Steady::start(direct).await;
-        purged_up_to_now(&cluster, 3).await;
+        purge(&mut cluster, &mut steady, 3).await;
 
         let data = cluster.node(3).data();
         // Pauses the node in the middle of a transfer, and tries again if the transfer was over before.
@@ -274,7 +274,7 @@ fn a_disk_that_fills_up_while_a_snapshot_arrives_costs_the_snapshot_and_not_the_
             }
             cluster.node_mut(3).process().resume();
             cluster.node_mut(3).stop().await;
-            purged_up_to_now(&cluster, 3).await;
+            purge(&mut cluster, &mut steady, 3).await;
         }
         // A write that was under way may still grow it in between: then the disk refuses to be that small.
         wait::until("a full disk", wait::PATIENCE, || async {

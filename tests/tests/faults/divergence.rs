@@ -117,11 +117,12 @@ async fn a_member_that_has_copied_a_corrupt_leader_does_not_outvote_the_healthy_
     let snapshots = "[raft.snapshot]\nmax_log_entries_before_snapshot = 50\nretained_log_entries = 0\n";
     let (mut cluster, [corrupt, _, absent]) = led_by_a_corrupt_member(snapshots).await;
     let client = cluster.client(wait::PATIENCE);
-    wait::until("the leader to purge what the third voter lacks", wait::PATIENCE, || async {
+    // The next snapshot purges what the third voter lacks.
+    let missed = cluster.node(corrupt).metric("d_engine_raft_applied_index").await.unwrap();
+    for _ in 0..50 {
         client.put("more", "value").await.unwrap();
-        cluster.node(corrupt).metric("d_engine_raft_purged_index").await.filter(|index| *index > 60.0)
-    })
-    .await;
+    }
+    cluster.node(corrupt).until_metric("d_engine_raft_purged_index", |index| index > missed).await;
     cluster.node_mut(absent).start();
     cluster.node(absent).until_logged("installed a snapshot").await;
     let members = wait::until("a check of all three", wait::PATIENCE, || async {

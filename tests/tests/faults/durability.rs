@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use d_engine_tests::cluster::{Cluster, LONG_LEASE, Shape};
+use d_engine_tests::seed::size;
 use d_engine_tests::wait;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -17,7 +18,6 @@ use tokio::task::JoinSet;
 const ENGINES: [&str; 2] = ["RocksDB", "Segments"];
 const ROUNDS: usize = 2;
 const WRITERS: usize = 16;
-const WRITES_PER_ROUND: usize = 400;
 
 /// Flushes so rarely that hardly any acknowledged write is on a disk when the processes die.
 const NEVER_FLUSHED: &str = "flush_policy = { Batch = { threshold = 1000000, interval_ms = 60000 } }";
@@ -156,10 +156,7 @@ async fn every_process_is_killed(persistence: &str) {
                 own
             });
         }
-        wait::until("enough writes", wait::PATIENCE, || async {
-            (done.load(Ordering::Relaxed) >= WRITES_PER_ROUND).then_some(())
-        })
-        .await;
+        wait::until_count("enough writes", size(100, 400), || done.load(Ordering::Relaxed)).await;
         cluster.kill_all();
         killed.send_replace(true);
         while let Some(own) = writers.join_next().await {

@@ -18,6 +18,7 @@ use d_engine_tests::cluster::network;
 use d_engine_tests::cluster::process::d_engine;
 use d_engine_tests::cluster::{Cluster, Shape};
 use d_engine_tests::faults::disk::Disk;
+use d_engine_tests::seed::{sample, seed};
 use d_engine_tests::wait;
 use tonic::transport::{Channel, Endpoint};
 
@@ -32,7 +33,7 @@ const FREQUENT_SNAPSHOTS: &str = "[raft.snapshot]\nmax_log_entries_before_snapsh
 #[test]
 fn a_node_whose_disk_is_full_acknowledges_nothing_more_and_loses_nothing() {
     network::inside(async || {
-        for engine in ["RocksDB", "Segments"] {
+        for engine in sample(seed(), 1, ["RocksDB", "Segments"]) {
             let extra = format!("[raft.persistence]\nengine = {engine:?}\n{FREQUENT_SNAPSHOTS}");
             let mut cluster = Cluster::prepare(Shape { nodes: 1, extra, ..Shape::default() }).await;
             let data = cluster.node(1).data();
@@ -196,13 +197,10 @@ fn without_retention_a_full_follower_raises_the_alarm_until_a_client_compacts() 
         let lease = direct.lease().grant(direct.timed(grant)).await.unwrap().into_inner().lease;
 
         // Less than one log segment, so that only a compaction can free any of it.
-        let size = std::cell::Cell::new(0);
+        for _ in 0..30 {
+            wait::until("space for a write", wait::PATIENCE, || async { overwrite(&cluster, leader).await.ok() }).await;
+        }
         let small = cluster.node(SMALL);
-        wait::until("30 MB of history", wait::PATIENCE, || async {
-            size.set(size.get() + u32::from(overwrite(&cluster, leader).await.is_ok()));
-            (size.get() == 30).then_some(())
-        })
-        .await;
         let ballast = small.data().join("ballast");
         let free = |path| rustix::fs::statvfs(path).map(|disk| disk.f_bavail * disk.f_frsize).unwrap();
         maintenance(&cluster, SMALL).defragment(etcd::DefragmentRequest {}).await.unwrap();

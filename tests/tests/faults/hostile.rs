@@ -9,6 +9,7 @@ use d_engine_proto::v1::{self, HelloRequest, Route};
 use d_engine_tests::cluster::http;
 use d_engine_tests::cluster::{Cluster, Node, Shape};
 use d_engine_tests::load::steady::{self, Steady};
+use d_engine_tests::seed::{seed, size};
 use d_engine_tests::wait;
 use fastrand::Rng;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -48,8 +49,7 @@ const METHODS: [&str; 17] = [
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn malformed_frames_harm_nobody() {
-    const ROUNDS: usize = 40;
-    let seed = d_engine_tests::seed::seed();
+    let seed = seed();
     let mut rng = Rng::with_seed(seed);
 
     let mut cluster = Cluster::start_with(Shape { extra: PATIENT.to_owned(), ..Shape::default() }).await;
@@ -57,7 +57,7 @@ async fn malformed_frames_harm_nobody() {
     let mut steady = Steady::start(cluster.node(reign.leader).direct(wait::PATIENCE)).await;
     let nodes: Vec<SocketAddr> = cluster.nodes().iter().map(|node| node.address).collect();
     let mut unfinished = Vec::new();
-    for round in 0..ROUNDS {
+    for round in 0..size(10, 40) {
         for address in &nodes {
             for bytes in [noise(&mut rng), http1(&mut rng), half_preface(&mut rng), frames(&mut rng)] {
                 say(*address, &bytes).await;
@@ -194,10 +194,9 @@ async fn call(address: SocketAddr, method: &str, body: Bytes, cut: bool) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn thousands_of_idle_connections_are_served_or_refused_and_leave_the_rest_alone() {
-    const WANTED: usize = 5_000;
     /// Fits into the listen queue. If that overflows, the kernel can drop a connection that the client takes for open.
     const BATCH: usize = 128 - MEMBER_CONNECTIONS_RESERVED;
-    let count = WANTED.min(raise_open_files_limit() - FILES_OF_THIS_TEST);
+    let count = (raise_open_files_limit() - FILES_OF_THIS_TEST).min(size(2_000, 5_000));
     let room = count * 4 / 5;
     let extra = format!("{PATIENT}[network]\nconnections_max = {room}\n");
     let mut cluster = Cluster::start_with(Shape { extra, ..Shape::default() }).await;

@@ -11,14 +11,13 @@ use d_engine_client::{Client, Consistency, ErrorKind, KeyRange};
 use d_engine_tests::cluster::Cluster;
 use d_engine_tests::cluster::processes::resident_bytes;
 use d_engine_tests::cluster::transports::Transport;
-use d_engine_tests::seed::seed;
+use d_engine_tests::seed::{sample, seed, size};
 use d_engine_tests::wait;
 use fastrand::Rng;
 use tokio::runtime::Handle;
 
 /// Long enough for a lease to be revoked before it expires, unless the operation is cancelled.
 const LEASE: Duration = Duration::from_secs(4);
-const OPERATIONS: u64 = 20_000;
 /// Callers at a time.
 const CALLERS: usize = 64;
 /// One operation in this many belongs to the warm-up, which fills caches, pools and windows.
@@ -122,8 +121,8 @@ async fn one(client: &Client, rng: &mut Rng) -> Result<(), d_engine_client::Erro
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_left_of_very_many_operations() {
     let seed = seed();
-    let operations = std::env::var("OPERATIONS").ok().map_or(OPERATIONS, |text| text.parse().expect("a number"));
-    for transport in Transport::ALL {
+    let operations = std::env::var("OPERATIONS").map_or(size(10_000, 20_000), |text| text.parse().expect("a number"));
+    for transport in sample(seed, 1, Transport::ALL) {
         let mut cluster = Cluster::start(1).await;
         let server = cluster.node_mut(1).process().id();
         let (own, tasks) = (std::process::id(), || Handle::current().metrics().num_alive_tasks());

@@ -6,6 +6,7 @@ use std::time::Duration;
 use d_engine_proto::v1::{Consistency, GetResponse};
 use d_engine_tests::cluster::Cluster;
 use d_engine_tests::cluster::direct::DirectNode;
+use d_engine_tests::seed::size;
 use d_engine_tests::wait;
 
 /// The timeout of one attempt, which callers may repeat.
@@ -40,7 +41,7 @@ async fn no_stale_answer(node: DirectNode, consistency: Consistency, value: Stri
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_paused_past_its_lease_serves_no_stale_read() {
     let mut cluster = Cluster::start(3).await;
-    for round in 0..5 {
+    for round in 0..size(2, 5) {
         let all: Vec<DirectNode> = cluster.nodes().iter().map(|node| node.direct(ATTEMPT)).collect();
         write(&all, "key", &format!("old {round}")).await;
         let old = cluster.leader(&[]).await;

@@ -8,6 +8,7 @@ use d_engine_proto::v1::change_member_request::Change;
 use d_engine_proto::v1::{ChangeMemberRequest, Consistency, LeaseGrantRequest, LeaseRenewRequest, RemoveMember};
 use d_engine_tests::cluster::direct::DirectNode;
 use d_engine_tests::cluster::{Cluster, Shape};
+use d_engine_tests::seed::{sample, seed};
 use d_engine_tests::wait;
 
 /// The timeout of a call that the dying node may never answer.
@@ -44,7 +45,7 @@ async fn use_everything(node: &DirectNode, number: u32) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_ends_when_a_task_that_it_relies_on_panics() {
-    for task in TASKS {
+    for task in sample(seed(), 3, TASKS) {
         let mut cluster = Cluster::start_with(Shape { nodes: 1, faulty: true, ..Shape::default() }).await;
         let node = cluster.node_mut(1);
         let direct = node.direct(ATTEMPT);

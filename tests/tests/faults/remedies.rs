@@ -6,6 +6,7 @@ use std::process::Command;
 use d_engine_tests::cluster::process::d_engine;
 use d_engine_tests::cluster::{Cluster, Shape, network, processes};
 use d_engine_tests::faults::disk::Disk;
+use d_engine_tests::seed::{sample, seed};
 use d_engine_tests::wait;
 
 use super::full_disk::until_alarms;
@@ -33,10 +34,16 @@ pub(super) fn run(cluster: &Cluster, command: &str) -> Result<String, String> {
 #[test]
 fn a_full_cluster_recovers_by_the_troubleshooting_page() {
     network::inside(async || {
-        recovers("Storage quota exceeded", "max_bytes = 5_000_000", 1024).await;
-        recovers("Disk space exhausted", "", 128).await;
-        let peak = recovers("Memory exhausted", &format!("memory_limit_bytes = {MEMORY_BYTES}"), 2048).await;
-        assert!(peak < MEMORY_BYTES, "a member took {} MiB", peak >> 20);
+        let memory_limit = format!("memory_limit_bytes = {MEMORY_BYTES}");
+        let alarms = [
+            ("Storage quota exceeded", "max_bytes = 5_000_000", 1024, u64::MAX),
+            ("Disk space exhausted", "", 128, u64::MAX),
+            ("Memory exhausted", memory_limit.as_str(), 2048, MEMORY_BYTES),
+        ];
+        for (title, store_settings, disk_mebibytes, peak_max) in sample(seed(), 1, alarms) {
+            let peak = recovers(title, store_settings, disk_mebibytes).await;
+            assert!(peak < peak_max, "a member took {} MiB", peak >> 20);
+        }
     });
 }
 

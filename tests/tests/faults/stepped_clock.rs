@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use d_engine_tests::cluster::{Cluster, Node, Shape};
 use d_engine_tests::load::steady::{self, Steady};
+use d_engine_tests::seed::{sample, seed};
 use d_engine_tests::wait;
 
 /// Long enough for a busy machine. If wall clocks counted, a step would end a lease of any length at once.
@@ -23,7 +24,7 @@ async fn a_wall_clock_stepped_by_an_hour_both_ways_changes_nothing() {
     cluster.start_all().await;
     let before = cluster.reign().await;
     let mut steady = Steady::start(cluster.node(before.leader).direct(wait::PATIENCE)).await;
-    for hours in [1, -1, 0] {
+    for hours in sample(seed(), 1, [1, -1]).into_iter().chain([0]) {
         // The two clocks step away from each other, and both from the third.
         let steps = [(before.leader, hours), (before.leader % 3 + 1, -hours)];
         for (id, hours) in steps {

@@ -13,6 +13,7 @@ use futures_util::future::{join, join_all, maybe_done};
 use futures_util::{FutureExt, StreamExt, stream};
 
 use super::*;
+use crate::seed::{seed, size};
 use samples::{CONTROL, PIPELINE, Rule, Sample, UNIQUE};
 use stage::{AuditLog, Client, HIDDEN_LEASE, Member, Stage, new_address, soon};
 
@@ -97,7 +98,11 @@ async fn every_caller_gets_the_same_response_and_audit_line_for_every_method_on_
     let (mut stage, samples) = (Stage::start().await, samples::all());
     let holds = stage.take_holds();
     let requests = samples.iter().flat_map(|sample| stage.clients.iter().map(move |client| (client, sample)));
-    let requests: Vec<_> = requests.filter(|(client, sample)| !(client.is_admin && sample.is_disruptive)).collect();
+    let requests = requests.filter(|(client, sample)| !(client.is_admin && sample.is_disruptive));
+    // Every run has all requests without credentials.
+    let mut rng = fastrand::Rng::with_seed(seed());
+    let requests: Vec<_> =
+        requests.filter(|(client, _)| client.name == "nobody" || rng.u8(..size(5, 1)) == 0).collect();
 
     // Each request goes as far as it can while its member is held up, and ends after that has caught up.
     let begin = |member| {

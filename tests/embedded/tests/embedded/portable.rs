@@ -35,7 +35,7 @@ async fn application(client: &Client, fault: impl Future<Output = ()>) {
     };
     let more_rounds = async || {
         let goal = observed.rounds.load(SeqCst) + ROUNDS;
-        wait::until("more rounds", PATIENCE, || async { (observed.rounds.load(SeqCst) >= goal).then_some(()) }).await;
+        wait::until_count("more rounds", goal, || observed.rounds.load(SeqCst)).await;
     };
     tokio::join!(join_all((0..WORKERS).map(|_| work())), async {
         more_rounds().await;

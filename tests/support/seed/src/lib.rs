@@ -12,3 +12,25 @@ pub fn seed() -> u64 {
     println!("seed {seed}: `SEED={seed}` gives this one again");
     seed
 }
+
+/// Whether long tests cover their whole range, and not only a sample.
+fn is_exhaustive() -> bool {
+    std::env::var_os("EXHAUSTIVE").is_some_and(|value| !value.is_empty())
+}
+
+/// `count` of the `cases`, chosen by `seed`, in their original order. All of them if `EXHAUSTIVE` is set.
+#[must_use]
+pub fn sample<T>(seed: u64, count: usize, cases: impl IntoIterator<Item = T>) -> Vec<T> {
+    let mut cases: Vec<T> = cases.into_iter().collect();
+    let mut rng = fastrand::Rng::with_seed(seed);
+    while cases.len() > count && !is_exhaustive() {
+        cases.remove(rng.usize(..cases.len()));
+    }
+    cases
+}
+
+/// The size of a random test, such as its number of rounds: `whole` if `EXHAUSTIVE` is set, and otherwise `sampled`.
+#[must_use]
+pub fn size<T>(sampled: T, whole: T) -> T {
+    if is_exhaustive() { whole } else { sampled }
+}

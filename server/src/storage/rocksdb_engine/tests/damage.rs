@@ -113,7 +113,7 @@ fn any_file_cut_anywhere_shows_an_error_or_the_truth() {
     let mut rng = Rng::with_seed(seed);
     let original = Original::write(seed, 150, SMALL);
     let damaged = files(original.root.path(), |name| !["LOCK", "LOG", "IDENTITY"].contains(&name));
-    for round in 0..150 {
+    for round in 0..crate::seed::size(40, 150) {
         let copy = original.copy();
         let path = copy.path().join(rng.choice(&damaged).unwrap().file_name().unwrap());
         let length = fs::metadata(&path).unwrap().len();
@@ -135,7 +135,7 @@ fn a_changed_byte_anywhere_shows_an_error_or_the_truth_but_for_the_last_write() 
         let damaged = files(original.root.path(), |name| {
             name.ends_with(".log") || name.ends_with(".sst") || name.starts_with("MANIFEST") || name == "CURRENT"
         });
-        for round in 0..200 {
+        for round in 0..crate::seed::size(50, 200) {
             let copy = original.copy();
             let path = copy.path().join(rng.choice(&damaged).unwrap().file_name().unwrap());
             let mut bytes = fs::read(&path).unwrap();

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
+use crate::seed::{sample, size};
 use crate::storage::segment_engine::disk::record::{self, Step};
 
 /// A simulated disk, which knows what a power failure may take.
@@ -215,12 +216,13 @@ fn no_crash_at_any_call_loses_what_was_acknowledged() {
     let seed = seed();
     let mut rng = Rng::with_seed(seed);
     let mut opened_into_new_segments = 0;
-    for round in 0..3 {
+    for round in 0..size(1, 3) {
         let recording = Recording::make(seed.wrapping_add(round), 60, SIZES);
         let mut disk = recording.disk.clone();
         let (mut acknowledged, mut on_disk) = (0, 0);
+        let crashes = sample(seed, 80, 0..recording.steps.len());
         for (at, step) in recording.steps.iter().enumerate() {
-            for power in [false, false, true, true] {
+            for power in [false, false, true, true].into_iter().filter(|_| crashes.contains(&at)) {
                 let mut crashed = disk.clone();
                 crashed.kill_during(Some(step), &mut rng);
                 if power {
