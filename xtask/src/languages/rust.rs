@@ -10,7 +10,7 @@ use xshell::cmd;
 use crate::cargo::{self, Rocksdb};
 use crate::checkout::Checkout;
 use crate::process::{self, CmdExt as _};
-use crate::suite::{self, junit};
+use crate::suite::junit;
 use crate::{librocksdb, platform};
 
 /// With the tests on x86-64 Linux with glibc, these cover every system, architecture and C library.
@@ -44,6 +44,15 @@ const NEED_MORE: &str = "package(d-engine-tests) & (
 
 /// The tests of the stage `rustdoc`. They need cargo's lock on the build directory, and the whole machine.
 const RUSTDOC: &str = "package(d-engine-tests) & test(/^(api|doc_examples)::/)";
+
+/// What `make demo` says before it compiles everything.
+const FIRST_BUILD: &str = "\
+The first build takes 5 to 15 minutes on two cores, and less on more. `make test` reuses it.
+The demo itself then runs for a few seconds.";
+
+/// A directory in memory, and the free space that tests need there.
+const IN_MEMORY: &str = "/dev/shm";
+const TEMPORARY_BYTES_PER_CORE: u64 = 2 << 30;
 
 /// Where nextest writes its JUnit report, whatever the build directory is.
 pub const NEXTEST_REPORT: &str = "target/nextest/default/junit.xml";
@@ -79,12 +88,17 @@ pub fn lint(x: &Checkout) -> Result<()> {
 
 /// The stage `quick_tests`: the unit tests, among them the server's in-process clusters, and the client's tests.
 pub fn test_quickly(x: &Checkout) -> Result<()> {
-    nextest(x, core_targets(&["client"]), "all()")
+    nextest_sampled(x, core_targets(&["client"]), "all()")
 }
 
 /// The stage `tests`.
 pub fn test(x: &Checkout) -> Result<()> {
-    nextest(x, core_targets(&CORE_BINARIES).chain(["--bin=d-engine".to_owned()]), &core_filter())
+    nextest_sampled(x, test_targets(), &core_filter())
+}
+
+/// The stage `exhaustive`: the tests of the stage `tests`, each with its whole range.
+pub fn test_exhaustively(x: &Checkout) -> Result<()> {
+    nextest(x, test_targets(), &core_filter())
 }
 
 /// The stage `rustdoc`: runs the examples in the documentation, and compares the public API with the releases.
@@ -103,17 +117,52 @@ fn core_targets(binaries: &[&str]) -> impl Iterator<Item = String> {
     packages.chain(["--lib".to_owned()]).chain(binaries.iter().map(|name| format!("--test={name}")))
 }
 
+/// The targets of `make test`.
+fn test_targets() -> impl Iterator<Item = String> {
+    core_targets(&CORE_BINARIES).chain(["--bin=d-engine".to_owned()])
+}
+
 /// The tests of `make test`.
 fn core_filter() -> String {
     let (packages, binaries) = (CORE.join("|"), CORE_BINARIES.join("|"));
     format!("package(/^({packages})$/) & (kind(lib) | binary(/^(d-engine|{binaries})$/)) - ({NEED_MORE}) - ({RUSTDOC})")
 }
 
-/// All runs write the same report, so no two stages may call this at the same time.
+/// Runs tests with their whole range.
 pub fn nextest(x: &Checkout, targets: impl IntoIterator<Item: AsRef<OsStr>>, filter: &str) -> Result<()> {
+    run_nextest(&x.with("EXHAUSTIVE", "1"), 4, targets, filter)
+}
+
+/// Runs tests with the samples that the seed chooses. Their files are in memory if there is room, because on a slow or
+/// busy disk, an fsync can outlast a leader's lease.
+fn nextest_sampled(x: &Checkout, targets: impl IntoIterator<Item: AsRef<OsStr>>, filter: &str) -> Result<()> {
+    let x = x.clone();
+    if x.setting("TMPDIR").is_none() && suits_tests(IN_MEMORY) {
+        x.set_var("TMPDIR", IN_MEMORY);
+    }
+    run_nextest(&x, 6, targets, filter)
+}
+
+/// Whether tests can keep their servers' data in this directory, and run scripts from it.
+fn suits_tests(directory: &str) -> bool {
+    // ST_RDONLY and ST_NOEXEC. rustix names the second only on Linux.
+    const UNSUITABLE: u64 = 0x1 | 0x8;
+    let bytes_needed = process::cores() as u64 * TEMPORARY_BYTES_PER_CORE;
+    rustix::fs::statvfs(directory)
+        .is_ok_and(|it| it.f_bavail * it.f_frsize >= bytes_needed && it.f_flag.bits() & UNSUITABLE == 0)
+}
+
+/// Most of the time, a test waits for a timeout or for another process, so several run on each core.
+///
+/// All runs write the same report, so no two stages may call this at the same time.
+fn run_nextest(
+    x: &Checkout,
+    threads_per_core: usize,
+    targets: impl IntoIterator<Item: AsRef<OsStr>>,
+    filter: &str,
+) -> Result<()> {
     let x = cargo::prepare(x, Rocksdb::Prebuilt)?;
-    // Most of the time, a test waits for a timeout or for another process.
-    let threads = (process::cores() * if suite::is_ci(&x) { 4 } else { 6 }).to_string();
+    let threads = (process::cores() * threads_per_core).to_string();
     x.remove_path(NEXTEST_REPORT)?;
     let result =
         cmd!(x, "cargo nextest run {targets...} --status-level pass --test-threads {threads} --filterset {filter}")
@@ -185,6 +234,9 @@ pub fn arm64(x: &Checkout, args: &[String]) -> Result<()> {
 }
 
 pub fn demo(x: &Checkout) -> Result<()> {
+    if !x.debug().join("d-engine-demo").exists() {
+        println!("{FIRST_BUILD}");
+    }
     build_binaries(x, &["d-engine", "d-engine-demo", "d-engine-puppet"])?;
     x.cmd(x.debug().join("d-engine-demo")).exec()
 }

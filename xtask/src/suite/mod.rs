@@ -31,6 +31,7 @@ pub const MAY_SKIP: &str = "XTASK_MAY_SKIP";
 /// What `make test` says at its end.
 const LEFT_OUT: &str = "\
 This run covers the server, the CLI and the Rust client. It leaves out:
+  the cases of long tests that this seed has not chosen: scripts/test exhaustive
   the other clients: make test-c, test-go, test-kotlin, test-node, test-python or test-swift
   the linearizability checks, the etcd API, d-engine-lead, the examples, the linters, and the tests that need a
   browser, a proxy, Prometheus or PostgreSQL: make test-all, which runs everything";
@@ -162,7 +163,7 @@ pub fn run_stage(x: &Checkout, name: &str) -> Result<()> {
 }
 
 /// Whether this is continuous integration.
-pub fn is_ci(x: &Checkout) -> bool {
+fn is_ci(x: &Checkout) -> bool {
     x.setting("CI").is_some()
 }
 

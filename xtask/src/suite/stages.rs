@@ -112,6 +112,7 @@ pub const STAGES: &[Stage] = &[
     },
     alone("swift", OnChange(&[COMMON, CLIENT, SWIFT]), swift::test),
     alone("adapters", OnChange(ADAPTERS), adapters::test),
+    alone("exhaustive", Rotating(&[COMMON, SERVER, HARNESS, &["tests/tests"]]), rust::test_exhaustively),
     alone("go_benchmarks", Rotating(&[COMMON, SERVER, GO, &["bench/etcd"]]), go::test_benchmarks),
     alone("released_tests", Rotating(&[COMMON, SERVER, HARNESS, CLIENT, GO, NODE, PYTHON]), |x| {
         released_tests::run(x, &[])
