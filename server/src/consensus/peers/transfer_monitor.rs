@@ -62,6 +62,11 @@ impl View {
         self.voters().filter(|id| self.responsive.contains_key(id))
     }
 
+    /// Whether a successor that lacks this many entries gets them from the log, and soon.
+    fn can_catch_up(&self, behind: u64) -> bool {
+        behind <= self.retained.min(LEARNER_LAG_ENTRIES_MAX)
+    }
+
     fn needs_snapshot(&self) -> Option<u32> {
         self.responsive.iter().find(|(_, behind)| **behind > self.retained).map(|(id, _)| *id)
     }
@@ -218,7 +223,8 @@ impl TransferMonitor {
             // It lacks entries, so it declines to take over at once. But openraft sends no more heartbeats after a
             // transfer has begun, and so the others elect a leader among themselves.
             Obstacle::Replication => self.health.peers.replication.others_could_replicate(),
-            _ => voter.log.is_some_and(|(_, behind)| behind <= view.retained.min(LEARNER_LAG_ENTRIES_MAX)),
+            Obstacle::CorruptSnapshot => voter.log.is_some_and(|(_, behind)| view.can_catch_up(behind)),
+            _ => false,
         }
     }
 
@@ -248,7 +254,7 @@ impl TransferMonitor {
             Obstacle::Replication => {
                 return "this leader's log entries reach no quorum; transferring leadership".into();
             }
-            _ => {
+            Obstacle::CorruptSnapshot => {
                 return format!(
                     "member {} needs a snapshot, and this node's snapshot is corrupt; transferring leadership. Check \
                      this node's disk; if the node raises the alarm `corruption`, replace it once that member has \
@@ -256,6 +262,7 @@ impl TransferMonitor {
                     view.needs_snapshot().unwrap_or_default()
                 );
             }
+            other => return format!("transferring leadership, because {other}"),
         };
         reached!("transfer/slow-leader");
         format!("this leader lags behind its quorum: its {part} is slow or hung; member {successor} takes over")
