@@ -278,6 +278,10 @@ impl KvStateMachine {
         let _applying = self.applying.lock();
         let closed = VersionStore::closed(self.versions.load().path());
         let versions = self.versions.swap(Arc::new(closed));
+        if cfg!(simulation) {
+            // Its only thread would wait for itself. The readers end with the runtime, before the next start.
+            return;
+        }
         // A history that a snapshot has replaced may still be read, too, and the next start needs its place.
         while Arc::strong_count(&versions) > 1 || versions.has_open_predecessor(&self.path) {
             std::thread::park_timeout(CLOSING_PAUSE);
