@@ -22,10 +22,13 @@ pub(crate) fn responsive_members(metrics: &RaftMetrics<Types>, latency: &Latency
 }
 
 /// When each other member was last heard in this term. openraft knows only when the request was sent, which on a slow
-/// link is always long ago.
+/// link is always long ago. So a response that has arrived just now counts from its arrival.
 fn last_heard(metrics: &RaftMetrics<Types>, latency: &Latency) -> Option<impl Iterator<Item = (u32, Option<Moment>)>> {
     let others = metrics.heartbeat.as_ref()?.iter().filter(|(id, _)| **id != metrics.id);
-    Some(others.map(|(id, sent)| (*id, sent.and_then(|sent| latency.acknowledged(*id).max(Some(sent.into_inner().0))))))
+    let is_recent = |arrived: &Moment| Moment::now().since(*arrived) < latency.timings.liveness_timeout();
+    Some(others.map(move |(id, sent)| {
+        (*id, sent.and_then(|sent| latency.acknowledged(*id).filter(is_recent).max(Some(sent.into_inner().0))))
+    }))
 }
 
 /// The members that do not answer their leader: since when, and whether that was logged.
