@@ -36,7 +36,7 @@ const REFRESH_GAP: Duration = Duration::from_millis(20);
 /// The longest gap while the control stream is expected to announce the next leader. Its member may be partitioned.
 const REFRESH_GAP_INFORMED: Duration = Duration::from_millis(500);
 /// How long the gap stays short without a leader. By default, the others campaign a second after a hung leader's last
-/// message, and the search begins later than that message. So the end of a usual fail-over is noticed at once.
+/// message, and the search begins later than that message. So the end of a usual failover is noticed at once.
 const FAIL_OVER: Duration = Duration::from_secs(1);
 /// Upper bound for the gap after that, which grows and is random: requests of thousands of clients may be what keeps the
 /// nodes from electing a leader.
