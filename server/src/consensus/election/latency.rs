@@ -187,8 +187,14 @@ impl Latency {
         !self.is_quorum(|id, peer| id != excluded && peer.may_be_fast())
     }
 
+    /// Whether the last round trips to a quorum without that member were fast.
     pub(crate) fn has_fast_quorum_without(&self, excluded: u32) -> bool {
-        self.is_quorum(|id, peer| id != excluded && peer.may_be_fast() && peer.slow_in_a_row == 0)
+        self.is_quorum(|id, peer| id != excluded && peer.is_fast_now())
+    }
+
+    /// Whether the links to a quorum without that member are fast, and have been for a while.
+    pub(crate) fn has_steady_quorum_without(&self, excluded: u32) -> bool {
+        self.is_quorum(|id, peer| id != excluded && peer.is_fast_now() && !peer.is_slow)
     }
 
     /// Whether a member is, or is about to be, the only voter.
@@ -269,9 +275,13 @@ impl Estimate {
         samples.into_iter().nth_back(SLOW_IN_A_ROW - 1)
     }
 
+    fn is_fast_now(&self) -> bool {
+        self.responds && self.slow_in_a_row == 0
+    }
+
     /// A single slow round trip may have been a pause.
     fn may_be_fast(&self) -> bool {
-        self.responds && !self.is_slow && self.slow_in_a_row <= 1
+        self.is_fast_now() || (self.responds && !self.is_slow && self.slow_in_a_row == 1)
     }
 
     fn latest(&self) -> Duration {
@@ -328,6 +338,17 @@ mod tests {
         assert_eq!(slow_after(&[300, 5000, 400]), Some(300));
         assert_eq!(slow_after(&[300, 500, 400, 1, 1]), Some(300), "jitter");
         assert_eq!(slow_after(&[300, 500, 400, 1, 1, 1, 1, 1, 1, 1, 1]), None);
+    }
+
+    #[test]
+    fn link_that_was_slow_may_be_fast_after_one_fast_round_trip() {
+        let (mut peer, mut now) = (Estimate::default(), 0);
+        let may_be_fast = [300, 300, 300, 1, 300].map(|ms| {
+            peer.note_round_trip(at(now), at(now + ms), FAST_MAX);
+            now += ms;
+            peer.may_be_fast()
+        });
+        assert_eq!(may_be_fast, [true, false, false, true, false]);
     }
 
     #[test]

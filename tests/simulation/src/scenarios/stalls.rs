@@ -155,7 +155,7 @@ async fn time_failovers(
         let serves = |it: &&Rc<Machine>| it.node().is_some_and(|node| it.host.enter(|| node.is_leader()));
         wait::until("a leader that serves", FAULT_TIME, || ready(followers.iter().find(serves))).await;
         times.push(clock::elapsed().saturating_sub(start));
-        wait::pass(if round_trip.is_zero() { 2 * FAULT_TIME } else { FORGET_TIME }).await;
+        wait::pass(2 * FAULT_TIME).await;
     }
     trace::say(&format!("the failovers took {times:?}"));
     times.sort();
