@@ -276,12 +276,10 @@ async fn trouble_that_a_cluster_survives_is_seen_too() {
     recording.scrape(&cluster).await;
     let obstacle = cluster.node(leader).data().join("snapshots/building");
     std::fs::write(&obstacle, "").unwrap();
-    wait::until("a snapshot to fail", wait::PATIENCE, || async {
+    for _ in 0..=20 {
         client.put("key", "value").await.unwrap();
-        let failures = cluster.node(leader).metric("d_engine_snapshot_failures_total").await?;
-        (failures > 0.0).then_some(())
-    })
-    .await;
+    }
+    cluster.node(leader).until_metric("d_engine_snapshot_failures_total", |failures| failures > 0.0).await;
     std::fs::remove_file(obstacle).unwrap();
     recording.scrape(&cluster).await;
     recording.fires(&rules(), SOON, &[], &["DEngineSnapshotsFail"]);

@@ -1,8 +1,7 @@
 //! Every member takes every call, whichever leads, and both APIs share one store.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use d_engine_client::{Client as NativeClient, KeyRange, Member, NodeId};
 use d_engine_proto::etcd::request_op::Request as Op;
@@ -91,17 +90,15 @@ async fn a_change_of_leaders_shows_as_errors_of_etcd_and_no_write_is_repeated() 
     let follower = cluster.nodes().iter().find(|node| node.id != leader).unwrap();
     let Client { mut kv, .. } = Client::new(follower.address);
     kv.put(put("k", "0")).await.unwrap();
-    let killed = Arc::new(AtomicBool::new(false));
+    let (answered, stops) = (Arc::new(AtomicI64::new(0)), Arc::new(AtomicBool::new(false)));
     let writer = {
-        let (mut kv, killed) = (kv.clone(), Arc::clone(&killed));
+        let (mut kv, answered, stops) = (kv.clone(), Arc::clone(&answered), Arc::clone(&stops));
         tokio::spawn(async move {
-            let (mut answered, mut unknown, mut later) = (0, 0, 0);
-            // Until enough writes were acknowledged after the leader was killed.
-            while later < 100 {
+            let mut unknown = 0;
+            while !stops.load(Ordering::Relaxed) {
                 match kv.put(put("k", "1")).await {
                     Ok(_) => {
-                        answered += 1;
-                        later += i64::from(killed.load(Ordering::Relaxed));
+                        answered.fetch_add(1, Ordering::Relaxed);
                     }
                     Err(error) => {
                         assert_eq!(error.code(), Code::Unavailable, "{error:?}");
@@ -110,17 +107,15 @@ async fn a_change_of_leaders_shows_as_errors_of_etcd_and_no_write_is_repeated() 
                     }
                 }
             }
-            (answered, unknown)
+            unknown
         })
     };
-    wait::until("some writes", wait::PATIENCE, || {
-        let mut kv = kv.clone();
-        async move { (kv.range(get("k")).await.ok()?.into_inner().kvs[0].version > 20).then_some(()) }
-    })
-    .await;
+    let count = || answered.load(Ordering::Relaxed);
+    wait::until_count("some writes", 20, count).await;
     cluster.node_mut(leader).kill();
-    killed.store(true, Ordering::Relaxed);
-    let (answered, unknown) = tokio::time::timeout(Duration::from_secs(120), writer).await.unwrap().unwrap();
+    wait::until_count("writes under the next leader", count() + 100, count).await;
+    stops.store(true, Ordering::Relaxed);
+    let (unknown, answered) = (writer.await.unwrap(), count());
     let version = kv.range(get("k")).await.unwrap().into_inner().kvs[0].version - 1;
     assert!((answered..=answered + unknown).contains(&version), "{answered} + {unknown} writes left {version}");
 }

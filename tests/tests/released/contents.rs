@@ -98,23 +98,14 @@ pub(crate) async fn add_users(node: &Node) {
     }
 }
 
-/// Writes until there is a snapshot, and at least so often that the revisions are the same each time.
+/// Writes enough for a snapshot, and waits for it. The revisions are the same each time.
 pub(crate) async fn count_until_snapshot(node: &Node) {
     let client = client(node);
     let purged_before = node.metric("d_engine_raft_purged_index").await.unwrap();
-    let mut count = 0;
-    wait::until("a snapshot", wait::PATIENCE, || {
-        count += 1;
-        let client = client.clone();
-        async move {
-            if count <= 45 {
-                client.put("counter", count.to_string()).await.unwrap();
-            }
-            let purged = node.metric("d_engine_raft_purged_index").await?;
-            (count >= 45 && purged > purged_before).then_some(())
-        }
-    })
-    .await;
+    for count in 1..=45 {
+        client.put("counter", count.to_string()).await.unwrap();
+    }
+    node.until_metric("d_engine_raft_purged_index", |purged| purged > purged_before).await;
 }
 
 /// A write that is applied once, however often it is sent.
