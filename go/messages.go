@@ -819,6 +819,9 @@ const (
 	operationRegister          = 121
 	operationWaitRegistered    = 122
 	operationNextState         = 123
+	operationLazyCache         = 124
+	operationCandidate         = 125
+	operationNextTerm          = 126
 )
 
 // Bytes are parts of what was read, and messages not read yet.

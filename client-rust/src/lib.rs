@@ -81,6 +81,8 @@ pub use observe::ClientMetrics;
 pub use observe::{Attempt, Call, End, LogRecord, Notice, Observer, Stats, TraceContext};
 #[doc(hidden)]
 pub use protocol::explain_no_grpc;
+#[doc(hidden)]
+pub use recipes::Candidate;
 pub use recipes::{
     Election, ElectionLeader, ElectionObserver, FencingToken, InvalidFencingToken, JobRun, Leadership, Lock,
     LockClaimant, LockGuard, LockStatus, MissReason, Once, OnceResult, Register, Registration, RegistrationState,
@@ -98,8 +100,8 @@ pub use types::{
     Member, MemberRole, Members, NodeRole, NodeStatus, Outcome, WatchEvent, WatchEvents, WatchUpdate,
 };
 pub use watch::{
-    Cache, CacheCall, CacheChange, CacheChanges, CacheState, CacheView, SnapshotWatch, SnapshotWatchCall, Watch,
-    WatchStream,
+    Cache, CacheCall, CacheChange, CacheChanges, CacheState, CacheView, LazyCache, SnapshotWatch, SnapshotWatchCall,
+    Watch, WatchStream,
 };
 
 pub use bytes::Bytes;

@@ -1,6 +1,6 @@
 //! Errors as messages. Their numbers are those of `proto/vocabulary.toml`.
 
-use d_engine_client::{Cache, Error, ErrorKind, HoldState, Leader, Outcome, Revision};
+use d_engine_client::{Cache, Error, ErrorKind, HoldState, Leader, LossReason, Outcome, Revision};
 use d_engine_proto::v1::{self, answer::Reply};
 
 use crate::error::BridgeError;
@@ -27,9 +27,13 @@ pub fn message(error: &Error) -> v1::OperationError {
 }
 
 /// Encodes the error that keeps a cache from updating. `None` while the cache is updated or waits out an outage, and
-/// after its client was closed: the application did that itself.
+/// after its client was closed: the application did that itself. A cache that has not loaded always has an error, so ask
+/// before you read its keys.
 #[must_use]
 pub fn cache_failure(cache: &Cache) -> Option<v1::OperationError> {
+    if !cache.is_loaded() {
+        return cache.try_view().err().as_ref().map(message);
+    }
     let error = cache.error().filter(|error| error.kind() != ErrorKind::Closed)?;
     let text = format!("the cache is no longer updated, and keeps retrying: {error}");
     Some(v1::OperationError { message: text, ..message(&error) })
@@ -58,10 +62,14 @@ pub fn remedy(error: &v1::OperationError) -> &'static str {
 
 /// The error of a block whose hold was in this `state` before it `began` or `ended`.
 pub(crate) fn block_error(state: HoldState, when: &str, outcome: v1::Outcome) -> v1::OperationError {
-    let (state, remedy) = (state.name(), Error::LOSS_REMEDY);
-    let message = format!(
-        "the lock, leadership or lease was lost before the block {when} ({state}): another client may have held it. {remedy}"
-    );
+    let (name, remedy) = (state.name(), Error::LOSS_REMEDY);
+    let message = match state.loss() {
+        Some(LossReason::ClientClosed) => format!("the client was closed before the block {when} ({name}). {remedy}"),
+        _ => format!(
+            "the lock, leadership or lease was lost before the block {when} ({name}): another client may have held it. \
+             {remedy}"
+        ),
+    };
     local_error(ErrorKind::LeaseNotFound, outcome, message)
 }
 

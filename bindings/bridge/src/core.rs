@@ -92,7 +92,8 @@ impl ClientCore {
         self.close_inside(patience, &[]).await
     }
 
-    /// The same for a caller that is inside the `blocks` of these handles. They are not waited for, and expire.
+    /// The same for a caller that is inside the `blocks` of these handles. They are not waited for, and release
+    /// what they hold when they end.
     pub async fn close_inside(&self, patience: Duration, blocks: &[u64]) -> bool {
         self.skip_wait(blocks);
         let begun = Instant::now();
@@ -168,6 +169,8 @@ impl ClientCore {
 
     /// Ends a block, and releases its hold in the background unless a request has done so. Returns the error of the block
     /// if the hold was lost. Must be called [inside the runtime](crate::enter).
+    ///
+    /// Once the client is closed, the process may be about to exit, so this waits up to a second for the release.
     #[must_use]
     pub fn end_work(&self, handle: u64) -> Option<v1::OperationError> {
         self.handles.end_work(handle);
@@ -179,12 +182,17 @@ impl ClientCore {
         self.handles.abandon_work();
     }
 
-    /// The error of [`end_work`](Self::end_work), for a nested block whose outer block continues.
+    /// The error of [`end_work`](Self::end_work), for a nested block whose outer block continues. A block that has
+    /// finished under its lock has none, even if closing the client has told it to stop.
     #[must_use]
     pub fn block_error(&self, handle: u64) -> Option<v1::OperationError> {
-        let state = self.hold_state(handle);
-        // The outcome is that of the work, which the client cannot know.
-        state.loss().map(|_| codes::block_error(state, "ended", v1::Outcome::Unknown))
+        unfinished_block(self.handles.actual_state(handle))
+    }
+
+    /// The error of a block that the host has cancelled halfway, because of a loss or because the client is closing.
+    #[must_use]
+    pub fn cancellation_error(&self, handle: u64) -> Option<v1::OperationError> {
+        self.block_error(handle).or_else(|| unfinished_block(self.hold_state(handle)))
     }
 
     /// For finalizers: forgets a handle once nothing needs it. That is when a hold or a registration has ended, or the last
@@ -198,6 +206,11 @@ impl ClientCore {
     pub fn forget(&self, handle: u64) {
         self.handles.forget(handle);
     }
+}
+
+/// The outcome is that of the work, which the client cannot know.
+fn unfinished_block(state: HoldState) -> Option<v1::OperationError> {
+    state.loss().map(|_| codes::block_error(state, "ended", v1::Outcome::Unknown))
 }
 
 impl Core for ClientCore {

@@ -44,6 +44,12 @@ impl Notices {
         }
     }
 
+    /// Whether the client was closed or dropped.
+    #[must_use]
+    pub fn has_ended(&self) -> bool {
+        self.0.ended.is_cancelled()
+    }
+
     pub(crate) fn end(&self) {
         self.0.ended.cancel();
     }

@@ -77,9 +77,9 @@ pub unsafe extern "C" fn d_engine_cache_get(
     unsafe {
         ffi_call(answer, || {
             let cache = deref(cache)?.0.get()?.cache().ok_or(BridgeError::Closed)?;
-            let view = cache.view();
+            let (answer, view) = (answer_of(&cache), cache.view());
             let found = view.get(key.as_slice()?).cloned().map(key_value);
-            Ok(answer_of(&cache).at(view.revision().get(), found.into_iter().collect()))
+            Ok(answer.at(view.revision().get(), found.into_iter().collect()))
         })
     }
 }
@@ -96,9 +96,9 @@ pub unsafe extern "C" fn d_engine_cache_range(
     unsafe {
         ffi_call(answer, || {
             let cache = deref(cache)?.0.get()?.cache().ok_or(BridgeError::Closed)?;
-            let view = cache.view();
+            let (answer, view) = (answer_of(&cache), cache.view());
             let found = view.range(&keys.to_range()?).cloned().map(key_value).collect();
-            Ok(answer_of(&cache).at(view.revision().get(), found))
+            Ok(answer.at(view.revision().get(), found))
         })
     }
 }

@@ -182,9 +182,9 @@ impl NativeClient {
     #[napi]
     pub fn cached<'env>(&self, env: &'env Env, handle: i64, start: &[u8], end: &[u8]) -> Result<BufferSlice<'env>> {
         let read = self.shared.core.cache(handle.cast_unsigned()).map(|cache| {
-            let view = cache.view();
+            let (failure, view) = (codes::cache_failure(&cache), cache.view());
             let kvs = view.range(&KeyRange::between(start.to_vec(), end.to_vec())).cloned().map(key_value).collect();
-            Opened { revision: view.revision().get(), kvs, failure: codes::cache_failure(&cache), ..Opened::default() }
+            Opened { revision: view.revision().get(), kvs, failure, ..Opened::default() }
         });
         BufferSlice::copy_from(env, read.unwrap_or_default().encode_to_vec())
     }

@@ -20,7 +20,7 @@ use super::call::CallPolicy;
 use super::hold::Hold;
 use super::holder_key::KeyState;
 use super::settings::bounded;
-use super::shared::Shared;
+use super::shared::{CloseOnDrop, Shared};
 use super::spare_leases::SpareLeases;
 use crate::protocol::Idempotency;
 use crate::topology::ServedBy;
@@ -186,10 +186,10 @@ impl Shared {
     async fn revoke_claims(self: &Arc<Self>, is_chosen: impl Fn(&Entry) -> bool, deadline: Instant) {
         let mut ids = Vec::new();
         for (id, entry) in self.claims.entries.lock().iter().filter(|(_, entry)| is_chosen(entry)) {
-            entry.hold.lose(LossReason::ClientClosed);
+            entry.hold.give_up();
             ids.push(*id);
         }
-        let revoke = |id| self.revoke_claim(id, self.settings.call_timeout).map(drop);
+        let revoke = |id| self.time_release(None, true, move |timeout| self.revoke_claim(id, timeout)).map(drop);
         let _ = timeout_at(deadline, stream::iter(ids).for_each_concurrent(REVOCATIONS_MAX, revoke)).await;
     }
 
@@ -199,21 +199,24 @@ impl Shared {
         let Some(entry) = self.claims.entries.lock().get(&id).cloned() else { return };
         let (shared, generation) = (Arc::clone(self), self.generation());
         let keeps_open = (client, self.in_flight.reserve());
-        self.network.tasks.spawn_until_closed(async move {
+        self.network.tasks.spawn(async move {
             let (end, timeout) = (Instant::now() + CLEANUP_TIMEOUT, shared.settings.call_timeout);
-            let (mut result, mut retries) = (shared.revoke_claim(id, timeout).await, 0);
+            let mut result = shared.time_release(None, true, |timeout| shared.revoke_claim(id, timeout)).await;
             drop(keeps_open);
             if entry.is_retried.swap(true, Ordering::Relaxed) {
                 return;
             }
+            let mut retries = 0;
             while let Err(error) = result {
                 tracing::debug!(%error, "could not revoke a lease");
-                tokio::time::sleep(shared.backoff(retries)).await;
+                if shared.closed().run_until_cancelled(tokio::time::sleep(shared.backoff(retries))).await.is_none() {
+                    return;
+                }
                 // In a restored cluster, the ID may be that of another client's lease.
                 if !error.may_pass() || Instant::now() >= end || shared.generation() != generation {
                     return shared.claims.remove(id);
                 }
-                (result, retries) = (shared.revoke_claim(id, timeout).await, retries + 1);
+                (result, retries) = (shared.revoke(id, &entry, timeout).await, retries + 1);
             }
         });
     }
@@ -221,15 +224,29 @@ impl Shared {
     /// Revokes the lease of a claim that is no longer held, even while the client refuses new calls. If the claim turns
     /// out to have been lost, its hold says so afterwards.
     pub(crate) async fn revoke_claim(self: &Arc<Self>, id: ClaimId, timeout: Duration) -> Result<(), Error> {
-        const OPERATION: &str = "release";
         let Some(entry) = self.claims.entries.lock().get(&id).cloned() else { return Ok(()) };
+        let result = self.revoke(id, &entry, timeout).await;
+        let is_closed = result.as_ref().is_err_and(|error| error.kind() == ErrorKind::Closed);
+        let Some(CloseOnDrop(reopened)) = &is_closed.then(|| self.reopen_for(&entry.hold)).flatten() else {
+            return result;
+        };
+        reopened.claims.entries.lock().insert(id, Arc::clone(&entry));
+        // One attempt: the application is about to exit.
+        self.claims.remove(id);
+        let revoke = |timeout| reopened.revoke(id, &entry, timeout);
+        Box::pin(reopened.time_release(Some(timeout), true, revoke)).await
+    }
+
+    async fn revoke(self: &Arc<Self>, id: ClaimId, entry: &Entry, timeout: Duration) -> Result<(), Error> {
+        const OPERATION: &str = "release";
         if self.closed().is_cancelled() {
             return Err(Error::closed(OPERATION));
         }
         let (hold, deadline) = (&entry.hold, self.deadline(Instant::now() + bounded(timeout)));
         let turn = deadline.wait(entry.revoking.lock()).await;
         let mut revoking = turn.map_err(|ended| ended.error(OPERATION, || Error::deadline_exceeded(OPERATION)))?;
-        let mut is_gone = !self.claims.contains(id) || hold.state().loss().is_some_and(LossReason::is_lease_gone);
+        let mut is_gone =
+            !self.claims.contains(id) || hold.actual_state().loss().is_some_and(LossReason::is_lease_gone);
         // After an earlier revocation, a missing key or lease shows no loss.
         let is_first = !*revoking;
         let found_lost = |reason| {

@@ -1,7 +1,8 @@
 //! Closes a client, in every language: deregister, tell running work to stop, wait for it and for requests, release.
 //!
-//! A lock is left to expire if its work is still running, or if an interrupted write may still be applied. Several
-//! callers may close one client at the same time. The one with the earliest deadline ends the waits of the others.
+//! A lock whose work is still running is no longer renewed, and is released when that work ends. It is left to expire if
+//! an interrupted write may still be applied. Several callers may close one client at the same time. The one with the
+//! earliest deadline ends the waits of the others.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,10 +12,14 @@ use futures_util::FutureExt;
 use futures_util::future::join;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::shared::Shared;
+use super::hold::Hold;
+use super::settings::Settings;
+use super::shared::{CloseOnDrop, Shared};
+use crate::observe::Observers;
+use crate::types::HoldState;
 
 /// The time for releases in the background, and for closing the session.
-const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time for releases, even if the deadline has passed.
 const RELEASE_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// How long a deregistration may delay telling work to stop. In an outage, it would use up the time of the work.
@@ -71,7 +76,9 @@ impl Shared {
         }
         if (is_drained || !self.in_flight.has_writes()) && !self.closed().is_cancelled() {
             self.end_claims(release_by()).await;
-            self.close_session(by.work.min(Instant::now() + RELEASE_TIMEOUT)).await;
+            if !self.is_unreachable() {
+                self.close_session(by.work.min(Instant::now() + RELEASE_TIMEOUT)).await;
+            }
         }
         self.warn_of_running_work();
         self.close();
@@ -80,6 +87,7 @@ impl Shared {
 
     /// Closes the client without waiting. `client` keeps it open for the releases in the background.
     pub(crate) fn close_in_background(self: &Arc<Self>, client: impl Send + 'static) {
+        self.work.holds().iter().for_each(|hold| hold.stop_work());
         let has_writes = self.in_flight.has_writes();
         let has_releases = if has_writes { self.claims.has_registrations() } else { !self.claims.is_empty() };
         // If the claims have ended, this interrupts a graceful close that is releasing them.
@@ -100,17 +108,31 @@ impl Shared {
         });
     }
 
+    /// A client of the same cluster, through which work that has outlived this one releases its `hold`. `None` if that is
+    /// not safe: after the TTL, the lease ID may be another client's.
+    pub(super) fn reopen_for(&self, hold: &Hold) -> Option<CloseOnDrop> {
+        let is_due = hold.is_stopped() && hold.actual_state() == HoldState::Released && !hold.has_lapsed();
+        if !is_due || self.has_interrupted_write.load(Ordering::SeqCst) {
+            return None;
+        }
+        let (seeds, login) = (self.state.lock().topology.addresses(), self.settings.credentials.login().ok()?);
+        let settings = Settings { observers: Observers::default(), sessions: false, ..self.settings.clone() };
+        let client = Self::start(seeds, settings, login, &self.network.tasks.runtime);
+        client.has_failed_release.store(self.is_unreachable(), Ordering::Relaxed);
+        Some(CloseOnDrop(client))
+    }
+
     async fn wait_for_work(&self, deadline: Instant) {
         let _ = timeout_at(deadline, self.closed().run_until_cancelled(self.work.ended())).await;
     }
 
     /// One record for all of it, because a host may read no further one from a closed client.
     fn warn_of_running_work(&self) {
-        let holds = self.work.holds();
+        let holds = self.work.awaited_holds();
         let Some((first, others)) = holds.split_first() else { return };
         let others = if others.is_empty() { String::new() } else { format!(" (and {} more)", others.len()) };
         let subject = format!("the client was closed while work was running under {}{others}", first.describe());
-        self.warn(&subject, "it is not released, and expires after its TTL");
+        self.warn(&subject, "it expires after its TTL, unless the work ends and releases it first");
     }
 }
 

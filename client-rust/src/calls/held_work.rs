@@ -17,16 +17,16 @@ pub(crate) async fn while_held<T>(
     ended: impl Future<Output = ()>,
     work: impl Future<Output = T>,
 ) -> Option<T> {
-    let hold = Arc::clone(hold);
-    let is_held = move || hold.state() == HoldState::Held;
+    let checked = Arc::clone(hold);
+    let is_held = move || checked.state() == HoldState::Held;
     let result = tokio::select! {
         biased;
         () = ended => None,
-        result = exclusive::scope(is_held.clone(), work) => Some(result),
+        result = exclusive::scope(is_held, work) => Some(result),
     };
     // The work around this one must not resume either, if its own hold has ended.
     exclusive::checkpoint().await;
-    result.filter(|_| is_held())
+    result.filter(|_| hold.actual_state() == HoldState::Held)
 }
 
 /// Makes a stream [cooperate](exclusive::poll_cooperatively).

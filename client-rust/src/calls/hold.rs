@@ -12,6 +12,9 @@
 //! Only work that must be exclusive has to end by this clock. The lease of a registration, of a waiter or of most jobs
 //! merely *lapses*: it stays `Suspect`, and is renewed until the cluster says that it is gone.
 //!
+//! A closing client tells work to stop by reporting the hold as lost. Its lease lives on meanwhile, and the
+//! [actual state](Hold::actual_state) tells whether the work was exclusive to its end.
+//!
 //! Timers are used only for renewals and to wake waiting tasks. The state itself is computed on every query, from a
 //! clock that counts suspended time: a process that was stopped for too long sees `Lost` at once, before any timer
 //! runs.
@@ -23,6 +26,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
+use bytes::Bytes;
 use d_engine_common::clock::Moment;
 use d_engine_common::without;
 use d_engine_proto::{LeaseId, v1};
@@ -41,6 +45,9 @@ pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The largest key and value that travel with each renewal. The holder of larger ones reads its key instead.
 const HOLDER_BYTES_MAX: usize = 4 << 10;
 
+/// See [`Hold::begin_use`].
+pub(crate) type HoldUse = watch::Receiver<()>;
+
 /// See the module's description.
 #[derive(Debug)]
 pub(crate) struct Hold {
@@ -55,8 +62,10 @@ pub(crate) struct Hold {
     validity: Mutex<Validity>,
     states: watch::Sender<LeaseState>,
     renewed: Notify,
-    /// Set by [`stop_work`](Self::stop_work), and taken by [`finish`](Self::finish).
-    is_winding_down: AtomicBool,
+    /// Has a receiver for each piece of work that runs under it.
+    uses: watch::Sender<()>,
+    /// The key that stands for the lease in the log, unless it has a holder's key.
+    pub(crate) registered_key: Mutex<Option<Bytes>>,
     is_end_reported: AtomicBool,
     /// See [`Claims::ended`](super::Claims::ended).
     closed: CancellationToken,
@@ -71,6 +80,7 @@ impl Hold {
             exclusive_from: Moment::default(),
             has_lapsed: false,
             state: HoldState::Held,
+            is_stopped: false,
         });
         let hold = Self {
             lease,
@@ -81,7 +91,8 @@ impl Hold {
             validity,
             states: watch::Sender::new(LeaseState::Alive),
             renewed: Notify::new(),
-            is_winding_down: AtomicBool::new(false),
+            uses: watch::Sender::new(()),
+            registered_key: Mutex::default(),
             is_end_reported: AtomicBool::new(false),
             closed,
         };
@@ -103,7 +114,31 @@ impl Hold {
     }
 
     pub(crate) fn state(&self) -> HoldState {
+        self.read(|validity, _| validity.reported())
+    }
+
+    /// The state without the loss that only tells work to stop.
+    pub(crate) fn actual_state(&self) -> HoldState {
         self.read(|validity, _| validity.state)
+    }
+
+    /// Whether a closing client has told the work under it to stop.
+    pub(super) fn is_stopped(&self) -> bool {
+        self.validity.lock().is_stopped
+    }
+
+    /// Whether the TTL has passed since the last confirmed renewal.
+    pub(crate) fn is_overdue(&self) -> bool {
+        self.read(|validity, now| now.since(validity.confirmed) >= validity.ttl)
+    }
+
+    /// Marks the hold as in use until the result is dropped.
+    pub(crate) fn begin_use(&self) -> HoldUse {
+        self.uses.subscribe()
+    }
+
+    pub(crate) async fn unused(&self) {
+        self.uses.closed().await;
     }
 
     pub(crate) fn lease_state(&self) -> LeaseState {
@@ -120,7 +155,7 @@ impl Hold {
 
     /// For how long the lease is certain to live without a further renewal; zero unless it is held.
     pub(crate) fn remaining(&self) -> Duration {
-        self.read(|validity, now| match validity.state {
+        self.read(|validity, now| match validity.reported() {
             HoldState::Held => validity.ttl.saturating_sub(now.since(validity.confirmed)),
             HoldState::Released | HoldState::Lost(_) => Duration::ZERO,
         })
@@ -130,7 +165,7 @@ impl Hold {
     pub(crate) fn until_expiry(&self) -> Duration {
         self.read(
             |validity, now| {
-                if validity.state == HoldState::Held { validity.expiry().since(now) } else { Duration::ZERO }
+                if validity.reported() == HoldState::Held { validity.expiry().since(now) } else { Duration::ZERO }
             },
         )
     }
@@ -145,7 +180,7 @@ impl Hold {
     /// Lets the clock end the hold from now on. Returns false, and changes nothing, if it has lapsed or ended.
     pub(crate) fn make_exclusive(&self) -> bool {
         self.read(|validity, now| {
-            let is_certain = validity.state == HoldState::Held && !validity.has_lapsed;
+            let is_certain = validity.reported() == HoldState::Held && !validity.has_lapsed;
             if is_certain {
                 validity.exclusive_from = now;
             }
@@ -223,27 +258,20 @@ impl Hold {
         self.end(HoldState::Lost(reason));
     }
 
-    /// Tells the work under it that the client is closing. The lease lives on in a [`stand_in`](Self::stand_in).
+    /// Tells the work under it that the client is closing.
     pub(super) fn stop_work(&self) {
-        self.read(|validity, _| {
-            let was_held = validity.end(HoldState::Lost(LossReason::ClientClosed));
-            self.is_winding_down.fetch_or(was_held, Ordering::Relaxed);
-        });
+        self.read(|validity, _| validity.is_stopped |= validity.state == HoldState::Held);
     }
 
-    /// A second hold of the lease, by which a closing client renews it while the work under this one winds down.
-    pub(crate) fn stand_in(&self) -> Self {
-        let Validity { ttl, confirmed, .. } = *self.validity.lock();
-        let hold = Self::new(self.lease, ttl, Moment::now(), self.closed.clone());
-        hold.defer_expiry(Duration::MAX);
-        hold.validity.lock().confirmed = confirmed;
-        hold
+    /// Records that the lease is no longer renewed. Work that was told to stop stays exclusive for the rest of the TTL.
+    pub(crate) fn end_renewals(&self) {
+        self.read(|validity, _| !validity.is_stopped && validity.end(HoldState::Lost(LossReason::ClientClosed)));
     }
 
-    /// Ends the hold of a run. Returns true at most once, if the run may record its result. A failure after the work
-    /// was told to stop is usually just that stop, and recording it would prevent a takeover.
-    pub(crate) fn finish(&self, has_succeeded: bool) -> bool {
-        self.end(HoldState::Released) || (self.is_winding_down.swap(false, Ordering::Relaxed) && has_succeeded)
+    /// Ends the hold for a closing client. Work that was told to stop has ended by now, so it has lost nothing.
+    pub(super) fn give_up(&self) {
+        self.end_renewals();
+        self.end(HoldState::Released);
     }
 
     /// The reason of a loss, for the first caller after the hold has ended.
@@ -255,8 +283,9 @@ impl Hold {
 
     /// Names it in the log. The key of a claimant begins with the name of its lock, election or job.
     pub(crate) fn describe(&self) -> String {
-        match self.key.get().or(self.waiter_key.get()) {
-            Some(holder) => format!("lease {} of the key {:?}", self.lease, String::from_utf8_lossy(&holder.key)),
+        let holder = self.key.get().or(self.waiter_key.get()).map(|holder| holder.key.clone());
+        match holder.or_else(|| self.registered_key.lock().clone()) {
+            Some(key) => format!("lease {} of the key {:?}", self.lease, String::from_utf8_lossy(&key)),
             None => format!("lease {}", self.lease),
         }
     }
@@ -298,9 +327,15 @@ struct Validity {
     has_lapsed: bool,
     /// Invariant: never returns to `Held`, and never leaves `Lost`.
     state: HoldState,
+    /// Set only while `state` is `Held`, and never cleared.
+    is_stopped: bool,
 }
 
 impl Validity {
+    fn reported(&self) -> HoldState {
+        if self.is_stopped { HoldState::Lost(LossReason::ClientClosed) } else { self.state }
+    }
+
     fn expiry(&self) -> Moment {
         (self.confirmed + self.ttl).max(self.exclusive_from)
     }
@@ -313,7 +348,7 @@ impl Validity {
             self.end(HoldState::Lost(LossReason::Expired));
         }
         match () {
-            () if self.state != HoldState::Held => LeaseState::Lost,
+            () if self.reported() != HoldState::Held => LeaseState::Lost,
             () if age >= self.ttl * 2 / 3 => LeaseState::Suspect,
             () => LeaseState::Alive,
         }
@@ -328,10 +363,11 @@ impl Validity {
         was_held
     }
 
-    /// Records at `now` that a renewal sent at `sent` was confirmed. A confirmation that comes too late changes
-    /// nothing: the loss may have been reported already.
+    /// Records at `now` that a renewal sent at `sent` was confirmed. A confirmation that comes too late does not
+    /// change the state: the loss may have been reported already.
     fn confirm(&mut self, sent: Moment, ttl: Duration, now: Moment) {
-        if self.at(now) != LeaseState::Lost && sent > self.confirmed {
+        self.at(now);
+        if sent > self.confirmed {
             self.confirmed = sent;
             self.ttl = ttl;
         }
@@ -366,6 +402,7 @@ mod tests {
             exclusive_from: Moment::default(),
             has_lapsed: false,
             state: HoldState::Held,
+            is_stopped: false,
         }
     }
 
@@ -447,6 +484,19 @@ mod tests {
         assert!(ended.as_mut().now_or_never().is_none());
         hold.validity.lock().ttl = Duration::ZERO;
         assert!(ended.now_or_never().is_some());
+    }
+
+    #[test]
+    fn stopped_work_stays_exclusive_until_the_ttl_has_passed() {
+        let closed = CancellationToken::new();
+        let hold = Hold::new(LeaseId(1), Duration::from_secs(3600), Moment::now(), closed.clone());
+        let told = HoldState::Lost(LossReason::ClientClosed);
+        hold.stop_work();
+        closed.cancel();
+        hold.end_renewals();
+        assert_eq!((hold.state(), hold.actual_state()), (told, HoldState::Held));
+        hold.validity.lock().ttl = Duration::ZERO;
+        assert_eq!((hold.state(), hold.actual_state()), (told, HoldState::Lost(LossReason::Expired)));
     }
 
     #[test]

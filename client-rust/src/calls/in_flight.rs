@@ -209,6 +209,10 @@ impl InFlight {
         self.writes.load(Ordering::SeqCst) > 0
     }
 
+    pub(super) fn has_calls(&self) -> bool {
+        calls(self.taken.load(Ordering::SeqCst)) > 0
+    }
+
     /// The bytes of all requests in flight.
     pub(super) fn bytes(&self) -> u64 {
         self.taken.load(Ordering::SeqCst) & BYTES

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::hold::Hold;
-use super::shared::{Shared, State};
+use super::shared::Shared;
 use crate::observe::{LogRecord, Notice};
 use crate::types::LossReason;
 
@@ -15,8 +15,6 @@ use crate::types::LossReason;
 const REPEAT_AFTER: Duration = Duration::from_secs(60);
 /// The most warnings within that time. One outage may cost a client thousands of leases.
 const WARNINGS_MAX: usize = 32;
-/// A cluster that is unavailable for this long has an outage. A failover is much shorter.
-const OUTAGE_AFTER: Duration = Duration::from_secs(10);
 
 /// When each recent warning was logged, by subject.
 #[derive(Debug, Default)]
@@ -33,9 +31,6 @@ impl RecentWarnings {
         Some(if self.0.len() == WARNINGS_MAX { " (further warnings are suppressed for up to a minute)" } else { "" })
     }
 }
-
-/// Since when the cluster has been unavailable, and after how many leader changes.
-pub(super) type Outage = Option<(Instant, u64)>;
 
 /// Observers are called here, so the caller must hold no lock.
 impl Shared {
@@ -76,30 +71,6 @@ impl Shared {
     /// Logs "subject: cause", unless a recent warning had the same subject.
     pub(crate) fn warn(&self, subject: &str, cause: &str) {
         self.log_warning(subject, &format!("{subject}: {cause}"), None);
-    }
-
-    /// To be called every few seconds. Watches, caches and waiters outlast an outage without an error, so only this tells
-    /// the application of one.
-    pub(super) fn warn_of_outage(&self, outage: &mut Outage) {
-        let cause = {
-            let State { topology, control, .. } = &*self.state.lock();
-            let is_led = topology.leader_is_usable() || control.open.as_ref().is_some_and(|member| member.knows_leader);
-            // An embedded engine logs its own state.
-            if is_led || self.settings.in_process.is_some() {
-                *outage = None;
-                return;
-            }
-            outage.take_if(|(_, changes)| *changes != topology.leader_changes());
-            if outage.get_or_insert((Instant::now(), topology.leader_changes())).0.elapsed() < OUTAGE_AFTER {
-                return;
-            }
-            let mut problems = topology.problems();
-            if problems.is_empty() {
-                problems.extend(topology.addresses().iter().map(|address| format!("{address}: no leader was named")));
-            }
-            topology.refusal().map_or_else(|| problems.join("; "), |refusal| refusal.message.clone())
-        };
-        self.warn("the client cannot reach a leader, and keeps trying", &cause);
     }
 
     fn log_warning(&self, subject: &str, text: &str, notice: Option<&Notice>) {

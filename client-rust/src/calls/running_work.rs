@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use super::hold::Hold;
+use super::hold::{Hold, HoldUse};
 use super::shared::Shared;
 
 /// Marks work as running under a lock, a leadership or a kept lease, until it is dropped.
@@ -15,11 +15,12 @@ use super::shared::Shared;
 pub struct WorkGuard {
     of: RunningWork,
     id: u64,
+    _use: HoldUse,
 }
 
 impl WorkGuard {
     /// Keeps closing the client from waiting more than a second for this work. Call it before the work itself closes the
-    /// client. Its lock then expires.
+    /// client. Its lock can still be released afterwards.
     pub fn skip_wait(&self) {
         self.of.0.send_modify(|state| {
             if let Some(work) = state.running.get_mut(&self.id) {
@@ -62,6 +63,11 @@ impl RunningWork {
         self.0.borrow().running.values().map(|work| Arc::clone(&work.hold)).collect()
     }
 
+    /// The same without the work that closes the client itself.
+    pub(super) fn awaited_holds(&self) -> Vec<Arc<Hold>> {
+        self.0.borrow().running.values().filter(|work| work.is_awaited).map(|work| Arc::clone(&work.hold)).collect()
+    }
+
     /// Resolves when no work is running, awaited or not.
     pub(super) async fn all_ended(&self) {
         let _ = self.0.subscribe().wait_for(|state| state.running.is_empty()).await;
@@ -86,6 +92,6 @@ impl Shared {
         if self.claims.closing().is_cancelled() {
             hold.stop_work();
         }
-        WorkGuard { of: self.work.clone(), id }
+        WorkGuard { of: self.work.clone(), id, _use: hold.begin_use() }
     }
 }

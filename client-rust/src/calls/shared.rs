@@ -19,6 +19,7 @@ use super::control::{ControlState, keep_open};
 use super::deadline::Deadline;
 use super::in_flight::InFlight;
 use super::log::RecentWarnings;
+use super::outage::Dependents;
 use super::refresh::{keep_fresh, sweep};
 use super::renewals::Renewals;
 use super::retry::Budget;
@@ -42,6 +43,11 @@ pub(crate) struct Shared {
     pub(super) work: RunningWork,
     /// Whether closing the client has given up on work or on a request.
     pub(super) has_interrupted: AtomicBool,
+    /// Whether a write was in flight when the client was closed. It may still be applied.
+    pub(super) has_interrupted_write: AtomicBool,
+    /// See [`is_unreachable`](Self::is_unreachable).
+    pub(super) has_failed_release: AtomicBool,
+    pub(crate) dependents: Dependents,
     pub(super) warnings: Mutex<RecentWarnings>,
     pub(crate) renewals: Renewals,
     pub(crate) sessions: Sessions,
@@ -111,6 +117,9 @@ impl Shared {
             in_flight: Arc::new(InFlight::new(settings.calls_in_flight_max, settings.bytes_in_flight_max)),
             work: RunningWork::default(),
             has_interrupted: AtomicBool::new(false),
+            has_interrupted_write: AtomicBool::new(false),
+            has_failed_release: AtomicBool::new(false),
+            dependents: Dependents::default(),
             warnings: Mutex::default(),
             renewals: Renewals::new(),
             sessions: Sessions::default(),
@@ -138,6 +147,7 @@ impl Shared {
 
     pub(crate) fn close(&self) {
         self.in_flight.shut();
+        self.has_interrupted_write.fetch_or(self.in_flight.has_writes(), Ordering::SeqCst);
         self.closed().cancel();
         self.network.connections.retain(|_| false);
     }

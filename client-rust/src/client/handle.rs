@@ -165,8 +165,8 @@ impl Client {
     ///
     /// Locks, leaderships and kept leases are [lost](crate::LossReason::ClientClosed) at once. Registered keys, locks and
     /// leaderships are then released in the background, for at most 5 seconds, and requests and watches end only after
-    /// that. Use `close_within` if the runtime is about to end. A lock expires instead if its work has not ended within a
-    /// second, or if a write is in flight. The keys of a kept lease always stay until its TTL has passed.
+    /// that. Use `close_within` if the runtime is about to end. A lock whose work has not ended within a second is
+    /// released by that work, or expires. It expires if a write is in flight. The keys of a kept lease always stay until its TTL has passed.
     ///
     /// [`ErrorKind::Closed`]: crate::ErrorKind::Closed
     pub fn close(&self) {
@@ -184,7 +184,8 @@ impl Client {
     ///    lost, and gets up to `patience` to end. Meanwhile the lock is renewed, and requests are accepted.
     /// 3. New requests fail, and those in flight get the rest of `patience`.
     /// 4. Locks and leaderships are lost to their holders and released, within the remaining time or one second. A lock
-    ///    expires instead if its work is still running, or if a write was interrupted and may still be applied.
+    ///    whose work is still running is no longer renewed, and that work can still release it. A lock expires instead if a
+    ///    write was interrupted and may still be applied.
     ///
     /// Returns once all tasks of the client have ended. The result is true if all work and all requests have finished.
     /// If the future is dropped, closing continues in the background.

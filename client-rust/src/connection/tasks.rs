@@ -12,7 +12,7 @@ use tokio_util::task::TaskTracker;
 /// The tasks of one client. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Tasks {
-    runtime: Handle,
+    pub(crate) runtime: Handle,
     /// Cancelled when the client is closed, which ends all tasks.
     pub(crate) closed: CancellationToken,
     tracker: TaskTracker,

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use d_engine_common::clock::Moment;
+use d_engine_common::without;
 use d_engine_proto::{LeaseId, v1};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -13,8 +14,8 @@ use tokio::task::AbortHandle;
 use tokio::time::Instant;
 use tracing::Instrument;
 
+use super::RenewLease;
 use super::requests::LeaseRevokeResponse;
-use super::{RenewLease, RevokeLease};
 use crate::calls::{CHECK_INTERVAL, CallPolicy, Hold, KeyState, Renewed, Shared, WorkGuard};
 use crate::client::Client;
 use crate::protocol::Idempotency;
@@ -95,6 +96,13 @@ impl LeaseKeeper {
         self.hold.state()
     }
 
+    /// See [`LockGuard::actual_state`](crate::LockGuard::actual_state).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn actual_state(&self) -> HoldState {
+        self.hold.actual_state()
+    }
+
     /// Checks that the lease is held, without waiting.
     ///
     /// # Errors
@@ -145,7 +153,7 @@ impl LeaseKeeper {
     /// `LeaseNotFound` if the lease had been [lost](Self::hold_state). Otherwise the same as for
     /// [`Client::revoke_lease`]: then retry, or let the lease expire.
     pub async fn revoke(&self) -> Result<LeaseRevokeResponse, Error> {
-        self.end(self.client.revoke_lease(self.id())).await
+        self.end(None).await
     }
 
     /// Like [`revoke`](Self::revoke), with `budget` as the timeout.
@@ -153,18 +161,20 @@ impl LeaseKeeper {
     /// # Errors
     /// The same as for [`revoke`](Self::revoke).
     pub async fn revoke_within(&self, budget: Duration) -> Result<LeaseRevokeResponse, Error> {
-        self.end(self.client.revoke_lease(self.id()).timeout(budget)).await
+        self.end(Some(budget)).await
     }
 
-    async fn end(&self, revocation: RevokeLease) -> Result<LeaseRevokeResponse, Error> {
+    async fn end(&self, budget: Option<Duration>) -> Result<LeaseRevokeResponse, Error> {
         if let Some(response) = self.revoked.get() {
             return Ok(*response);
         }
+        let shared = self.client.shared();
         let is_first = self.hold.end(HoldState::Released);
-        let _reservation = self.client.shared().in_flight.reserve();
+        let _reservation = shared.in_flight.reserve();
         let mut result = Ok(LeaseRevokeResponse { header: Header::default(), deleted: 0 });
-        if !self.hold.state().loss().is_some_and(LossReason::is_lease_gone) {
-            match revocation.await {
+        if !self.hold.actual_state().loss().is_some_and(LossReason::is_lease_gone) {
+            let revoke = |timeout| self.client.revoke_lease(self.id()).timeout(timeout).into_future();
+            match shared.time_release(budget, is_first || self.hold.is_overdue(), revoke).await {
                 Ok(response) => result = Ok(response),
                 Err(error) => {
                     if let Some(reason) = LossReason::of(&error).filter(|_| is_first) {
@@ -176,7 +186,7 @@ impl LeaseKeeper {
                 }
             }
         }
-        if let Some(reason) = self.hold.state().loss() {
+        if let Some(reason) = self.hold.actual_state().loss() {
             return Err(reason.error("revoke", "lease"));
         }
         result.map(|response| *self.revoked.get_or_init(|| response))
@@ -309,26 +319,38 @@ struct LoseOnDrop(Arc<Hold>);
 
 impl Drop for LoseOnDrop {
     fn drop(&mut self) {
-        self.0.lose(LossReason::ClientClosed);
+        self.0.end_renewals();
     }
 }
 
-/// Renews the lease as long as it is held.
+/// Renews the lease as long as it is needed.
 async fn keep(shared: Arc<Shared>, guard: LoseOnDrop) {
-    let hold = &guard.0;
+    let (hold, _dependent) = (&guard.0, shared.dependents.add());
     tokio::select! {
         biased;
-        () = hold.ended() => {}
+        () = unneeded(&shared, hold) => {}
         // A restored cluster may give this lease's locks to other clients at once, long before a renewal is due.
         () = shared.cluster_replaced.notified() => hold.lose(LossReason::ClusterRestored),
-        () = warn_of_lapses(&shared, hold) => {}
         reason = renew(&shared, hold) => hold.lose(reason),
     }
     shared.notice_loss(hold);
-    // No successor may start while the work winds down.
-    if hold.state() == HoldState::Lost(LossReason::ClientClosed) {
-        let stand_in = Arc::new(hold.stand_in());
-        shared.claims.ended().run_until_cancelled(renew(&shared, &stand_in)).await;
+}
+
+/// Returns when the hold has ended, unless its work still runs: no successor may start beside that.
+async fn unneeded(shared: &Shared, hold: &Hold) {
+    tokio::select! {
+        biased;
+        () = hold.ended() => {}
+        () = warn_of_lapses(shared, hold) => {}
+    }
+    shared.notice_loss(hold);
+    match hold.state().loss() {
+        Some(LossReason::ClientClosed) => shared.claims.ended().cancelled().await,
+        // The cluster may have kept the lease through an outage.
+        Some(LossReason::Expired) if hold.key.get().is_some() && !without!("expired-work") => {
+            shared.claims.ended().run_until_cancelled(hold.unused()).await;
+        }
+        _ => {}
     }
 }
 
@@ -408,7 +430,7 @@ async fn failed(shared: &Shared, hold: &Hold, error: &Error) -> Option<LossReaso
     if loss.is_none() {
         tracing::debug!(%error, "a renewal failed");
         // Once the lease has lapsed, this may go on for hours.
-        tokio::time::sleep(shared.backoff(if hold.remaining().is_zero() { u32::MAX } else { 0 })).await;
+        tokio::time::sleep(shared.backoff(if hold.is_overdue() { u32::MAX } else { 0 })).await;
     }
     loss
 }

@@ -23,10 +23,10 @@ use crate::watch::{Cache, CacheStatus};
 /// An election among all candidates that campaign for one name. Its keys in the store begin with `<name>/`.
 #[derive(Clone, Debug)]
 pub struct Election {
-    client: Client,
-    queue: Queue,
+    pub(super) client: Client,
+    pub(super) queue: Queue,
     ttl: Duration,
-    timeout: Option<Duration>,
+    pub(super) timeout: Option<Duration>,
 }
 
 /// The leader of an election.
@@ -66,7 +66,8 @@ impl Election {
         self
     }
 
-    /// Waits until all earlier candidates are gone, and becomes the leader. Observers then receive `value`.
+    /// Waits until all earlier candidates are gone, and becomes the leader. Observers then receive `value`. To run
+    /// work whenever this process leads, use [`lead`](Self::lead).
     ///
     /// Dropping the future withdraws the candidate.
     ///
@@ -141,6 +142,13 @@ impl Leadership {
     #[must_use]
     pub fn hold_state(&self) -> HoldState {
         self.claim.hold().state()
+    }
+
+    /// See [`LockGuard::actual_state`](crate::LockGuard::actual_state).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn actual_state(&self) -> HoldState {
+        self.claim.hold().actual_state()
     }
 
     /// Checks that the leadership is held, without waiting.

@@ -13,11 +13,11 @@ use super::job::{JobKeys, RunRecord, RunStatus, store};
 use super::job_history::History;
 use super::lock::LockGuard;
 use super::queue::pause;
-use crate::calls::{CLEANUP_TIMEOUT, Hold, KeyState, bounded};
+use crate::calls::{CLEANUP_TIMEOUT, Hold, HoldUse, KeyState, bounded};
 use crate::client::Client;
 use crate::lease::LeaseKeeper;
 use crate::requests::{Compare, GetResponse, Op, Relation, Txn, TxnResult};
-use crate::types::{Error, ErrorKind, LossReason, Outcome};
+use crate::types::{Error, ErrorKind, HoldState, LossReason, Outcome};
 
 const OPERATION: &str = "finish";
 
@@ -26,7 +26,8 @@ const OPERATION: &str = "finish";
 ///
 /// A run lasts through outages, until the cluster says that its lease is gone. It expires by its own clock, like a lock,
 /// only with [`takeover`](crate::Once::takeover), or from its [`next_time`](crate::Once::next_time) on unless runs may
-/// [overlap](crate::Once::overlap).
+/// [overlap](crate::Once::overlap). Even then its lease is renewed until the run is finished or dropped, so that no
+/// other run starts beside it if the cluster has kept the lease.
 ///
 /// Dropping it without [`finish`](Self::finish) abandons the run.
 #[derive(Debug)]
@@ -39,6 +40,7 @@ pub struct JobRun {
     pub(super) warning: Option<String>,
     pub(super) record: RunRecord,
     pub(super) clock: ClusterClock,
+    pub(super) _use: HoldUse,
 }
 
 impl Deref for JobRun {
@@ -86,7 +88,12 @@ impl JobRun {
         let (claim, begun) = (&self.guard.claim, Moment::now());
         let (client, shared) = (claim.client(), claim.client().shared());
         let (delayed_release, mut recorded) = (shared.claims.delay_release(claim.id), None);
-        if claim.hold().finish(result.is_ok()) {
+        let (stop, was_held) = (self.check().err(), claim.hold().end(HoldState::Released));
+        // A failure after the work was told to stop is usually just that stop, and recording it would prevent a takeover.
+        if let Some(stop) = stop.filter(|_| was_held && result.is_err()) {
+            drop(delayed_release);
+            recorded = Some(Err(stop));
+        } else if was_held {
             let recording = self.recording(result);
             let renewals = LeaseKeeper::start(client.clone(), self.lease(), claim.hold().ttl(), begun);
             renewals.hold().defer_expiry(Duration::MAX);
@@ -106,7 +113,7 @@ impl JobRun {
         let released = claim.release("run", Some(left)).await;
         match recorded {
             // The release knows the reason of a loss.
-            Some(Err(_)) if self.hold_state().loss().is_some() => released,
+            Some(Err(_)) if self.actual_state().loss().is_some() => released,
             Some(recorded) => recorded,
             None => released,
         }

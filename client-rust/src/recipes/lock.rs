@@ -224,6 +224,13 @@ impl LockGuard {
         self.claim.hold().state()
     }
 
+    /// The state without the loss by which a closing client tells work to stop. Intended for language bindings.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn actual_state(&self) -> HoldState {
+        self.claim.hold().actual_state()
+    }
+
     /// Checks that the lock is held, without waiting.
     ///
     /// # Errors
@@ -282,7 +289,10 @@ impl LockGuard {
 
     /// Marks work that cannot be dropped, such as a thread, as running under the lock until the result is dropped.
     /// [Closing the client](Client::close_within) reports the lock as lost, waits for the work, and never releases the
-    /// lock while it runs. [`while_held`](Self::while_held) does this itself.
+    /// lock while it runs. [`release`](Self::release) then succeeds if the lock was in fact held to the end.
+    ///
+    /// If the lock expires in an outage, it stays lost. But the client renews its lease for as long as the work runs, so
+    /// that no successor starts beside the work if the cluster has kept the lease.
     ///
     /// # Errors
     /// `LeaseNotFound` if it is not held, or the client is closing. The work must not begin then.

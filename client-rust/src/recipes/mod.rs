@@ -4,6 +4,7 @@
 //!
 //! They use requests, leases and watches only, as any program could. Only `cluster_clock` asks particular nodes.
 
+mod candidate;
 mod claimant;
 mod cluster_clock;
 mod election;
@@ -17,6 +18,7 @@ mod place;
 mod queue;
 mod registration;
 
+pub use candidate::Candidate;
 pub use claimant::{LockClaimant, LockStatus};
 pub use election::{Election, ElectionLeader, ElectionObserver, Leadership};
 pub use fencing::{FencingToken, InvalidFencingToken};

@@ -420,7 +420,8 @@ impl Once {
         let (keys, retention) = (self.keys.clone(), self.retention);
         claim.hold().defer_expiry(self.until_rival(clock.now()));
         let retry_for = self.retry_for.unwrap_or(if self.takeover { CLEANUP_TIMEOUT } else { Duration::ZERO });
-        Ok(Some(JobRun { guard: LockGuard { claim, token }, keys, retention, retry_for, record, clock, warning }))
+        let (_use, guard) = (claim.hold().begin_use(), LockGuard { claim, token });
+        Ok(Some(JobRun { guard, keys, retention, retry_for, record, clock, warning, _use }))
     }
 
     /// The time until another replica could start a run that this one must not overlap, if the lease had expired.

@@ -370,21 +370,35 @@ impl Claim {
 
     /// Leaves the queue, within `budget` if there is one, or else later in the background. May be called again.
     async fn leave(&self, budget: Option<Duration>) -> Result<(), Error> {
-        self.hold().end(HoldState::Released);
+        let is_first = self.hold().end(HoldState::Released);
         self.claims().record_release(self.id, self.queue.name());
         let shared = self.client.shared();
         let _reservation = shared.in_flight.reserve();
-        let revocation = shared.revoke_claim(self.id, budget.unwrap_or_else(|| self.client.call_timeout()));
+        let revocation = shared.time_release(budget, is_first, |timeout| shared.revoke_claim(self.id, timeout));
         shared.network.tasks.with_runtime(Box::pin(revocation)).await.map_err(|error| {
             shared.abandon_claim(self.id, self.client.clone());
             shared.explain(error)
         })
     }
 
-    /// The same for a holder, to which a loss matters more than whether its lease could be revoked.
+    /// The same for a holder, to which a loss matters more than whether its lease could be revoked. After an expiry, the
+    /// cluster is probably unreachable, and a successor may be at work already: the holder must not wait.
     pub(super) async fn release(&self, noun: &str, budget: Option<Duration>) -> Result<(), Error> {
-        let left = self.leave(budget).await;
-        self.hold().state().loss().map_or(left, |reason| Err(reason.error("release", noun)))
+        let left = match self.hold().actual_state() {
+            HoldState::Lost(LossReason::Expired) => {
+                self.leave_in_background();
+                Ok(())
+            }
+            _ => self.leave(budget).await,
+        };
+        self.hold().actual_state().loss().map_or(left, |reason| Err(reason.error("release", noun)))
+    }
+
+    fn leave_in_background(&self) {
+        self.hold().end(HoldState::Released);
+        if self.claims().record_release(self.id, self.queue.name()) {
+            self.client.shared().abandon_claim(self.id, self.client.clone());
+        }
     }
 
     /// The condition that this claim, which won `token`, still holds the name.
@@ -415,10 +429,7 @@ impl Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        self.hold().end(HoldState::Released);
-        if self.claims().record_release(self.id, self.queue.name()) {
-            self.client.shared().abandon_claim(self.id, self.client.clone());
-        }
+        self.leave_in_background();
     }
 }
 

@@ -7,133 +7,31 @@
 use std::collections::VecDeque;
 use std::fmt;
 use std::future::IntoFuture;
-use std::ops::Bound;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::Bytes;
 use d_engine_common::exclusive::checkpoint;
 use d_engine_proto::Revision;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{FutureExt, Stream, StreamExt};
-use imbl::OrdMap;
-use imbl::ordmap::DiffItem;
 use parking_lot::RwLock;
 use tokio::sync::{broadcast, watch};
 use tokio::task::AbortHandle;
 
+use super::cache_view::{CacheChange, CacheView};
+use super::lazy_cache::LazyCache;
 use super::snapshot::{SnapshotWatch, SnapshotWatchCall};
 use super::stream::WatchStream;
 use crate::calls::{Generation, cooperative};
 use crate::client::Client;
 use crate::connection::FAILED_PERIOD;
-use crate::types::{Consistency, Error, ErrorKind, IntoBytes, KeyRange, KeyValue, Outcome, WatchEvent, WatchUpdate};
+use crate::types::{Consistency, Error, ErrorKind, IntoBytes, KeyRange, KeyValue, Outcome, WatchUpdate};
 
 /// How many updates a reader of changes may lag behind.
 const CHANGES_MAX: usize = 1024;
-
-/// The keys of a cache at one revision: an immutable view that is cheap to clone.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct CacheView {
-    revision: Revision,
-    kvs: OrdMap<Bytes, KeyValue>,
-}
-
-impl CacheView {
-    fn of(revision: Revision, kvs: Vec<KeyValue>) -> Self {
-        Self { revision, kvs: kvs.into_iter().map(own).map(|kv| (kv.key.clone(), kv)).collect() }
-    }
-
-    /// The revision up to which every change is included.
-    #[must_use]
-    pub fn revision(&self) -> Revision {
-        self.revision
-    }
-
-    /// Returns the key-value pair, or `None` if the key does not exist.
-    #[must_use]
-    pub fn get(&self, key: impl AsRef<[u8]>) -> Option<&KeyValue> {
-        self.kvs.get(key.as_ref())
-    }
-
-    /// All keys, in byte order.
-    pub fn iter(&self) -> impl Iterator<Item = &KeyValue> {
-        self.kvs.values()
-    }
-
-    /// The keys within `range`, in byte order.
-    pub fn range(&self, range: &KeyRange) -> impl Iterator<Item = &KeyValue> {
-        let (start, end) = (range.start().clone(), range.end().clone());
-        let from_start = self.kvs.range::<_, [u8]>((Bound::Included(&start[..]), Bound::Unbounded));
-        from_start.map(|(_, kv)| kv).take_while(move |kv| end.is_empty() || kv.key < end)
-    }
-
-    /// Number of keys.
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.kvs.len()
-    }
-
-    /// Whether there are no keys.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.kvs.is_empty()
-    }
-
-    /// The changes that lead from this view to a later one. Intermediate states cannot be reconstructed.
-    fn changes_to(&self, later: &Self) -> Vec<CacheChange> {
-        let change = |key: &Bytes, before: Option<&KeyValue>, after: Option<&KeyValue>| CacheChange {
-            key: key.clone(),
-            before: before.cloned(),
-            after: after.cloned(),
-            revision: later.revision,
-            merged: true,
-        };
-        let differences = self.kvs.diff(&later.kvs).map(|difference| match difference {
-            DiffItem::Add(key, after) => change(key, None, Some(after)),
-            DiffItem::Update { old: (key, before), new: (_, after) } => change(key, Some(before), Some(after)),
-            DiffItem::Remove(key, before) => change(key, Some(before), None),
-        });
-        differences.collect()
-    }
-
-    /// Applies one event.
-    fn apply(&mut self, event: &WatchEvent) -> CacheChange {
-        let (key, before, after) = match event {
-            WatchEvent::Put { kv, .. } => {
-                let kv = own(kv.clone());
-                (kv.key.clone(), self.kvs.insert(kv.key.clone(), kv.clone()), Some(kv))
-            }
-            WatchEvent::Delete { key, .. } => (Bytes::copy_from_slice(key), self.kvs.remove(key), None),
-        };
-        CacheChange { key, before, after, revision: event.revision(), merged: false }
-    }
-}
-
-/// Copies key and value out of the received message. A key that seldom changes would otherwise keep the whole message
-/// in memory.
-fn own(kv: KeyValue) -> KeyValue {
-    KeyValue { key: Bytes::copy_from_slice(&kv.key), value: Bytes::copy_from_slice(&kv.value), ..kv }
-}
-
-/// A change of one key in a cache.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CacheChange {
-    /// The key.
-    pub key: Bytes,
-    /// The key-value pair before the change, or `None` if the key did not exist.
-    pub before: Option<KeyValue>,
-    /// The key and value after the change, or `None` if the key was deleted.
-    pub after: Option<KeyValue>,
-    /// The revision of the change.
-    pub revision: Revision,
-    /// Whether this may combine several changes of the key, because the reader was too slow or the cache had to be
-    /// reloaded. Then `revision` is that of the cache after the update, the same for all changes of the update.
-    pub merged: bool,
-}
 
 /// Whether a cache is up to date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -169,6 +67,24 @@ impl CacheCall {
         self.list = self.list.timeout(timeout);
         self
     }
+
+    /// Returns at once, with a cache that loads in the background. It keeps trying until it succeeds, so an application
+    /// can start while the cluster is down.
+    pub fn lazy(self) -> LazyCache {
+        LazyCache(self.start(None))
+    }
+
+    fn start(self, snapshot: Option<SnapshotWatch>) -> Cache {
+        let (view, watch) = snapshot.map(|it| (CacheView::of(it.revision, it.kvs), it.watch)).unzip();
+        let (is_loaded, view) = (view.is_some(), view.unwrap_or_default());
+        let status = Status { revision: view.revision, is_loaded, live: is_loaded, error: None, last_error: None };
+        let content = Content { view, changes: Some(OnceLock::new()) };
+        let local = Arc::new(Local { content: RwLock::new(content), status: watch::Sender::new(status) });
+        let (client, list) = (self.client.uncancelled(), self.list.uncancelled());
+        let tasks = client.shared().network.tasks.clone();
+        let task = tasks.spawn(keep_fresh(EndOnDrop(Arc::clone(&local)), client, list, watch)).abort_handle();
+        Cache { owner: Arc::new(Owner { local, task }) }
+    }
 }
 
 impl IntoFuture for CacheCall {
@@ -177,15 +93,8 @@ impl IntoFuture for CacheCall {
 
     fn into_future(self) -> Self::IntoFuture {
         async move {
-            let Self { client, list } = self;
-            let SnapshotWatch { revision, kvs, watch } = list.clone().await?;
-            let content = Content { view: CacheView::of(revision, kvs), changes: Some(OnceLock::new()) };
-            let status = Status { revision, live: true, error: None, last_error: None };
-            let local = Arc::new(Local { content: RwLock::new(content), status: watch::Sender::new(status) });
-            let (client, list) = (client.uncancelled(), list.uncancelled());
-            let tasks = client.shared().network.tasks.clone();
-            let task = tasks.spawn(keep_fresh(EndOnDrop(Arc::clone(&local)), client, list, watch)).abort_handle();
-            Ok(Cache { owner: Arc::new(Owner { local, task }) })
+            let snapshot = self.list.clone().await?;
+            Ok(self.start(Some(snapshot)))
         }
         .boxed()
     }
@@ -236,6 +145,7 @@ struct Content {
 
 struct Status {
     revision: Revision,
+    is_loaded: bool,
     live: bool,
     error: Option<Error>,
     /// Unlike `error`, it stays when the cache recovers.
@@ -266,7 +176,7 @@ impl Cache {
     /// # Errors
     /// The [`error`](Self::error) that ended the cache. An outage does not end a cache.
     pub fn try_view(&self) -> Result<CacheView, Error> {
-        self.error().map_or_else(|| Ok(self.view()), Err)
+        self.read_error().map_or_else(|| Ok(self.view()), Err)
     }
 
     /// Like [`get`](Self::get), but never returns the stale value of a cache that has ended.
@@ -274,7 +184,19 @@ impl Cache {
     /// # Errors
     /// The same as for [`try_view`](Self::try_view).
     pub fn try_get(&self, key: impl AsRef<[u8]>) -> Result<Option<KeyValue>, Error> {
-        self.error().map_or_else(|| Ok(self.get(key)), Err)
+        self.read_error().map_or_else(|| Ok(self.get(key)), Err)
+    }
+
+    fn read_error(&self) -> Option<Error> {
+        let Status { error, is_loaded, .. } = &*self.owner.local.status.borrow();
+        error.clone().or_else(|| (!is_loaded).then(not_loaded))
+    }
+
+    /// False only for the cache of a [`LazyCache`]. Intended for language bindings, which must ask before they read.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_loaded(&self) -> bool {
+        self.owner.local.status.borrow().is_loaded
     }
 
     /// All keys at one revision, in byte order.
@@ -337,9 +259,10 @@ impl Cache {
     pub async fn wait_for(&self, revision: Revision) -> Result<(), Error> {
         checkpoint().await;
         let mut status = self.owner.local.status.subscribe();
+        let is_reached = |status: &Status| status.is_loaded && status.revision >= revision;
         // The sender lives as long as this cache.
-        match status.wait_for(|status| status.revision >= revision || status.error.is_some()).await {
-            Ok(status) if status.revision >= revision => Ok(()),
+        match status.wait_for(|status| is_reached(status) || status.error.is_some()).await {
+            Ok(status) if is_reached(&status) => Ok(()),
             Ok(status) => status.error.clone().map_or(Ok(()), Err),
             Err(_) => Ok(()),
         }
@@ -507,7 +430,9 @@ impl Local {
             content.publish(changes);
             content.changes.get_or_insert_default();
         }
-        self.status.send_modify(|status| (status.revision, status.error, status.live) = (revision, None, true));
+        self.status.send_modify(|status| {
+            (status.revision, status.error, status.is_loaded, status.live) = (revision, None, true, true);
+        });
     }
 
     fn set_live(&self, live: bool) {
@@ -547,16 +472,23 @@ impl Drop for EndOnDrop {
     }
 }
 
-/// The task of a cache.
-async fn keep_fresh(guard: EndOnDrop, client: Client, list: SnapshotWatchCall, mut watch: WatchStream) {
+/// The task of a cache. Without a `watch`, the cache has yet to load.
+async fn keep_fresh(guard: EndOnDrop, client: Client, list: SnapshotWatchCall, mut watch: Option<WatchStream>) {
     let local = &guard.0;
     loop {
         let generation = client.shared().generation();
-        let error = follow(local, watch).await;
+        let first_attempt = match watch {
+            Some(watch) => Err(follow(local, watch).await),
+            None => list.clone().await,
+        };
         local.set_live(false);
-        let Some(snapshot) = list_again(local, &client, &list, error, generation).await else { return };
+        let snapshot = match first_attempt {
+            Ok(snapshot) => Some(snapshot),
+            Err(error) => list_again(local, &client, &list, error, generation).await,
+        };
+        let Some(snapshot) = snapshot else { return };
         local.replace(CacheView::of(snapshot.revision, snapshot.kvs));
-        watch = snapshot.watch;
+        watch = Some(snapshot.watch);
     }
 }
 
@@ -620,6 +552,11 @@ fn awaits_restore(client: &Client, error: &Error) -> bool {
     error.kind() == ErrorKind::WrongCluster && client.settings().follow_restore
 }
 
+fn not_loaded() -> Error {
+    let message = "the cache has not loaded yet, so it cannot tell which keys exist; it keeps trying";
+    Error::new("cache", ErrorKind::Unavailable, Outcome::NotApplied, message)
+}
+
 fn closed() -> Error {
     Error::new("cache", ErrorKind::Closed, Outcome::NotApplied, "the cache has ended")
 }
@@ -669,64 +606,13 @@ impl Client {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn kv(key: &str, revision: u64) -> KeyValue {
-        KeyValue {
-            key: key.into_bytes(),
-            value: Bytes::new(),
-            create_revision: Revision(revision),
-            mod_revision: Revision(revision),
-            version: 1,
-            lease: None,
-        }
-    }
-
-    fn view(revision: u64, kvs: &[(&str, u64)]) -> CacheView {
-        CacheView::of(Revision(revision), kvs.iter().map(|(key, revision)| kv(key, *revision)).collect())
-    }
-
-    #[test]
-    fn differences_lead_from_one_view_to_the_other() {
-        let (before, after) = (view(4, &[("a", 1), ("b", 2), ("c", 3)]), view(9, &[("b", 2), ("c", 8), ("d", 9)]));
-        let changes = before.changes_to(&after);
-        let expected = [("a", Some(1), None), ("c", Some(3), Some(8)), ("d", None, Some(9))];
-        assert_eq!(changes.len(), expected.len());
-        for (change, (key, before, after)) in changes.iter().zip(expected) {
-            let revision = |kv: &Option<KeyValue>| kv.as_ref().map(|kv| kv.mod_revision.get());
-            assert_eq!((&change.key[..], revision(&change.before)), (key.as_bytes(), before));
-            assert_eq!((revision(&change.after), change.revision, change.merged), (after, Revision(9), true));
-        }
-    }
-
-    #[test]
-    fn a_view_is_read_by_key_and_by_interval() {
-        let view = view(3, &[("a/1", 1), ("a/2", 2), ("b", 3)]);
-        let keys = |range: KeyRange| view.range(&range).map(|kv| kv.mod_revision.get()).collect::<Vec<_>>();
-        assert_eq!(keys(KeyRange::all()), [1, 2, 3]);
-        assert_eq!(keys(KeyRange::prefix("a/")), [1, 2]);
-        assert_eq!(keys(KeyRange::from("a/2")), [2, 3]);
-        assert_eq!(keys(KeyRange::between("b", "a")), [0; 0], "an interval that ends before it begins");
-        assert_eq!(view.get("b"), Some(&kv("b", 3)));
-        assert_eq!((view.get("c"), view.len(), view.revision()), (None, 3, Revision(3)));
-    }
-
-    #[test]
-    fn cached_entries_do_not_keep_the_message_they_came_in() {
-        let message = Bytes::from(vec![b'm'; 1000]);
-        let part = |revision| KeyValue { key: message.slice(..1), value: message.slice(1..9), ..kv("", revision) };
-        let mut view = CacheView::of(Revision(1), vec![part(1)]);
-        assert!(message.is_unique(), "the list is kept");
-        let put = WatchEvent::Put { kv: part(2), previous: None };
-        let change = view.apply(&put);
-        drop(put);
-        assert!(message.is_unique(), "the event is kept");
-        assert_eq!((change.after.as_ref(), view.get("m")), (Some(&part(2)), Some(&part(2))));
-    }
+    use crate::types::WatchEvent;
+    use crate::watch::cache_view::tests::{kv, view};
 
     /// A cache that holds `k` at revision 1.
     fn cache(changes: OnceLock<broadcast::Sender<Arc<Batch>>>) -> Cache {
         let content = Content { view: view(1, &[("k", 1)]), changes: Some(changes) };
-        let status = Status { revision: Revision(1), live: true, error: None, last_error: None };
+        let status = Status { revision: Revision(1), is_loaded: true, live: true, error: None, last_error: None };
         let local = Arc::new(Local { content: RwLock::new(content), status: watch::Sender::new(status) });
         Cache { owner: Arc::new(Owner { local, task: tokio::spawn(async {}).abort_handle() }) }
     }

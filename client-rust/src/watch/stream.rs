@@ -21,7 +21,7 @@ use futures_util::{FutureExt, Stream};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::calls::{Generation, NoRoute, Shared, WaitError};
+use crate::calls::{Dependent, Generation, NoRoute, Shared, WaitError};
 use crate::client::Client;
 use crate::connection::{Address, Delivery, EndReason, MAILBOX_BYTES_MAX, Subscription};
 use crate::observe::Notice;
@@ -137,7 +137,8 @@ impl IntoFuture for Watch {
             resumable.creation_timeout = CREATION_TIMEOUT;
             let (live, shared) = (resumable.live.subscribe(), Arc::clone(client.shared()));
             let state = StreamState::Served(subscription, Box::new(resumable));
-            Ok(WatchStream { cursor, progress: self.progress, live, shared, state, has_yielded: false })
+            let _dependent = shared.dependents.add();
+            Ok(WatchStream { cursor, progress: self.progress, live, shared, state, has_yielded: false, _dependent })
         }
         .boxed()
     }
@@ -163,6 +164,7 @@ pub struct WatchStream {
     shared: Arc<Shared>,
     state: StreamState,
     has_yielded: bool,
+    _dependent: Dependent,
 }
 
 /// The state of a watch. It advances only while the watch is polled.

@@ -1072,6 +1072,9 @@ export const requests = {
   register: (w: Writer, m: Register): void => w.message(121, m, writeRegister),
   waitRegistered: (w: Writer, m: Handle): void => w.message(122, m, writeHandle),
   nextState: (w: Writer, m: NextState): void => w.message(123, m, writeNextState),
+  lazyCache: (w: Writer, m: KeyRange): void => w.message(124, m, writeKeyRange),
+  candidate: (w: Writer, m: Claim): void => w.message(125, m, writeClaim),
+  nextTerm: (w: Writer, m: FinishRun): void => w.message(126, m, writeFinishRun),
 };
 
 /** The error of an operation, equivalent to the status of a unary request. */

@@ -697,6 +697,9 @@ enum OperationField: Int {
     case register = 121
     case waitRegistered = 122
     case nextState = 123
+    case lazyCache = 124
+    case candidate = 125
+    case nextTerm = 126
 }
 
 struct OperationErrorMessage {

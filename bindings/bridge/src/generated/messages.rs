@@ -33,7 +33,7 @@ pub struct Operation {
     /// A request that only a client serves, most of them for resources behind handles.
     #[prost(
         oneof = "operation::ClientRequest",
-        tags = "100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 112, 113, 114, 115, 116, 117, 118, 119, 120, 121, 122, 123"
+        tags = "100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110, 111, 112, 113, 114, 115, 116, 117, 118, 119, 120, 121, 122, 123, 124, 125, 126"
     )]
     pub client_request: ::core::option::Option<operation::ClientRequest>,
 }
@@ -118,6 +118,18 @@ pub mod operation {
         /// Waits until a registration has another state, or is closed. The response is `StateChange`.
         #[prost(message, tag = "123")]
         NextState(super::NextState),
+        /// As `cache`, but the response comes at once, and the cache loads in the background. Its reads fail until then.
+        /// `Reach` and `watch_cache` wait for the load.
+        #[prost(message, tag = "124")]
+        LazyCache(::d_engine_proto::v1::KeyRange),
+        /// Opens a candidate that campaigns repeatedly, for leader-only work. The response is `Opened`, and comes at once.
+        /// Only `name`, `value` and `ttl_ms` apply.
+        #[prost(message, tag = "125")]
+        Candidate(super::Claim),
+        /// Campaigns with a candidate until it is elected, through every error that can pass. The response is `Opened`, with
+        /// a leadership. After `failed` work, it first pauses, and logs the `error` unless that is empty.
+        #[prost(message, tag = "126")]
+        NextTerm(super::FinishRun),
     }
 }
 /// The watch to be opened: the fields of the protocol's `WatchCreate`, and what only a client knows.
@@ -218,10 +230,10 @@ pub struct ClaimRun {
     #[prost(bool, tag = "9")]
     pub manual: bool,
 }
-/// The result of a run.
+/// The result of a run, or of a candidate's last work.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FinishRun {
-    /// The run.
+    /// The run, or the candidate.
     #[prost(uint64, tag = "1")]
     pub handle: u64,
     /// Whether it failed.

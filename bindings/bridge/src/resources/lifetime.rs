@@ -1,11 +1,15 @@
 //! What keeps a resource alive besides the host's reference to it: a running block, a hold, a subscription.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use d_engine_client::{HoldState, RegistrationState, WorkGuard};
 use futures_util::FutureExt;
 
 use super::{Entry, Handles, Resource, release_in_background};
+
+/// How long the end of a block waits for its release after the client was closed.
+const LAST_RELEASE: Duration = Duration::from_secs(1);
 
 /// How far the host has come with something that it holds.
 #[derive(Debug)]
@@ -32,7 +36,7 @@ impl Handles {
 
     pub(crate) fn end_work(&self, handle: u64) {
         if let Some((resource, usage @ (Usage::Open | Usage::Working(_)))) = self.begin_release(handle) {
-            release_in_background(resource);
+            release_in_background(resource, if self.notices.has_ended() { LAST_RELEASE } else { Duration::ZERO });
             // Only now, or a closing client might not wait for the release.
             drop(usage);
         }

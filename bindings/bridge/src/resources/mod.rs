@@ -1,10 +1,10 @@
 //! The resources that a host has opened and uses by handles: watches, leases that are kept alive, locks, leaderships,
-//! runs of jobs, observers of elections, caches and registrations.
+//! runs of jobs, candidates and observers of elections, caches and registrations.
 
+mod claims;
 mod lifetime;
 
 use std::collections::HashMap;
-use std::panic::resume_unwind;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,25 +12,25 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use d_engine_client::{
-    Cache, CacheChanges, CancellationToken, Client, ElectionObserver, Error, ErrorKind, HoldState, JobRun, KeyRange,
-    Leadership, LeaseId, LeaseKeeper, LockGuard, Once, OnceResult, Registration, RegistrationState, Revision,
-    SnapshotWatch, WatchStream, WatchUpdate,
+    Cache, CacheChanges, CancellationToken, Candidate, Client, ElectionObserver, Error, ErrorKind, HoldState, JobRun,
+    KeyRange, Leadership, LeaseId, LeaseKeeper, LockGuard, Registration, RegistrationState, Revision, SnapshotWatch,
+    WatchStream, WatchUpdate,
 };
 use d_engine_proto::v1::{self, answer, operation};
 use futures_util::{FutureExt, Stream, StreamExt, TryStream, TryStreamExt};
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, watch};
-use tokio::task::JoinSet;
 
 use self::lifetime::Usage;
 use crate::codes;
 use crate::messages::{
-    Claim, ClientReply, ClientRequest, Done, FinishRun, Found, Handle, Leader, NextState, OpenWatch, Opened, Proclaim,
-    Reach, Register, Reply, StateChange, Update, Values, key_value,
+    ClientReply, ClientRequest, Done, FinishRun, Found, Handle, Leader, NextState, OpenWatch, Opened, Proclaim, Reach,
+    Register, Reply, StateChange, Update, Values, key_value,
 };
 use crate::notices::Notices;
 use crate::once;
-use crate::replies::{cache_update, held, leads, message, status};
+use crate::poll::poll_for;
+use crate::replies::{cache_update, leads, message, status};
 
 /// The open resources of a client, by handle.
 #[derive(Debug)]
@@ -61,9 +61,6 @@ struct Entry {
 /// Time for a release, unless the host sets a timeout.
 pub(crate) const RELEASE: Duration = Duration::from_secs(5);
 
-/// Time within which a cancelled call ends. It waits for its node's answer for half of it.
-const CANCELLED: Duration = Duration::from_millis(200);
-
 #[derive(Clone, Debug)]
 enum Resource {
     Watch(Arc<SharedStream<Updates>>, Cursor),
@@ -72,6 +69,7 @@ enum Resource {
     Lock(Arc<LockGuard>),
     Run(Arc<JobRun>),
     Leadership(Arc<Leadership>),
+    Candidate(Arc<AsyncMutex<Candidate>>),
     Cache(Cache),
     /// With the handle of the cache, which must be able to end before this.
     CacheChanges(Arc<AsyncMutex<CacheChanges>>, u64),
@@ -85,9 +83,17 @@ impl Resource {
             Self::Run(run) => run.hold_state(),
             Self::Leadership(leadership) => leadership.hold_state(),
             Self::Lease(lease) => lease.hold_state(),
-            Self::Watch(..) | Self::Observer(_) | Self::Cache(_) | Self::CacheChanges(..) | Self::Registration(_) => {
-                HoldState::Released
-            }
+            _ => HoldState::Released,
+        }
+    }
+
+    fn actual_state(&self) -> HoldState {
+        match self {
+            Self::Lock(lock) => lock.actual_state(),
+            Self::Run(run) => run.actual_state(),
+            Self::Leadership(leadership) => leadership.actual_state(),
+            Self::Lease(lease) => lease.actual_state(),
+            _ => HoldState::Released,
         }
     }
 
@@ -232,10 +238,15 @@ impl Handles {
             ClientRequest::Watch(create) => self.watch(client, create, timeout).await,
             ClientRequest::WatchFromSnapshot(create) => self.watch_from_snapshot(&timed_client(), create).await,
             ClientRequest::Cache(range) => self.fill_cache(&timed_client(), range).await,
-            ClientRequest::WatchCache(Handle { handle }) => self.watch_cache(handle),
+            ClientRequest::LazyCache(range) => {
+                Ok(self.opened(Resource::Cache(client.cache(interval(range)).lazy().0), Opened::default()))
+            }
+            ClientRequest::WatchCache(Handle { handle }) => wait(timeout, &cancel, self.watch_cache(handle)).await,
             ClientRequest::KeepLease(lease) => self.keep_lease(client, &lease, timeout).await,
             ClientRequest::Lock(claim) => self.lock(client, claim, timeout, cancel).await,
             ClientRequest::Campaign(claim) => self.campaign(client, claim, timeout, cancel).await,
+            ClientRequest::Candidate(claim) => Ok(self.candidate(client, &claim)),
+            ClientRequest::NextTerm(last_work) => self.next_term(last_work, cancel).await,
             ClientRequest::Observe(claim) => match timed_client().election(claim.name).observe().await {
                 Ok(observer) => Ok(self.opened(Resource::Observer(SharedStream::new(observer)), Opened::default())),
                 Err(error) => Err(error.into()),
@@ -298,13 +309,17 @@ impl Handles {
         };
         if resource.is_claimed() || matches!(resource, Resource::Registration(_)) {
             // Dropping it here might not release it yet: a wait for its loss may refer to it a moment longer.
-            release_in_background(resource);
+            release_in_background(resource, Duration::ZERO);
         }
         gone.cancel();
     }
 
     pub(crate) fn hold_state(&self, handle: u64) -> HoldState {
         self.find(handle).map_or(HoldState::Released, |(resource, _)| resource.hold_state())
+    }
+
+    pub(crate) fn actual_state(&self, handle: u64) -> HoldState {
+        self.find(handle).map_or(HoldState::Released, |(resource, _)| resource.actual_state())
     }
 
     pub(crate) fn hold_error(&self, handle: u64) -> Option<Error> {
@@ -316,7 +331,7 @@ impl Handles {
             Resource::Run(run) => run.check().err(),
             Resource::Leadership(leadership) => leadership.check().err(),
             Resource::Lease(lease) => lease.check().err(),
-            Resource::Watch(..) | Resource::Observer(_) | Resource::Cache(_) | Resource::CacheChanges(..) => None,
+            _ => None,
         }
     }
 
@@ -397,7 +412,8 @@ impl Handles {
         Ok(self.opened(Resource::Cache(cache), Opened::default()))
     }
 
-    fn watch_cache(&self, handle: u64) -> Result<ClientReply, ResourceError> {
+    async fn watch_cache(&self, handle: u64) -> Result<ClientReply, ResourceError> {
+        self.reach(Reach { handle, revision: 0 }).await?;
         let (view, changes) = self.cache(handle).ok_or(ResourceError::UnknownHandle)?.view_and_changes();
         let kvs = view.iter().cloned().map(key_value).collect();
         let opened = Opened { revision: view.revision().get(), kvs, ..Opened::default() };
@@ -448,113 +464,6 @@ impl Handles {
             None => RegistrationState::Closed,
         };
         ClientReply::StateChange(StateChange { state: state as u32 })
-    }
-
-    async fn lock(
-        self: &Arc<Self>,
-        client: &Client,
-        Claim { name, value, ttl_ms, at_once, now, permits, label }: Claim,
-        timeout: Option<Duration>,
-        cancel: CancellationToken,
-    ) -> Result<ClientReply, ResourceError> {
-        // The client rejects numbers that are too large.
-        let permits = permits.map_or(1, |permits| u32::try_from(permits).unwrap_or(u32::MAX));
-        let mut lock = client.semaphore(name, permits).label(String::from_utf8_lossy(&label));
-        if !value.is_empty() {
-            lock = lock.value(value);
-        }
-        if ttl_ms != 0 {
-            lock = lock.ttl(Duration::from_millis(ttl_ms));
-        }
-        if let Some(timeout) = timeout {
-            lock = lock.timeout(timeout);
-        }
-        self.claim(cancel, async move {
-            let guard = match (now, at_once) {
-                (true, _) => Some(lock.acquire_now().await?),
-                (false, true) => lock.try_acquire().await?,
-                (false, false) => Some(lock.acquire().await?),
-            };
-            let Some(guard) = guard else { return Ok((Opened::default(), None)) };
-            Ok((held(guard.token(), guard.lease(), guard.key()), Some(Resource::Lock(Arc::new(guard)))))
-        })
-        .await
-    }
-
-    async fn campaign(
-        self: &Arc<Self>,
-        client: &Client,
-        Claim { name, value, ttl_ms, .. }: Claim,
-        timeout: Option<Duration>,
-        cancel: CancellationToken,
-    ) -> Result<ClientReply, ResourceError> {
-        let mut election = client.election(name);
-        if ttl_ms != 0 {
-            election = election.ttl(Duration::from_millis(ttl_ms));
-        }
-        if let Some(timeout) = timeout {
-            election = election.timeout(timeout);
-        }
-        self.claim(cancel, async move {
-            let leadership = election.campaign(value).await?;
-            let opened = held(leadership.token(), leadership.lease(), leadership.key());
-            Ok((opened, Some(Resource::Leadership(Arc::new(leadership)))))
-        })
-        .await
-    }
-
-    async fn once(self: &Arc<Self>, request: Once, cancel: CancellationToken) -> Result<ClientReply, ResourceError> {
-        let claimed = self.claim(cancel, async move {
-            let result = request.claim().await?;
-            let last_run = Some(once::last_run(&result));
-            Ok(match result {
-                OnceResult::Won(run) => {
-                    (Opened { last_run, ..held(run.token(), run.lease(), run.key()) }, Some(Resource::Run(run.into())))
-                }
-                OnceResult::Skipped { .. } => (Opened { last_run, ..Opened::default() }, None),
-            })
-        });
-        let was_closing = *self.closing.borrow();
-        claimed.await.map_err(|error| match error {
-            ResourceError::Closed if !was_closing => ResourceError::ClaimInterrupted(ErrorKind::Closed),
-            ResourceError::Cancelled => ResourceError::ClaimInterrupted(ErrorKind::Cancelled),
-            error => error,
-        })
-    }
-
-    /// Waits for a lock or a leadership until the client begins to close. The claim runs in a task of its own, because
-    /// the thread that waits here may be the one that closes the client, in a signal handler.
-    async fn claim(
-        self: &Arc<Self>,
-        cancel: CancellationToken,
-        claim: impl Future<Output = Result<(Opened, Option<Resource>), Error>> + Send + 'static,
-    ) -> Result<ClientReply, ResourceError> {
-        // Closing the client waits until all receivers are dropped.
-        if *self.closing.borrow() {
-            return Err(ResourceError::Closed);
-        }
-        let (handles, mut closing) = (Arc::clone(self), self.closing.subscribe());
-        // Dropping the set aborts the task.
-        let mut task = JoinSet::new();
-        task.spawn(async move {
-            tokio::select! {
-                biased;
-                _ = closing.wait_for(|closing| *closing) => Err(ResourceError::Closed),
-                claimed = claim => match claimed {
-                    Ok((opened, Some(resource))) => Ok(handles.opened(resource, opened)),
-                    Ok((opened, None)) => Ok(ClientReply::Opened(opened)),
-                    Err(error) => Err(ResourceError::Call(error)),
-                },
-                // Somebody else holds the lock, and the claim behind it is still being withdrawn. That goes on in the
-                // background.
-                () = overdue(&cancel) => Err(ResourceError::Cancelled),
-            }
-        });
-        match task.join_next().await {
-            Some(Ok(claimed)) => claimed,
-            Some(Err(fault)) if fault.is_panic() => resume_unwind(fault.into_panic()),
-            _ => Err(ResourceError::Closed),
-        }
     }
 
     async fn proclaim(
@@ -622,11 +531,7 @@ impl Handles {
                     Resource::Run(run) => run.lost().await,
                     Resource::Leadership(leadership) => leadership.lost().await,
                     Resource::Lease(lease) => lease.lost().await,
-                    Resource::Watch(..)
-                    | Resource::Observer(_)
-                    | Resource::Cache(_)
-                    | Resource::CacheChanges(..)
-                    | Resource::Registration(_) => {}
+                    _ => {}
                 }
             };
             let _ = gone.run_until_cancelled(lost).await;
@@ -705,12 +610,6 @@ async fn wait(
     }
 }
 
-/// Resolves when a call should have ended after its cancellation.
-async fn overdue(cancel: &CancellationToken) {
-    cancel.cancelled().await;
-    tokio::time::sleep(CANCELLED).await;
-}
-
 /// Releases a lease, a lock or a leadership. It is no longer held afterwards, even after an error.
 async fn release_resource(resource: Resource, budget: Duration) -> Result<(), ResourceError> {
     match resource {
@@ -719,18 +618,16 @@ async fn release_resource(resource: Resource, budget: Duration) -> Result<(), Re
         Resource::Leadership(leadership) => leadership.resign_within(budget).await?,
         Resource::Registration(registration) => registration.close_within(budget).await?,
         Resource::Lease(lease) => lease.revoke_within(budget).await.map(|_| ())?,
-        Resource::Watch(..) | Resource::Observer(_) | Resource::Cache(_) | Resource::CacheChanges(..) => {
-            return Err(ResourceError::UnknownHandle);
-        }
+        _ => return Err(ResourceError::UnknownHandle),
     }
     Ok(())
 }
 
 /// The same in the background. The release begins before this returns, as closing the client waits only for those that
-/// have begun.
-fn release_in_background(resource: Resource) {
+/// have begun. This thread waits up to `timeout` for it.
+fn release_in_background(resource: Resource, timeout: Duration) {
     let mut release = Box::pin(release_resource(resource, RELEASE));
-    if release.as_mut().now_or_never().is_none() {
+    if !poll_for(timeout, release.as_mut()).is_ok_and(|polled| polled.is_ready()) {
         tokio::spawn(release);
     }
 }

@@ -184,7 +184,7 @@ impl Registration {
     /// `DeadlineExceeded`, or the error of the deletion. The registration is closed in any case, and also if the future
     /// is dropped: the deletion continues in the background, or the key expires with its lease.
     pub async fn close(&self) -> Result<(), Error> {
-        self.close_within(self.client.call_timeout()).await
+        self.end(None).await
     }
 
     /// Like [`close`](Self::close), with `budget` as the timeout.
@@ -192,7 +192,16 @@ impl Registration {
     /// # Errors
     /// The same as for [`close`](Self::close).
     pub async fn close_within(&self, budget: Duration) -> Result<(), Error> {
+        self.end(Some(budget)).await
+    }
+
+    async fn end(&self, budget: Option<Duration>) -> Result<(), Error> {
+        let is_first = !self.closed.is_cancelled();
         self.closed.cancel();
+        self.client.shared().time_release(budget, is_first, |timeout| self.deleted(timeout)).await
+    }
+
+    async fn deleted(&self, budget: Duration) -> Result<(), Error> {
         let mut status = self.status.clone();
         let deleted = async {
             match status.wait_for(|status| matches!(status, Status::Closed(_))).await.as_deref() {

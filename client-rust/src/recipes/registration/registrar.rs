@@ -168,6 +168,7 @@ impl Registrar {
             let value = self.value.borrow_and_update().clone();
             let is_current = found.mod_revision() == self.written
                 && found.kv.as_ref().is_some_and(|kv| kv.lease == hold.lease.get() && kv.value == value);
+            hold.registered_key.lock().replace(self.full_key.clone());
             self.hold = Some(Arc::clone(&hold));
             if !is_current {
                 match self.put(found.mod_revision(), &hold, &value).await? {

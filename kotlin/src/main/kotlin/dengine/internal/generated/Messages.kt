@@ -786,6 +786,9 @@ internal object OperationField {
     const val REGISTER = 121
     const val WAIT_REGISTERED = 122
     const val NEXT_STATE = 123
+    const val LAZY_CACHE = 124
+    const val CANDIDATE = 125
+    const val NEXT_TERM = 126
 }
 
 internal class OperationErrorMessage(reader: Reader) {

@@ -1,0 +1,97 @@
+//! What a client does differently while its cluster is unavailable: it warns, and it does not delay an exit.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::closing::RELEASE_TIMEOUT;
+use super::shared::{Shared, State};
+use crate::types::Error;
+
+/// A cluster that is unavailable for this long has an outage. A failover is much shorter.
+const OUTAGE_AFTER: Duration = Duration::from_secs(10);
+/// A release that has failed after this long has met more than a failover.
+const FAILOVER_MAX: Duration = Duration::from_secs(3);
+/// The timeout of further releases. It lets one through if the cluster has just returned.
+const UNREACHABLE_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Since when the cluster has been unavailable, and after how many leader changes.
+pub(super) type Outage = Option<(Instant, u64)>;
+
+/// Counts the watches and kept leases of a client.
+#[derive(Debug, Default)]
+pub(crate) struct Dependents(Arc<()>);
+
+/// Counts as one of the [`Dependents`] until it is dropped.
+pub(crate) type Dependent = Arc<()>;
+
+impl Dependents {
+    pub(crate) fn add(&self) -> Dependent {
+        Arc::clone(&self.0)
+    }
+
+    fn is_empty(&self) -> bool {
+        Arc::strong_count(&self.0) == 1
+    }
+}
+
+impl State {
+    fn knows_leader(&self) -> bool {
+        self.topology.leader_is_usable() || self.control.open.as_ref().is_some_and(|member| member.knows_leader)
+    }
+}
+
+impl Shared {
+    /// To be called every few seconds. Watches, caches and waiters outlast an outage without an error, so only this tells
+    /// the application of one. An idle client stays quiet.
+    pub(super) fn warn_of_outage(&self, outage: &mut Outage) {
+        let cause = {
+            let state = self.state.lock();
+            let topology = &state.topology;
+            // An embedded engine logs its own state.
+            if state.knows_leader() || self.settings.in_process.is_some() {
+                self.has_failed_release.store(false, Ordering::Relaxed);
+                *outage = None;
+                return;
+            }
+            outage.take_if(|(_, changes)| *changes != topology.leader_changes());
+            let (since, _) = outage.get_or_insert((Instant::now(), topology.leader_changes()));
+            if since.elapsed() < OUTAGE_AFTER || (self.dependents.is_empty() && !self.in_flight.has_calls()) {
+                return;
+            }
+            let mut problems = topology.problems();
+            if problems.is_empty() {
+                problems.extend(topology.addresses().iter().map(|address| format!("{address}: no leader was named")));
+            }
+            topology.refusal().map_or_else(|| problems.join("; "), |refusal| refusal.message.clone())
+        };
+        self.warn("the client cannot reach a leader, and keeps trying", &cause);
+    }
+
+    /// Whether a release has waited for the cluster in vain, and no leader is known since.
+    pub(super) fn is_unreachable(&self) -> bool {
+        self.has_failed_release.load(Ordering::Relaxed) && !self.state.lock().knows_leader()
+    }
+
+    /// Runs a `release` with its timeout: `budget`, or else the call timeout. An application that exits releases one
+    /// thing after the other, so only the first waits for an unreachable cluster. An application that asks for more time,
+    /// or tries again, does get it.
+    pub(crate) async fn time_release<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        budget: Option<Duration>,
+        is_first_attempt: bool,
+        release: impl FnOnce(Duration) -> F,
+    ) -> Result<T, Error> {
+        let mut timeout = budget.unwrap_or(self.settings.call_timeout);
+        if is_first_attempt && budget.is_none_or(|budget| budget <= RELEASE_TIMEOUT) && self.is_unreachable() {
+            timeout = timeout.min(UNREACHABLE_TIMEOUT);
+        }
+        let (begun, result) = (Instant::now(), release(timeout).await);
+        if begun.elapsed() >= FAILOVER_MAX && result.as_ref().is_err_and(|error| error.kind().is_transient()) {
+            self.has_failed_release.store(true, Ordering::Relaxed);
+        }
+        result
+    }
+}

@@ -1,0 +1,168 @@
+//! Leader-only work: campaign, work, resign, and again. The [`Candidate`] decides for every language what is retried, and
+//! when.
+
+use std::fmt::Display;
+use std::pin::pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use d_engine_common::clock::Moment;
+use d_engine_proto::limits;
+
+use super::claimant::shown;
+use super::election::{Election, Leadership};
+use super::queue::{is_recoverable, pause};
+use crate::connection::FAILED_PERIOD;
+use crate::types::{Error, ErrorKind, IntoBytes};
+
+/// The pause after the first failure of the work. It doubles with each further one.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Work that has run for this long was healthy, so its failure counts as the first.
+const HEALTHY_AFTER: Duration = Duration::from_secs(60);
+
+/// A candidate that campaigns again and again. Intended for language bindings: see [`Election::lead`].
+#[derive(Debug)]
+pub struct Candidate {
+    election: Election,
+    value: Bytes,
+    elected: Moment,
+    /// The longest pause after the last failure.
+    backoff: Duration,
+    next_campaign: Moment,
+}
+
+impl Candidate {
+    /// Records that the work has failed, which delays the next campaign. It logs `error`, unless that is empty.
+    pub fn note_failure(&mut self, error: &str) {
+        let (shared, now) = (self.election.client.shared(), Moment::now());
+        let earlier = if now.since(self.elected) < HEALTHY_AFTER { self.backoff } else { Duration::ZERO };
+        self.backoff = (2 * earlier).clamp(PAUSE_MIN, PAUSE_MAX);
+        // Random, so that replicas whose work fails for one reason do not return in step.
+        let pause = self.backoff.mul_f64(0.5 + shared.state.lock().rng.f64() / 2.0);
+        self.next_campaign = now + pause;
+        if !error.is_empty() {
+            let subject = format!("the leader's work in {} has failed: {}", self.name(), shown(error.as_bytes()));
+            shared.warn(&subject, &format!("it resigns, and campaigns again in {:.1} s", pause.as_secs_f64()));
+        }
+    }
+
+    /// Campaigns until it is elected. Dropping the future withdraws the candidate.
+    ///
+    /// # Errors
+    /// `Closed`, `Cancelled`, or an error that cannot pass: see [`Election::lead`].
+    pub async fn next_term(&mut self) -> Result<Leadership, Error> {
+        let (client, mut retries) = (&self.election.client, 0);
+        loop {
+            let delay = self.next_campaign.since(Moment::now());
+            if !delay.is_zero() {
+                let deadline = client.deadline(delay);
+                let paused = Box::pin(deadline.wait(std::future::pending::<()>()));
+                let _ = client.shared().network.tasks.with_runtime(paused).await;
+            }
+            let generation = client.shared().generation();
+            let error = match self.election.campaign(&self.value).await {
+                Ok(leadership) => {
+                    self.elected = Moment::now();
+                    return Ok(leadership);
+                }
+                Err(error) => error,
+            };
+            if client.scope().budget(Duration::MAX).is_zero() {
+                return Err(error);
+            } else if is_recoverable(&error) || client.shared().is_followed_restore(&error, generation) {
+                pause(client, &mut retries).await;
+            } else if self.needs_operator(&error) {
+                client.shared().warn(&format!("cannot campaign in {}, and keeps trying", self.name()), &error.cause());
+                self.next_campaign = Moment::now() + FAILED_PERIOD;
+            } else {
+                return Err(error);
+            }
+        }
+    }
+
+    /// Whether the error ends once an operator grants a permission, corrects a password file or frees space.
+    fn needs_operator(&self, error: &Error) -> bool {
+        // An exceeded quota has the same kind as a request that is too large.
+        let may_be_too_large =
+            (self.election.queue.name().len() + self.value.len()) as u64 > limits::REQUEST_BYTES_MAX / 2;
+        match error.kind() {
+            ErrorKind::ResourceExhausted => !may_be_too_large,
+            kind => kind == ErrorKind::Unauthenticated || error.is_permission_denied(),
+        }
+    }
+
+    fn name(&self) -> String {
+        format!("the election \"{}\"", shown(self.election.queue.name()))
+    }
+}
+
+impl Election {
+    /// Runs `work` whenever this process is the leader, until the work is done. Observers receive `value` meanwhile.
+    ///
+    /// | When | It |
+    /// | --- | --- |
+    /// | The cluster is unavailable, also at the start | Waits |
+    /// | The leadership is lost | Drops the work, as [`Leadership::while_leader`] does, and campaigns again |
+    /// | The work fails | Logs a warning, resigns, and campaigns again after a pause that grows from 1 to 30 seconds |
+    /// | The work succeeds | Resigns, and returns its result |
+    /// | The client is closed or [cancelled](crate::Client::cancelled_by) | Drops the work, resigns, and returns `None` |
+    ///
+    /// Dropping the future resigns in the background. The election's [`timeout`](Self::timeout) does not apply.
+    ///
+    /// ```
+    /// # include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/support/example.rs"));
+    /// # fn main() { run(async |client| {
+    /// use d_engine_client::{Op, Txn};
+    ///
+    /// let election = client.election("elections/migration");
+    /// let migration = election.lead("10.0.0.1", async |leadership| {
+    ///     client.txn(Txn::new().when(leadership.still_leads()).then(Op::put("schema", "2"))).await
+    /// });
+    /// assert!(migration.await?.is_some());
+    /// # Ok(()) }) }
+    /// ```
+    ///
+    /// # Errors
+    /// Only those that cannot pass, such as `InvalidArgument` for a name that is too long, or `WrongCluster`. A denied
+    /// permission, a wrong password and an exceeded quota are logged and retried.
+    pub async fn lead<T, E: Display>(
+        &self,
+        value: impl IntoBytes,
+        mut work: impl AsyncFnMut(&Leadership) -> Result<T, E>,
+    ) -> Result<Option<T>, Error> {
+        let mut candidate = self.candidate(value);
+        let cancel = self.client.scope().cancel.clone().unwrap_or_default();
+        let mut stopped = pin!(cancel.run_until_cancelled(self.client.shared().claims.closing().cancelled()));
+        loop {
+            let leadership = tokio::select! {
+                biased;
+                _ = &mut stopped => return Ok(None),
+                elected = candidate.next_term() => match elected {
+                    Err(error) if matches!(error.kind(), ErrorKind::Closed | ErrorKind::Cancelled) => return Ok(None),
+                    elected => elected?,
+                },
+            };
+            let working = cancel.run_until_cancelled(leadership.while_leader(work(&leadership)));
+            let result = working.await.flatten().and_then(|result| {
+                // The work has probably failed only because its requests were cancelled too.
+                result
+                    .map_err(|error| (!cancel.is_cancelled()).then(|| candidate.note_failure(&error.to_string())))
+                    .ok()
+            });
+            // What cannot be released expires, so only a loss matters.
+            let was_lost = leadership.resign().await.is_err_and(|error| error.kind() == ErrorKind::LeaseNotFound);
+            if result.is_some() && !was_lost {
+                return Ok(result);
+            }
+        }
+    }
+
+    /// Returns a candidate of this election, which sends no request yet. Intended for language bindings.
+    #[doc(hidden)]
+    pub fn candidate(&self, value: impl IntoBytes) -> Candidate {
+        let (mut election, now) = (self.clone(), Moment::now());
+        election.timeout = None;
+        Candidate { election, value: value.into_bytes(), elected: now, backoff: Duration::ZERO, next_campaign: now }
+    }
+}

@@ -1,0 +1,169 @@
+//! The contents of a cache at one revision, and the changes that lead from one such view to another.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use d_engine_proto::Revision;
+use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
+
+use crate::types::{KeyRange, KeyValue, WatchEvent};
+
+/// The keys of a cache at one revision: an immutable view that is cheap to clone.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct CacheView {
+    pub(super) revision: Revision,
+    pub(super) kvs: OrdMap<Bytes, KeyValue>,
+}
+
+impl CacheView {
+    pub(super) fn of(revision: Revision, kvs: Vec<KeyValue>) -> Self {
+        Self { revision, kvs: kvs.into_iter().map(own).map(|kv| (kv.key.clone(), kv)).collect() }
+    }
+
+    /// The revision up to which every change is included.
+    #[must_use]
+    pub fn revision(&self) -> Revision {
+        self.revision
+    }
+
+    /// Returns the key-value pair, or `None` if the key does not exist.
+    #[must_use]
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Option<&KeyValue> {
+        self.kvs.get(key.as_ref())
+    }
+
+    /// All keys, in byte order.
+    pub fn iter(&self) -> impl Iterator<Item = &KeyValue> {
+        self.kvs.values()
+    }
+
+    /// The keys within `range`, in byte order.
+    pub fn range(&self, range: &KeyRange) -> impl Iterator<Item = &KeyValue> {
+        let (start, end) = (range.start().clone(), range.end().clone());
+        let from_start = self.kvs.range::<_, [u8]>((Bound::Included(&start[..]), Bound::Unbounded));
+        from_start.map(|(_, kv)| kv).take_while(move |kv| end.is_empty() || kv.key < end)
+    }
+
+    /// Number of keys.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.kvs.len()
+    }
+
+    /// Whether there are no keys.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.kvs.is_empty()
+    }
+
+    /// The changes that lead from this view to a later one. Intermediate states cannot be reconstructed.
+    pub(super) fn changes_to(&self, later: &Self) -> Vec<CacheChange> {
+        let change = |key: &Bytes, before: Option<&KeyValue>, after: Option<&KeyValue>| CacheChange {
+            key: key.clone(),
+            before: before.cloned(),
+            after: after.cloned(),
+            revision: later.revision,
+            merged: true,
+        };
+        let differences = self.kvs.diff(&later.kvs).map(|difference| match difference {
+            DiffItem::Add(key, after) => change(key, None, Some(after)),
+            DiffItem::Update { old: (key, before), new: (_, after) } => change(key, Some(before), Some(after)),
+            DiffItem::Remove(key, before) => change(key, Some(before), None),
+        });
+        differences.collect()
+    }
+
+    /// Applies one event.
+    pub(super) fn apply(&mut self, event: &WatchEvent) -> CacheChange {
+        let (key, before, after) = match event {
+            WatchEvent::Put { kv, .. } => {
+                let kv = own(kv.clone());
+                (kv.key.clone(), self.kvs.insert(kv.key.clone(), kv.clone()), Some(kv))
+            }
+            WatchEvent::Delete { key, .. } => (Bytes::copy_from_slice(key), self.kvs.remove(key), None),
+        };
+        CacheChange { key, before, after, revision: event.revision(), merged: false }
+    }
+}
+
+/// Copies key and value out of the received message. A key that seldom changes would otherwise keep the whole message
+/// in memory.
+fn own(kv: KeyValue) -> KeyValue {
+    KeyValue { key: Bytes::copy_from_slice(&kv.key), value: Bytes::copy_from_slice(&kv.value), ..kv }
+}
+
+/// A change of one key in a cache.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CacheChange {
+    /// The key.
+    pub key: Bytes,
+    /// The key-value pair before the change, or `None` if the key did not exist.
+    pub before: Option<KeyValue>,
+    /// The key and value after the change, or `None` if the key was deleted.
+    pub after: Option<KeyValue>,
+    /// The revision of the change.
+    pub revision: Revision,
+    /// Whether this may combine several changes of the key, because the reader was too slow or the cache had to be
+    /// reloaded. Then `revision` is that of the cache after the update, the same for all changes of the update.
+    pub merged: bool,
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use crate::types::IntoBytes;
+
+    pub(in crate::watch) fn kv(key: &str, revision: u64) -> KeyValue {
+        KeyValue {
+            key: key.into_bytes(),
+            value: Bytes::new(),
+            create_revision: Revision(revision),
+            mod_revision: Revision(revision),
+            version: 1,
+            lease: None,
+        }
+    }
+
+    pub(in crate::watch) fn view(revision: u64, kvs: &[(&str, u64)]) -> CacheView {
+        CacheView::of(Revision(revision), kvs.iter().map(|(key, revision)| kv(key, *revision)).collect())
+    }
+
+    #[test]
+    fn differences_lead_from_one_view_to_the_other() {
+        let (before, after) = (view(4, &[("a", 1), ("b", 2), ("c", 3)]), view(9, &[("b", 2), ("c", 8), ("d", 9)]));
+        let changes = before.changes_to(&after);
+        let expected = [("a", Some(1), None), ("c", Some(3), Some(8)), ("d", None, Some(9))];
+        assert_eq!(changes.len(), expected.len());
+        for (change, (key, before, after)) in changes.iter().zip(expected) {
+            let revision = |kv: &Option<KeyValue>| kv.as_ref().map(|kv| kv.mod_revision.get());
+            assert_eq!((&change.key[..], revision(&change.before)), (key.as_bytes(), before));
+            assert_eq!((revision(&change.after), change.revision, change.merged), (after, Revision(9), true));
+        }
+    }
+
+    #[test]
+    fn a_view_is_read_by_key_and_by_interval() {
+        let view = view(3, &[("a/1", 1), ("a/2", 2), ("b", 3)]);
+        let keys = |range: KeyRange| view.range(&range).map(|kv| kv.mod_revision.get()).collect::<Vec<_>>();
+        assert_eq!(keys(KeyRange::all()), [1, 2, 3]);
+        assert_eq!(keys(KeyRange::prefix("a/")), [1, 2]);
+        assert_eq!(keys(KeyRange::from("a/2")), [2, 3]);
+        assert_eq!(keys(KeyRange::between("b", "a")), [0; 0], "an interval that ends before it begins");
+        assert_eq!(view.get("b"), Some(&kv("b", 3)));
+        assert_eq!((view.get("c"), view.len(), view.revision()), (None, 3, Revision(3)));
+    }
+
+    #[test]
+    fn cached_entries_do_not_keep_the_message_they_came_in() {
+        let message = Bytes::from(vec![b'm'; 1000]);
+        let part = |revision| KeyValue { key: message.slice(..1), value: message.slice(1..9), ..kv("", revision) };
+        let mut view = CacheView::of(Revision(1), vec![part(1)]);
+        assert!(message.is_unique(), "the list is kept");
+        let put = WatchEvent::Put { kv: part(2), previous: None };
+        let change = view.apply(&put);
+        drop(put);
+        assert!(message.is_unique(), "the event is kept");
+        assert_eq!((change.after.as_ref(), view.get("m")), (Some(&part(2)), Some(&part(2))));
+    }
+}
