@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use d_engine_common::clock::Moment;
+use d_engine_common::without;
 use d_engine_proto::v1;
 use futures_util::{FutureExt, StreamExt, stream};
 use parking_lot::Mutex;
@@ -177,7 +178,10 @@ impl Shared {
     /// Gives up all locks and leaderships, and releases those under which no work is running.
     pub(super) async fn end_claims(self: &Arc<Self>, deadline: Instant) {
         self.claims.ended.cancel();
-        let working: BTreeSet<u64> = self.work.holds().iter().map(|hold| hold.lease.get()).collect();
+        let mut working: BTreeSet<u64> = self.work.holds().iter().map(|hold| hold.lease.get()).collect();
+        if without!("running-work") {
+            working.clear();
+        }
         self.revoke_claims(|entry| !entry.is_registration && !working.contains(&entry.hold.lease.get()), deadline)
             .await;
     }

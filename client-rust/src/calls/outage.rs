@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use d_engine_common::without;
 use tokio::time::Instant;
 
 use super::closing::RELEASE_TIMEOUT;
@@ -72,7 +73,7 @@ impl Shared {
 
     /// Whether a release has waited for the cluster in vain, and no leader is known since.
     pub(super) fn is_unreachable(&self) -> bool {
-        self.has_failed_release.load(Ordering::Relaxed) && !self.state.lock().knows_leader()
+        self.has_failed_release.load(Ordering::Relaxed) && !self.state.lock().knows_leader() && !without!("one-wait")
     }
 
     /// Runs a `release` with its timeout: `budget`, or else the call timeout. An application that exits releases one

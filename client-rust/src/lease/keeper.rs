@@ -172,7 +172,11 @@ impl LeaseKeeper {
         let is_first = self.hold.end(HoldState::Released);
         let _reservation = shared.in_flight.reserve();
         let mut result = Ok(LeaseRevokeResponse { header: Header::default(), deleted: 0 });
-        if !self.hold.actual_state().loss().is_some_and(LossReason::is_lease_gone) {
+        let loss = self.hold.actual_state().loss();
+        if loss == Some(LossReason::Expired) && budget.is_none() {
+            // The cluster is probably unreachable, and the holder must hear of its loss now.
+            shared.network.tasks.spawn(self.client.revoke_lease(self.id()).into_future());
+        } else if !loss.is_some_and(LossReason::is_lease_gone) {
             let revoke = |timeout| self.client.revoke_lease(self.id()).timeout(timeout).into_future();
             match shared.time_release(budget, is_first || self.hold.is_overdue(), revoke).await {
                 Ok(response) => result = Ok(response),

@@ -3,6 +3,7 @@
 
 use std::fmt::Display;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -97,6 +98,15 @@ impl Candidate {
     }
 }
 
+/// Resigns when it is dropped, even if the work has passed its leadership on.
+struct Term(Arc<Leadership>);
+
+impl Drop for Term {
+    fn drop(&mut self) {
+        self.0.claim.leave_in_background();
+    }
+}
+
 impl Election {
     /// Runs `work` whenever this process is the leader, until the work is done. Observers receive `value` meanwhile.
     ///
@@ -126,24 +136,24 @@ impl Election {
     /// # Errors
     /// Only those that cannot pass, such as `InvalidArgument` for a name that is too long, or `WrongCluster`. A denied
     /// permission, a wrong password and an exceeded quota are logged and retried.
-    pub async fn lead<T, E: Display>(
+    pub async fn lead<T, E: Display, F: Future<Output = Result<T, E>>>(
         &self,
         value: impl IntoBytes,
-        mut work: impl AsyncFnMut(&Leadership) -> Result<T, E>,
+        mut work: impl FnMut(Arc<Leadership>) -> F,
     ) -> Result<Option<T>, Error> {
         let mut candidate = self.candidate(value);
         let cancel = self.client.scope().cancel.clone().unwrap_or_default();
         let mut stopped = pin!(cancel.run_until_cancelled(self.client.shared().claims.closing().cancelled()));
         loop {
-            let leadership = tokio::select! {
+            let term = tokio::select! {
                 biased;
                 _ = &mut stopped => return Ok(None),
                 elected = candidate.next_term() => match elected {
                     Err(error) if matches!(error.kind(), ErrorKind::Closed | ErrorKind::Cancelled) => return Ok(None),
-                    elected => elected?,
+                    elected => Term(Arc::new(elected?)),
                 },
             };
-            let working = cancel.run_until_cancelled(leadership.while_leader(work(&leadership)));
+            let working = cancel.run_until_cancelled(term.0.while_leader(async { work(Arc::clone(&term.0)).await }));
             let result = working.await.flatten().and_then(|result| {
                 // The work has probably failed only because its requests were cancelled too.
                 result
@@ -151,7 +161,8 @@ impl Election {
                     .ok()
             });
             // What cannot be released expires, so only a loss matters.
-            let was_lost = leadership.resign().await.is_err_and(|error| error.kind() == ErrorKind::LeaseNotFound);
+            let resigned = term.0.claim.release("leadership", None).await;
+            let was_lost = resigned.is_err_and(|error| error.kind() == ErrorKind::LeaseNotFound);
             if result.is_some() && !was_lost {
                 return Ok(result);
             }

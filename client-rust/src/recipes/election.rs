@@ -120,7 +120,7 @@ impl Election {
 #[derive(Debug)]
 #[must_use = "dropping it resigns"]
 pub struct Leadership {
-    claim: Claim,
+    pub(super) claim: Claim,
     token: FencingToken,
 }
 

@@ -77,6 +77,9 @@ impl JobRun {
     /// `LeaseNotFound` if the run was lost; `DeadlineExceeded` if the result is not recorded yet; otherwise as
     /// [`Client::put`].
     pub async fn finish(&self, result: Result<(), String>) -> Result<(), Error> {
+        if self.actual_state() == HoldState::Lost(LossReason::Expired) {
+            return self.guard.claim.release("run", None).await;
+        }
         self.finish_within(result, self.guard.claim.client().call_timeout().max(self.retry_for)).await
     }
 

@@ -307,7 +307,7 @@ impl LockGuard {
         self.claim.lost().await;
     }
 
-    /// Releases the lock. If the future is dropped, the lock is released in the background.
+    /// Releases the lock. If the lock has expired, or the future is dropped, it is released in the background.
     ///
     /// # Errors
     /// `LeaseNotFound` if the lock was already lost. Other errors are the same as for [`Client::put`], and the release

@@ -370,7 +370,7 @@ impl Claim {
 
     /// Leaves the queue, within `budget` if there is one, or else later in the background. May be called again.
     async fn leave(&self, budget: Option<Duration>) -> Result<(), Error> {
-        let is_first = self.hold().end(HoldState::Released);
+        let is_first = self.hold().end(HoldState::Released) || self.hold().is_overdue();
         self.claims().record_release(self.id, self.queue.name());
         let shared = self.client.shared();
         let _reservation = shared.in_flight.reserve();
@@ -382,10 +382,10 @@ impl Claim {
     }
 
     /// The same for a holder, to which a loss matters more than whether its lease could be revoked. After an expiry, the
-    /// cluster is probably unreachable, and a successor may be at work already: the holder must not wait.
+    /// cluster is probably unreachable, and a successor may be at work already: the holder waits only if it asks to.
     pub(super) async fn release(&self, noun: &str, budget: Option<Duration>) -> Result<(), Error> {
         let left = match self.hold().actual_state() {
-            HoldState::Lost(LossReason::Expired) => {
+            HoldState::Lost(LossReason::Expired) if budget.is_none() => {
                 self.leave_in_background();
                 Ok(())
             }
@@ -394,7 +394,7 @@ impl Claim {
         self.hold().actual_state().loss().map_or(left, |reason| Err(reason.error("release", noun)))
     }
 
-    fn leave_in_background(&self) {
+    pub(super) fn leave_in_background(&self) {
         self.hold().end(HoldState::Released);
         if self.claims().record_release(self.id, self.queue.name()) {
             self.client.shared().abandon_claim(self.id, self.client.clone());

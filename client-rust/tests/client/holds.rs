@@ -1,8 +1,9 @@
 //! The state of a lock, where a fake node can arrange what the conformance suite cannot.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use d_engine_client::{Client, ErrorKind, HoldState, KeyRange, LockGuard, LossReason};
+use d_engine_client::{Client, ErrorKind, HoldState, KeyRange, Leadership, LockGuard, LossReason};
 use d_engine_fake_nodes::store::Store;
 use d_engine_proto::ErrorCode;
 use futures_util::FutureExt;
@@ -251,4 +252,63 @@ async fn work_that_is_not_awaited_still_gets_a_moment_to_end() {
     drop(work);
     assert!(soon("the client closes", closed).await);
     assert!(store.leases().is_empty());
+}
+
+#[tokio::test]
+async fn work_that_finishes_while_the_client_closes_releases_without_an_error() {
+    let store = FakeStore::new();
+    let nodes = nodes(1, &store);
+    let client = client(&nodes);
+    let guard = acquire(&client, LONG).await;
+    let _work = guard.begin_work().unwrap();
+    client.close();
+    assert_eq!(guard.hold_state(), HoldState::Lost(LossReason::ClientClosed));
+    assert!(!soon("the client closes", client.close_within(Duration::ZERO)).await);
+    assert_eq!(store.leases().len(), 1, "its work still runs");
+    guard.release().await.unwrap();
+    assert!(store.leases().is_empty());
+}
+
+#[tokio::test]
+async fn work_that_outlives_its_client_keeps_the_lock_of_an_interrupted_write() {
+    let store = FakeStore::new();
+    let nodes = nodes(1, &store);
+    let client = client(&nodes);
+    let guard = acquire(&client, LONG).await;
+    let (_work, revision) = (guard.begin_work().unwrap(), store.revision());
+    nodes[0].behave(Behaviour::ApplyAndHang);
+    let write = tokio::spawn(client.put("k", "v").into_future());
+    eventually("the write has arrived", || store.revision() > revision).await;
+    nodes[0].behave(Behaviour::Serve);
+    client.close();
+    assert_eq!(write.await.unwrap().unwrap_err().kind(), ErrorKind::Closed);
+    assert_eq!(guard.release().await.unwrap_err().kind(), ErrorKind::Closed);
+    assert_eq!(store.leases().len(), 1);
+}
+
+#[tokio::test]
+async fn leader_only_work_runs_in_a_task_and_ends_with_its_client() {
+    let store = FakeStore::new();
+    let nodes = nodes(1, &store);
+    let client = client(&nodes);
+    let (election, (started, mut starts)) = (client.election("e").ttl(LONG), tokio::sync::mpsc::channel(1));
+    let leader = tokio::spawn(async move {
+        let work = async |leadership: Arc<Leadership>| {
+            started.send(leadership.token()).await.unwrap();
+            std::future::pending::<Result<(), String>>().await
+        };
+        election.lead("me", work).await
+    });
+    soon("the work", starts.recv()).await.unwrap();
+    assert!(soon("the client closes", client.close_within(LONG)).await);
+    assert_eq!(leader.await.unwrap().unwrap(), None);
+    assert!(store.leases().is_empty());
+}
+
+#[tokio::test]
+async fn a_candidate_returns_a_value_that_is_too_large() {
+    let nodes = nodes(1, &FakeStore::new());
+    let election = client(&nodes).election("e");
+    let lead = election.lead(vec![0; 2 << 20], async |_| Ok::<(), String>(()));
+    assert_eq!(soon("the error", lead).await.unwrap_err().kind(), ErrorKind::ResourceExhausted);
 }

@@ -17,7 +17,7 @@ scenarios:
   - put: {key: checkpoint, value: one}
   - &locked {lock: {name: l, now: true}, client: other, gives: {error: {code: Locked}}}
   - {count: {consistency: linearizable}, client: other, gives: {count: 4}}
-  - {release: {handle: $it}, for: *all, gives: &loss {error: {code: LeaseNotFound}}}
+  - {release: {handle: $it}, for: *all}
   - await: close
   ends: {checkpoint: one}
 
@@ -29,11 +29,11 @@ scenarios:
   - *close
   - pass: 6000
   - *locked
-  - &end {release: {handle: $lock.handle}, gives: *loss}
+  - &end {release: {handle: $lock.handle}}
   - await: close
   ends: {}
 
-- name: a block that outlasts the timeout keeps its lock
+- name: a block that outlasts the timeout keeps its lock until it ends
   steps:
   - open: {}
   - *other
@@ -42,8 +42,9 @@ scenarios:
   - *locked
   - warned: [work was running, <prefix>l/]
   - *end
+  ends: {}
 
-- name: a block closes its own client without a deadlock, and only its lock stays
+- name: a block closes its own client without a deadlock, and releases its lock when it ends
   steps:
   - open: {}
   - *other
@@ -53,6 +54,19 @@ scenarios:
   - {lock: {name: idle, now: true}, client: other}
   - *locked
   - *end
+  - not_warned: [work was running]
+  ends: {}
+
+- name: a block that loses its lock while closing waits for it fails
+  steps:
+  - open: {}
+  - *other
+  - *lock
+  - *close
+  - lost: {handle: $lock.handle}
+  - {delete_range: {}, client: other}
+  - {release: {handle: $lock.handle}, gives: {error: {code: LeaseNotFound}}}
+  - await: close
 
 - name: a run that ends while closing waits for it is recorded
   steps:

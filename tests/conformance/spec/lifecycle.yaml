@@ -50,11 +50,12 @@ scenarios:
   - exit: {}
   ends: {}
 
-- name: after a fork, the child has no use of what its parent opened, and opens its own
+- name: after a fork, the child has no use of a watch of its parent, and opens its own client
   steps:
   - put: {key: a, value: one}
+  - {watch: {}, as: watch}
   - fork: {}
-  - put: {key: a, value: two}
+  - next: {handle: $watch.handle}
     gives: {error: {code: UsedAfterFork, outcome: NotApplied}}
   - open: {client: child}
   - put: {key: b, value: two}

@@ -63,6 +63,16 @@ scenarios:
   - wait_registered: {handle: $a.handle}
   - converges: {a: two, b: one, c: one}
 
+- name: a lazy cache opens while no node is reachable, and has no answer until it has loaded
+  cluster: narrow
+  steps:
+  - write: {a: one}
+  - unreachable: [1]
+  - {cache: {lazy: true}, as: cache}
+  - {cached: {handle: $cache.handle}, gives: {error: {code: Unavailable}}}
+  - unreachable: []
+  - {cached: {handle: $cache.handle, wait: true}, gives: {loaded: true, kvs: [{value: one}]}}
+
 - name: a cache has the live instances after a restore
   cluster: users
   steps:

@@ -27,6 +27,7 @@ const OPERATIONS: &[Operation] = &[
     ("keep_lease", &["ttl_ms", "block"], false),
     ("lock", &["name", "ttl_ms", "now", "permits", "label", "block"], false),
     ("campaign", &["name", "value", "ttl_ms", "block"], false),
+    ("lead", &["name", "value", "key", "work", "ttl_ms"], false),
     ("once", &["name", "scheduled_ms", "ttl_ms", "label", "overlap", "takeover", "block"], false),
     ("finish", &["handle", "failed", "error", "block"], false),
     ("proclaim", &["handle", "value"], false),
@@ -38,8 +39,8 @@ const OPERATIONS: &[Operation] = &[
     ("update", &["handle", "value"], false),
     ("wait_registered", &["handle"], false),
     ("registration_state", &["handle", "until"], false),
-    ("cache", &["start", "end"], false),
-    ("cached", &["handle"], false),
+    ("cache", &["start", "end", "lazy"], false),
+    ("cached", &["handle", "wait"], false),
     ("watch_cache", &["handle"], false),
     ("release", &["handle"], false),
 ];

@@ -264,6 +264,7 @@ impl Act {
         match self {
             Self::Cancel(_) => Some("cancel"),
             Self::Fork(_) => Some("fork"),
+            Self::Call(name, _) if name == "lead" => Some("lead"),
             Self::Open(open) if open.without_session => Some("without_session"),
             Self::Call(name, with) if name == "lease_grant" && with.contains_key("lease") => Some("lease_id"),
             _ => None,

@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use d_engine_client::{
     Cache, CacheChanges, CancellationToken, Candidate, Client, ElectionObserver, Error, ErrorKind, HoldState, JobRun,
-    KeyRange, Leadership, LeaseId, LeaseKeeper, LockGuard, Registration, RegistrationState, Revision, SnapshotWatch,
-    WatchStream, WatchUpdate,
+    KeyRange, Leadership, LeaseId, LeaseKeeper, LockGuard, LossReason, Registration, RegistrationState, Revision,
+    SnapshotWatch, WatchStream, WatchUpdate,
 };
 use d_engine_proto::v1::{self, answer, operation};
 use futures_util::{FutureExt, Stream, StreamExt, TryStream, TryStreamExt};
@@ -490,6 +490,11 @@ impl Handles {
     ) -> Result<ClientReply, ResourceError> {
         // An unknown handle was released before.
         let Some((resource, usage)) = self.begin_release(handle) else { return Ok(ClientReply::Done(Done {})) };
+        // The cluster is probably unreachable, and a successor may be at work already.
+        if resource.actual_state() == HoldState::Lost(LossReason::Expired) {
+            release_in_background(resource, Duration::ZERO);
+            return Err(self.hold_error(handle).map_or(ResourceError::UnknownHandle, ResourceError::Call));
+        }
         let was_released = resource.hold_state() == HoldState::Released;
         let mut release = Box::pin(async move {
             let _until_released = usage;

@@ -2,7 +2,7 @@
 
 use d_engine_tests::wait;
 
-use super::steps::{SECOND, times_reached};
+use super::steps::{SECOND, members, times_reached};
 use crate::actions::lasting::slow_down;
 use crate::clock;
 use crate::cluster::Cluster;
@@ -49,4 +49,18 @@ pub(super) async fn short_timeout_is_enough_for_one_response(cluster: &'static C
         client.put("key", "").timeout(timeout).await.map_err(|error| error.to_string())?;
     }
     Ok(())
+}
+
+/// The lock stays until the work has ended. Its release then arrives although the leader has just exited.
+pub(super) async fn work_outlives_its_client(cluster: &'static Cluster) -> Result<(), String> {
+    let (client, rival) = (cluster.client(), cluster.client());
+    let guard = client.lock("lock").ttl(60 * SECOND).acquire().await.map_err(|error| error.to_string())?;
+    let _work = guard.begin_work().map_err(|error| error.to_string())?;
+    assert!(!client.close_within(SECOND).await && !guard.is_held());
+    if rival.lock("lock").acquire_now().await.is_ok() {
+        return Err("closing has released a lock under running work".to_owned());
+    }
+    members(cluster)[0].kill(clock::NEVER);
+    guard.release().await.map_err(|error| error.to_string())?;
+    rival.lock("lock").acquire_now().await.map(drop).map_err(|error| error.to_string())
 }

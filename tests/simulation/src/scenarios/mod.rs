@@ -83,6 +83,7 @@ pub(crate) const SCENARIOS: &[Scenario] = scenarios! {
     clients::leases_are_kept_over_slow_links,            FIVE_NODES, ["renewal-timeout"];
     clients::status_waits_for_a_slow_handshake,          DEFAULT,    ["slow-handshake"];
     clients::short_timeout_is_enough_for_one_response,   DEFAULT,    [];
+    clients::work_outlives_its_client,                   DEFAULT,    ["running-work"];
     copies::staging_clones_stay_out_during_reboots,      DEFAULT,    ["confinement"];
     copies::drills_stop_no_member,                       DEFAULT,    ["former-quorum"];
     grace::kept_leases_outlast_leader_changes,           DEFAULT,    ["renewals"];
@@ -91,6 +92,8 @@ pub(crate) const SCENARIOS: &[Scenario] = scenarios! {
     outages::only_the_cluster_ends_a_lease,              DEFAULT,    ["lapsed-lease"];
     outages::runs_expire_only_where_a_rival_may_start,   DEFAULT,    ["lapsed-lease"];
     outages::results_and_releases_outlast_an_outage,     DEFAULT,    ["late-cleanup"];
+    outages::expired_work_gets_no_successor,             DEFAULT,    ["expired-work"];
+    outages::exit_waits_for_the_cluster_once,            DEFAULT,    ["one-wait"];
     outages::expiring_tokens_end_nothing,                TOKEN_TTL,  [];
     outages::proxy_and_hung_follower_cost_no_lease,      DEFAULT,    ["proxy-retries"];
 };

@@ -11,6 +11,7 @@ use super::steps::{SECOND, elect, members};
 use crate::actions::access;
 use crate::clock::{self, NEVER};
 use crate::cluster::Cluster;
+use crate::machine::Machine;
 use crate::network::proxy::Proxy;
 
 const TTL: Duration = Duration::from_secs(10);
@@ -81,6 +82,48 @@ pub(super) async fn results_and_releases_outlast_an_outage(cluster: &'static Clu
     wait::pass(TTL / 2).await;
     assert_eq!(client.jobs("job").await.expect(HEALTHY)["job"].status, RunStatus::Succeeded);
     client.lock("lock").acquire_now().await.map(drop).map_err(|error| error.to_string())
+}
+
+pub(super) async fn expired_work_gets_no_successor(cluster: &'static Cluster) -> Result<(), String> {
+    let (client, rival) = (cluster.client(), cluster.client());
+    let run = win(client.once("job", UNIX_EPOCH + SECOND).next_time(UNIX_EPOCH + 2 * SECOND)).await?;
+    let guard = client.lock("lock").acquire().await.expect(HEALTHY);
+    let work = guard.begin_work().expect(HEALTHY);
+    let next_run = || win(rival.once("job", UNIX_EPOCH + 2 * SECOND));
+
+    begin_outage(cluster);
+    wait::pass(OUTAGE + 6 * TTL).await;
+    assert!(!run.is_held() && !guard.is_held(), "a loss is final");
+    if next_run().await.is_ok() || rival.lock("lock").acquire_now().await.is_ok() {
+        return Err("a successor has started beside running work".to_owned());
+    }
+    assert!(run.finish(Ok(())).await.is_err() && guard.release().await.is_err());
+    drop(work);
+    wait::pass(SECOND).await;
+    next_run().await?;
+    rival.lock("lock").acquire_now().await.map(drop).map_err(|error| error.to_string())
+}
+
+pub(super) async fn exit_waits_for_the_cluster_once(cluster: &'static Cluster) -> Result<(), String> {
+    for fail in [Machine::kill, Machine::pause] {
+        let client = cluster.client_with_timeout(5 * SECOND);
+        let registration = client.register("service", "").ttl(OUTAGE).await.expect(HEALTHY);
+        let keeper = client.keep_lease(OUTAGE).await.expect(HEALTHY);
+        let guard = client.lock(format!("lock-{}", keeper.id())).ttl(OUTAGE).acquire().await.expect(HEALTHY);
+
+        let begun = clock::elapsed();
+        cluster.machines().iter().for_each(|machine| fail(machine, begun + OUTAGE));
+        assert!(
+            guard.release().await.is_err() && registration.close().await.is_err() && keeper.revoke().await.is_err()
+        );
+        client.close_within(OUTAGE).await;
+        let took = clock::elapsed().saturating_sub(begun);
+        if took > 7 * SECOND {
+            return Err(format!("the exit took {took:?}"));
+        }
+        wait::pass(OUTAGE + TTL).await;
+    }
+    Ok(())
 }
 
 pub(super) async fn expiring_tokens_end_nothing(cluster: &'static Cluster) -> Result<(), String> {

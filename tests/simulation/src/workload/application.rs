@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use d_engine_client::Client;
+use d_engine_tests::wait;
 use futures_util::StreamExt;
 use futures_util::future::LocalBoxFuture;
 use tokio::sync::{Notify, mpsc};
@@ -48,6 +49,8 @@ impl Application {
             let close = async {
                 closing.notified().await;
                 client.close_within(time_between(50, 1600)).await;
+                // Work that cannot be cancelled goes on.
+                wait::pass(time_between(50, 1600)).await;
             };
             tokio::select! {
                 biased;

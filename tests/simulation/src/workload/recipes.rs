@@ -12,7 +12,7 @@ use super::{pass_or_race, random};
 use crate::actions::Turn;
 use crate::cluster::Cluster;
 use crate::ledger::Job;
-use crate::oracle::{Oracle, expect};
+use crate::oracle::{Cause, Oracle, expect};
 use crate::settings::{one_in, time_between};
 use crate::{clock, trace};
 
@@ -43,7 +43,16 @@ async fn hold(turn: &Turn, client: &Client, permits: u32, ttl: Duration, time_ma
     trace::count("lock or permit held");
     let place = || Place { key: guard.key(), token: guard.token(), permits: Some(permits) };
     Holder::add(turn.cluster, guard.lease(), Some(place()), &guard, |it| (it.hold_state(), it.remaining()));
-    let _ = guard.while_held(pass_or_race(turn.cluster, time_max.min(turn.remaining()), &guard.key())).await;
+    let key = guard.key();
+    let work = pass_or_race(turn.cluster, time_max.min(turn.remaining()), &key);
+    if one_in(2) {
+        let _ = guard.while_held(work).await;
+    } else {
+        // Like a thread, this work ignores a loss, and may outlive its client.
+        let _running = guard.begin_work()?;
+        work.await;
+        check_not_released(turn.cluster, &place());
+    }
     if !time_max.is_zero() && one_in(3) {
         return write_fenced(turn.cluster, client, guard.still_held(), place()).await;
     }
@@ -154,6 +163,13 @@ async fn write_fenced(cluster: &Cluster, client: &Client, fence: Compare, place:
 fn check_released(cluster: &Cluster, Place { key, token, .. }: &Place) {
     cluster.check(|oracle| {
         oracle.deletion(key, token.revision.get()).map(drop).ok_or(format!("{key:?} exists after its release"))
+    });
+}
+
+fn check_not_released(cluster: &Cluster, Place { key, token, .. }: &Place) {
+    cluster.check(|oracle| match oracle.deletion(key, token.revision.get()) {
+        Some(deletion) if deletion.cause == Cause::Recipe => Err(format!("{key:?} was released under running work")),
+        _ => Ok(()),
     });
 }
 

@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use d_engine_client::{
-    Cache, CacheChange, CacheChanges, Client, Error, FencingToken, JobRun, Leadership, LeaseId, LeaseKeeper, LockGuard,
-    OnceResult, Outcome, Registration, RegistrationState, Revision, TxnResponse, TxnResult, WatchEvent, WatchStream,
-    WatchUpdate,
+    Cache, CacheChange, CacheChanges, Client, Error, FencingToken, JobRun, LazyCache, Leadership, LeaseId, LeaseKeeper,
+    LockGuard, OnceResult, Outcome, Registration, RegistrationState, Revision, TxnResponse, TxnResult, WatchEvent,
+    WatchStream, WatchUpdate,
 };
 use d_engine_conformance::text::encode;
 use serde_json::{Value, json};
 use tokio::sync::Mutex as Turn;
 
-use crate::lines::{Call, Claim, ClaimRun, Put, key_value, key_values, with_options};
+use crate::lines::{Call, Claim, ClaimRun, Lead, Put, key_value, key_values, with_options};
 use crate::{Driver, Flaw};
 
 /// What a handle stands for.
@@ -25,6 +25,7 @@ pub(crate) enum Resource {
     Leadership(Arc<Leadership>),
     Registration(Arc<Registration>),
     Cache(Cache),
+    LazyCache(LazyCache),
     Changes(Cache, Arc<Turn<CacheChanges>>),
 }
 
@@ -201,6 +202,7 @@ pub(crate) async fn call(
             let (token, lease) = (leads.token(), leads.lease());
             held(driver.keep(Resource::Leadership(Arc::new(leads))), token, lease)
         }
+        Call::Lead(request) => lead(&client, request).await?,
         Call::Leader(claim) => match client.election(claim.name.0).leader().await? {
             None => json!({ "present": false, "value": "", "epoch": 0, "revision": 0 }),
             Some(leader) => json!({
@@ -269,13 +271,21 @@ pub(crate) async fn call(
             Resource::Registration(registration) => registration_state(&registration, until.as_deref()).await,
             _ => json!({ "malformed": "it is no registration" }),
         },
+        Call::Cache(range) if range.lazy => {
+            json!({ "handle": driver.keep(Resource::LazyCache(client.cache(range.keys()).lazy())) })
+        }
         Call::Cache(range) => {
             json!({ "handle": driver.keep(Resource::Cache(timed!(client.cache(range.keys()), timeout)?)) })
         }
-        Call::Cached(of) => match driver.resource(of.handle) {
-            Resource::Cache(cache) => json!({ "kvs": cache.try_view()?.iter().map(key_value).collect::<Vec<_>>() }),
-            _ => json!({ "malformed": "it is no cache" }),
-        },
+        Call::Cached { handle, wait } => {
+            let view = match driver.resource(handle) {
+                Resource::Cache(cache) => cache.try_view()?,
+                Resource::LazyCache(cache) if wait == Some(true) => cache.loaded().await?.try_view()?,
+                Resource::LazyCache(cache) => cache.try_view()?,
+                _ => return Ok(json!({ "malformed": "it is no cache" })),
+            };
+            json!({ "kvs": view.iter().map(key_value).collect::<Vec<_>>(), "loaded": true })
+        }
         Call::WatchCache(of) => match driver.resource(of.handle) {
             Resource::Cache(cache) => {
                 let changes = Arc::new(Turn::new(cache.changes()));
@@ -338,6 +348,28 @@ async fn lock(driver: &Driver, client: &Client, timeout: Option<Duration>, claim
     let guard = if claim.now { lock.acquire_now().await? } else { lock.acquire().await? };
     let (token, lease) = (guard.token(), guard.lease());
     Ok(held(driver.keep(Resource::Lock(Arc::new(guard))), token, lease))
+}
+
+async fn lead(client: &Client, request: Lead) -> Result<Value, Error> {
+    let (mut election, mut terms) = (client.election(&request.name.0), 0);
+    if let Some(ttl_ms) = request.ttl_ms {
+        election = election.ttl(Duration::from_millis(ttl_ms));
+    }
+    let work = |leadership: Arc<Leadership>| {
+        terms += 1;
+        let put = client.put(&request.key.0, terms.to_string()).lease(leadership.lease());
+        let plan = request.work.iter().take(terms).next_back().cloned().unwrap_or_default();
+        async move {
+            put.await.map_err(|error| error.to_string())?;
+            match plan.as_str() {
+                "finish" => Ok(()),
+                "fail" => Err("planned failure".to_owned()),
+                _ => std::future::pending().await,
+            }
+        }
+    };
+    let result = election.lead(&request.value.0, work).await?;
+    Ok(json!({ "terms": terms, "finished": result.is_some() }))
 }
 
 async fn once(driver: &Driver, client: &Client, timeout: Option<Duration>, claim: ClaimRun) -> Result<Value, Error> {

@@ -66,6 +66,7 @@ pub(crate) enum Call {
     KeepLease(Grant),
     Lock(Claim),
     Campaign(Claim),
+    Lead(Lead),
     Once(ClaimRun),
     Finish(FinishRun),
     Proclaim(Proclaim),
@@ -79,7 +80,7 @@ pub(crate) enum Call {
     WaitRegistered(Handle),
     RegistrationState { handle: u64, until: Option<String> },
     Cache(Watch),
-    Cached(Handle),
+    Cached { handle: u64, wait: Option<bool> },
     WatchCache(Handle),
 }
 
@@ -379,6 +380,8 @@ pub(crate) struct Watch {
     pub(crate) no_puts: bool,
     #[serde(default)]
     pub(crate) no_deletes: bool,
+    #[serde(default)]
+    pub(crate) lazy: bool,
 }
 
 impl Watch {
@@ -408,6 +411,16 @@ pub(crate) struct Claim {
     pub(crate) permits: Option<u32>,
     #[serde(default)]
     pub(crate) label: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Lead {
+    pub(crate) name: Text,
+    pub(crate) value: Text,
+    pub(crate) key: Text,
+    pub(crate) work: Vec<String>,
+    pub(crate) ttl_ms: Option<u64>,
 }
 
 #[derive(Deserialize)]

@@ -101,7 +101,9 @@ impl Driver {
 
     async fn execute(&self, line: Line, cancel: CancellationToken) -> Result<Value, Error> {
         match line.verb {
-            Verb::Hello {} => return Ok(json!({ "schema": 1, "can": ["cancel", "lease_id", "without_session"] })),
+            Verb::Hello {} => {
+                return Ok(json!({ "schema": 1, "can": ["cancel", "lead", "lease_id", "without_session"] }));
+            }
             Verb::Open(open) => {
                 let client = open.build(&self.engine).await?;
                 lock(&self.clients).insert(line.client, client);
