@@ -55,7 +55,7 @@ scenarios:
   - *locked
   - *end
   - not_warned: [work was running]
-  ends: {}
+  - {lock: {name: l, now: true}, client: other}
 
 - name: a block that loses its lock while closing waits for it fails
   steps:

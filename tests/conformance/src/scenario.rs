@@ -13,7 +13,7 @@ use crate::operations;
 pub const SCHEMA: u32 = 1;
 
 /// The families, in the order of the report. Each is a file in `spec/`.
-pub const FAMILIES: [&str; 21] = [
+pub const FAMILIES: [&str; 22] = [
     "edge_values",
     "kv",
     "consistency",
@@ -32,6 +32,7 @@ pub const FAMILIES: [&str; 21] = [
     "errors",
     "lifecycle",
     "closing",
+    "lead",
     "warnings",
     "backpressure",
     "tls",
