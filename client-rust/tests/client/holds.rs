@@ -211,7 +211,7 @@ async fn work_that_blocks_on_the_client_after_its_hold_has_ended_does_not_hang()
         client.close();
         assert!((0..1_000_000).any(|_| client.get("k").into_future().now_or_never().is_some()));
     };
-    assert_eq!(guard.while_held(work).await, None);
+    assert_eq!(guard.while_held(work).await, Some(()), "closing has kept the lock for it");
 }
 
 #[tokio::test]

@@ -370,13 +370,14 @@ async fn the_metrics_are_those_of_the_document_and_count_what_happened() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_idle_client_warns_of_an_unreachable_cluster_once_a_minute() {
+async fn an_unreachable_cluster_is_a_warning_once_a_minute_unless_the_client_is_idle() {
     // It does not listen.
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let (address, recorder) = (socket.local_addr().unwrap().to_string(), Recorder::default());
-    let _client = Client::builder().endpoints([&address]).observer(recorder.clone()).build().unwrap();
-    for (seconds, count) in [(9, 0), (50, 1), (60, 2)] {
+    let client = Client::builder().endpoints([&address]).observer(recorder.clone()).build().unwrap();
+    for (is_idle, seconds, count) in [(false, 9, 0), (false, 50, 1), (false, 60, 2), (true, 200, 2)] {
+        let _cache = (!is_idle).then(|| client.cache_prefix("settings/").lazy());
         let _ = tokio::time::timeout(Duration::from_secs(seconds), std::future::pending::<()>()).await;
         let warnings = recorder.0.lock().warnings.clone();
         assert!(warnings.len() == count && warnings.iter().all(|text| text.contains(&address)), "{warnings:?}");
