@@ -3,8 +3,8 @@
 >>> import d_engine
 >>> with d_engine.Client() as client:
 ...     written = client.put("greeting", "hello")
-...     print(client.get("greeting").value)
-b'hello'
+...     print(client.get("greeting").text)
+hello
 
 `d_engine.aio` has the asyncio client, `d_engine.op` has the conditions and operations of transactions, and
 `d_engine.testing` runs test servers.

@@ -1,25 +1,75 @@
 """Blocking calls into the library; `d_engine.aio` has its own kind."""
 
+import sys
 import time
 from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
-from typing import Generic, NamedTuple, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Generic, NamedTuple, TypeVar
 
 from d_engine import _native
 from d_engine.answers import FencingToken, KeyValue, RunRecord
-from d_engine.types import Duration
+from d_engine.errors import cancelled_too_late
+from d_engine.types import Between, Data, Duration
+
+if TYPE_CHECKING:
+    from d_engine._gevent import CooperativeCalls
 
 T = TypeVar("T")
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
-Calls: TypeAlias = _native.Client
-"""The blocking calls of a client."""
+
+def uses_gevent() -> bool:
+    """Whether gevent has patched the process, which it may do after a client was created."""
+    monkey = sys.modules.get("gevent.monkey")
+    # The function is missing while another thread imports the module.
+    return monkey is not None and hasattr(monkey, "is_module_patched") and monkey.is_module_patched("socket")
 
 
-def calls_of(client: _native.Client) -> Calls:
-    """The blocking calls of this client."""
-    return client
+class Calls:
+    """The blocking calls of a client. Under gevent, they block only their greenlet."""
+
+    def __init__(self, client: _native.Client) -> None:
+        self._client = client
+        self._cooperative: CooperativeCalls | None = None
+
+    def call(
+        self, request: _native.Request[T], timeout: Duration | None = None, late: Callable[[T], None] | None = None
+    ) -> T:
+        """Makes a call and waits for its answer. If it succeeds although it was interrupted, `late` gets the answer."""
+        return self._waiter().call(request, timeout, late)
+
+    def lock_id(self, request: _native.Request[T]) -> tuple[int, bytes] | None:
+        """Identifies the lock or the election that a request acquires; `None` for any other request."""
+        return self._client.lock_id(request)
+
+    def close(self, timeout: Duration | None, inside: tuple[_native.Handle, ...]) -> bool:
+        """Closes the client. `inside` has the blocks that the caller is in."""
+        return self._waiter().close(timeout, inside)
+
+    def _waiter(self) -> "_native.Client | CooperativeCalls":
+        if not uses_gevent():
+            return self._client
+        from d_engine import _gevent
+
+        self._cooperative = self._cooperative or _gevent.CooperativeCalls(self._client)
+        return self._cooperative if _gevent.can_wait() else self._client
+
+
+def outcome_of_cancelled(
+    request: _native.Request[T], answer: T | BaseException, late: Callable[[T], None] | None
+) -> BaseException:
+    """Disposes of the answer of a cancelled call, and returns the error that says what became of the call."""
+    if isinstance(answer, BaseException):
+        return answer
+    if late is not None:
+        late(answer)
+    if isinstance(answer, Opened):
+        # Nobody will use the resource, and the answer may live as long as the exception.
+        answer.handle.forget()
+    return cancelled_too_late(request.writes(), answer)
 
 
 class Reader(Generic[T]):
@@ -32,7 +82,7 @@ class Reader(Generic[T]):
 
     def next(self, request: _native.Request[T], timeout: Duration | None) -> T:
         """Returns a late answer if there is one, or else asks for the next one."""
-        if self._late:
+        with suppress(IndexError):
             return self._late.popleft()
         return self._calls.call(request, timeout, self._late.append)
 
@@ -43,6 +93,12 @@ def time_left(timeout: Duration | None, begun: float) -> float | None:
         return None
     seconds = timeout.total_seconds() if isinstance(timeout, timedelta) else float(timeout)
     return max(begun + seconds - time.monotonic(), 0.0)
+
+
+def describe_keys(key: Data | None, prefix: Data | None, between: Between | None) -> str:
+    """A choice of keys, for a `repr`."""
+    chosen = {"key": key, "prefix": prefix, "between": between}
+    return next((f"{name}={keys!r}" for name, keys in chosen.items() if keys is not None), "prefix=''")
 
 
 def unix_ms(scheduled: datetime | float) -> int:

@@ -1,15 +1,33 @@
-"""Passes the library's log records to `logging`, in one daemon thread for each process."""
+"""Passes the library's log records to `logging`, in a daemon thread that ends with its client."""
 
 import atexit
 import logging
-import os
-import selectors
+import select
 import signal
 import threading
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 from contextlib import contextmanager, suppress
 
 from d_engine import _native
+from d_engine.errors import UsedAfterFork
+
+_LAST_RECORDS_SECONDS = 5
+"""How long closing a client waits for a slow log handler."""
+
+
+def _name_source(record: logging.LogRecord) -> bool:
+    record.msg = f"d-engine: {record.msg}"
+    return True
+
+
+def named_logger(name: str) -> logging.Logger:
+    """A logger whose messages name d-engine. Python's default format, and Celery's, omit the name of the logger."""
+    logger = logging.getLogger(name)
+    logger.addFilter(_name_source)
+    return logger
+
+
+logger = named_logger("d_engine")
 
 
 @contextmanager
@@ -18,56 +36,81 @@ def _signals_blocked() -> Generator[None, None, None]:
     if not hasattr(signal, "pthread_sigmask"):
         yield
         return
-    mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     try:
         yield
     finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+        # Not `SIG_SETMASK`: greenlets share one mask, and may leave this block in any order.
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, signal.valid_signals() - before)
 
 
-class _Forwarder:
-    def __init__(self) -> None:
-        self.native = _native.Log()
+def _wait_until_readable(descriptor: int) -> None:
+    """Lets other greenlets run if gevent has patched `select`. It opens no descriptor, which a fork would close."""
+    if hasattr(select, "poll"):
+        poll = select.poll()
+        poll.register(descriptor, select.POLLIN)
+        poll.poll()
+    else:
+        select.select([descriptor], [], [])
+
+
+class _Forwarder(threading.Thread):
+    def __init__(self, log: _native.Log) -> None:
+        super().__init__(name="d-engine-log", daemon=True)
+        self.log = log
         self.is_logging = threading.Lock()
-        # A wait in the library would block the whole process if gevent has replaced its threads.
-        self._ready = selectors.DefaultSelector()
-        self._ready.register(self.native, selectors.EVENT_READ)
 
-    def start(self) -> None:
-        # The thread inherits the mask. A signal that it received would not wake the main thread.
-        # An interpreter that is exiting starts no thread.
-        with _signals_blocked(), suppress(RuntimeError):
-            threading.Thread(target=self._run, name="d-engine-log", daemon=True).start()
+    def run(self) -> None:
+        # A greenlet, unlike a thread, goes on in a forked child.
+        with suppress(UsedAfterFork):
+            while True:
+                has_ended = self.log.has_ended()
+                with self.is_logging:
+                    self.flush()
+                if has_ended:
+                    break
+                _wait_until_readable(self.log.fileno())
+        # gevent changes the ID of a thread that is older than its patch. `threading` would fail to unlist the thread.
+        if threading.get_ident() != self.ident:
+            active = vars(threading)["_active"]
+            active[threading.get_ident()] = active.pop(self.ident, self)
 
-    def _run(self) -> None:
-        while _forwarders.get(os.getpid()) is self:
-            with self.is_logging:
-                flush()
-            self._ready.select()
+    def flush(self) -> None:
+        for is_warning, text in self.log.take():
+            # A failing filter or handler must not end all logging.
+            with suppress(Exception):
+                logger.log(logging.WARNING if is_warning else logging.INFO, "%s", text)
 
 
-_forwarders: dict[int, _Forwarder] = {}
-"""By process ID: a forked child leaves the forwarder of its parent alone."""
+def _forwarders() -> Iterator[tuple[_Forwarder, bool]]:
+    """The threads of this process, each with whether its client has ended."""
+    for thread in threading.enumerate():
+        # A server that forks in C, such as uWSGI, may leave the parent's threads in the list.
+        with suppress(UsedAfterFork):
+            if isinstance(thread, _Forwarder):
+                yield thread, thread.log.has_ended()
 
 
-def followed(client: _native.Client) -> _native.Client:
+def forward(log: _native.Log) -> None:
     """Logs the records of a new client from now on."""
-    if os.getpid() not in _forwarders and _forwarders.setdefault(os.getpid(), new := _Forwarder()) is new:
-        new.start()
-    _forwarders[os.getpid()].native.follow(client)
-    return client
+    # The thread inherits the mask. A signal that it received would not wake the main thread.
+    # An interpreter that is exiting starts no thread.
+    with _signals_blocked(), suppress(RuntimeError):
+        _Forwarder(log).start()
 
 
-def flush() -> None:
-    """Logs the pending records in this thread."""
-    for is_warning, text in _forwarders[os.getpid()].native.take():
-        # A failing filter or handler must not end all logging.
-        with suppress(Exception):
-            logging.getLogger("d_engine").log(logging.WARNING if is_warning else logging.INFO, "%s", text)
+def join_closed() -> None:
+    """Waits until the threads of closed clients have logged their last records and ended."""
+    for forwarder, has_ended in _forwarders():
+        # Neither the thread itself nor gevent's hub can wait.
+        with suppress(RuntimeError, AssertionError):
+            if has_ended:
+                forwarder.join(_LAST_RECORDS_SECONDS)
 
 
 @atexit.register
 def stop() -> None:
-    """Stops the thread, because Python aborts at exit if a daemon thread is writing to standard error."""
-    if (forwarder := _forwarders.get(os.getpid())) and forwarder.is_logging.acquire(timeout=1):
-        flush()
+    """Stops the threads, because Python aborts at exit if a daemon thread is writing to standard error."""
+    for forwarder, _ in _forwarders():
+        if forwarder.is_logging.acquire(timeout=1):
+            forwarder.flush()

@@ -8,7 +8,6 @@ a second is taken to come from this replica's clock. A time without one was chos
 # APScheduler has no type annotations.
 # pyright: basic
 
-import logging
 import re
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -21,13 +20,14 @@ from apscheduler.triggers.cron import CronTrigger
 from apscheduler.triggers.date import DateTrigger
 from apscheduler.triggers.interval import IntervalTrigger
 
+from d_engine._log import named_logger
 from d_engine._outages import claim_deadline
 
 _EPOCH = datetime.fromtimestamp(0, UTC)
 _RETRY_MAX = timedelta(days=365)
 _RETENTION = timedelta(days=7)
 
-logger = logging.getLogger("d_engine.apscheduler")
+logger = named_logger("d_engine.apscheduler")
 
 
 @dataclass(frozen=True)

@@ -46,6 +46,11 @@ class KeyValue:
     lease: int | None
     """The lease that the key is attached to."""
 
+    @property
+    def text(self) -> str:
+        """The value, decoded as UTF-8. It raises `UnicodeDecodeError` for other data."""
+        return self.value.decode()
+
 
 @answer
 class _Response:
@@ -79,6 +84,11 @@ class GetResponse(_Response):
         """The value of the key, or `None` if it does not exist."""
         return None if self.kv is None else self.kv.value
 
+    @property
+    def text(self) -> str | None:
+        """The same as `value`, decoded as UTF-8. It raises `UnicodeDecodeError` for other data."""
+        return None if self.kv is None else self.kv.text
+
     def __bool__(self) -> bool:
         return self.kv is not None
 
@@ -91,6 +101,11 @@ class GetManyResponse(_Response):
     """The keys that exist, in the order of the request. Missing keys are omitted."""
     values: list[bytes | None] = field(default_factory=list[bytes | None])
     """The value of each key that was asked for, in the same order, or `None` if the key does not exist."""
+
+    @property
+    def texts(self) -> list[str | None]:
+        """The same as `values`, decoded as UTF-8. It raises `UnicodeDecodeError` for other data."""
+        return [None if value is None else value.decode() for value in self.values]
 
     def __bool__(self) -> bool:
         return bool(self.kvs)
@@ -372,6 +387,11 @@ class ElectionLeader:
     value: bytes
     """The value that the leader published."""
     token: FencingToken
+
+    @property
+    def text(self) -> str:
+        """The value, decoded as UTF-8. It raises `UnicodeDecodeError` for other data."""
+        return self.value.decode()
 
 
 @answer

@@ -46,12 +46,8 @@ _EXCUSED_SECONDS_MAX = 60
 
 
 class _Executor(BaseExecutor):
-    _client: Any
-
     def start(self, scheduler: Any, alias: str) -> None:
         super().start(scheduler, alias)
-        # With `gunicorn --preload`, the executor is created before the fork.
-        self._client = self._client._for_this_process()
         self._timetable = Timetable(scheduler, alias)
 
     def _report(self, job: Job, done: Future[list[JobEvent]] | asyncio.Future[list[JobEvent]]) -> None:
@@ -101,11 +97,10 @@ class OnceExecutor(_Executor, ThreadPoolExecutor):
         return events
 
     def _claim(self, due: Due) -> JobRun | Skipped:
-        client: Client = self._client
         timeout = claim_timeout(min(due.seconds_left(), _CLAIM_SECONDS_MAX))
         while True:
             try:
-                run = client.once(**due.claim, ttl=self._ttl, timeout=timeout)
+                run = self._client.once(**due.claim, ttl=self._ttl, timeout=timeout)
             except OUTAGE:
                 # A manual run also times out while it waits for its turn.
                 self._is_outage |= "manual" not in due.claim
@@ -168,10 +163,9 @@ class AsyncOnceExecutor(_Executor, AsyncIOExecutor):
         return events
 
     async def _claim(self, job: Job, due: Due) -> aio.JobRun | Skipped:
-        client: aio.Client = self._client
         timer = asyncio.get_running_loop().call_later(FAILOVER_SECONDS, _warn_of_delay, job, due)
         try:
-            return await client.once(**due.claim, ttl=self._ttl, timeout=claim_timeout(due.seconds_left()))
+            return await self._client.once(**due.claim, ttl=self._ttl, timeout=claim_timeout(due.seconds_left()))
         finally:
             timer.cancel()
 

@@ -216,7 +216,11 @@ class QueueFull(Error):
 
 
 class UsedAfterFork(Error):
-    """The client was created before the process forked, and the child process uses it."""
+    """The client was created before the process forked, and the child process uses it.
+
+    In Python, a client and its caches work in the child. Only the parent's locks, leaderships, leases, registrations
+    and watches raise this error.
+    """
 
     code = 103
 
@@ -242,6 +246,13 @@ def make_error(
     """The exception for an error in a response."""
     kind = PermissionDenied if permission_denied else _CLASSES.get(code, Unrecognized)
     return kind(message, outcome=outcome, remedy=remedy, revision=revision)
+
+
+def _used_after_fork(parent: int, child: int) -> UsedAfterFork:  # pyright: ignore[reportUnusedFunction]
+    """The native module calls it."""
+    remedy = "Open another one in this process, with the same client."
+    message = f"the lock, leadership, lease, registration or watch belongs to process {parent}, not to its fork {child}"
+    return UsedAfterFork(f"{message}. {remedy}", outcome="not applied", remedy=remedy)
 
 
 def cancelled_too_late(writes: bool, answer: object) -> Cancelled:

@@ -13,7 +13,6 @@ import time
 import weakref
 from collections.abc import Generator
 from contextlib import AbstractContextManager, contextmanager, suppress
-from functools import partial
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
@@ -93,19 +92,14 @@ class DEngineStorage(Storage, SlidingWindowCounterSupport, TimestampedSlidingWin
         if parts.username:
             options |= {"user": unquote(parts.username), "password": unquote(parts.password or "")}
         endpoints = unquote(parts.netloc.rpartition("@")[2]).split()
-        self._connect = partial(Client, *endpoints, **options)
-        self._key_prefix = key_prefix
-        self._open()
-
-    def _open(self) -> None:
-        self._breaker = _CircuitBreaker(self._connect().namespace(self._key_prefix))
-        self._process = os.getpid()
+        self._namespace = Client(*endpoints, **options).namespace(key_prefix)
+        self._breakers: dict[int, _CircuitBreaker] = {}
 
     def _client(self) -> AbstractContextManager[Client]:
-        # Servers such as gunicorn may fork after the application has created its limiter.
-        if self._process != os.getpid():
-            self._open()
-        return self._breaker.client()
+        # One for each process: no probe would close a breaker that was open at a fork.
+        if (breaker := self._breakers.get(os.getpid())) is None:
+            breaker = self._breakers.setdefault(os.getpid(), _CircuitBreaker(self._namespace))
+        return breaker.client()
 
     @property
     def base_exceptions(self) -> type[Exception]:

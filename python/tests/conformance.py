@@ -170,6 +170,28 @@ class Driver:
                 if args.get("failed"):
                     raise EOFError(args["error"])
 
+    async def lead(self, client: Any, args: Json) -> Json:
+        """Runs the planned work in each term."""
+        terms, is_async = 0, self.client is d_engine.aio.Client
+
+        async def work(leadership: Any) -> bool:
+            nonlocal terms
+            terms += 1
+            await done(client.put(data(args["key"]), str(terms), lease=leadership))
+            match args["work"][:terms][-1]:
+                case "fail":
+                    raise EOFError("planned failure")
+                case "finish":
+                    return True
+                case _:
+                    await (asyncio.Event().wait() if is_async else done(leadership.sleep(3600)))
+                    return False
+
+        finished, given = False, work if is_async else lambda leadership: at_once(work(leadership))
+        with suppress(asyncio.CancelledError):
+            finished = await done(client.election(data(args["name"])).lead(data(args["value"]), given, **seconds(args)))
+        return {"terms": terms, "finished": bool(finished)}
+
     def keep(self, resource: Any) -> int:
         """Keeps an open resource, and gives it a handle."""
         handle = len(self.opened) + 1
@@ -314,6 +336,8 @@ class Driver:
                 election = client.election(data(args["name"]))
                 campaign = election.campaign(data(args["value"]), **seconds(args), **timeout)
                 return self.held(await self.acquire(campaign, args))
+            case "lead":
+                return await self.lead(client, args)
             case "leader":
                 leader = await done(client.election(data(args["name"])).leader(**timeout))
                 if leader is None:
@@ -350,9 +374,12 @@ class Driver:
                     state = await anext(states) if hasattr(states, "__anext__") else next(states)
                 return {"state": state, "code": error.code if (error := resource.error) else 0}
             case "cache":
-                return {"handle": self.keep(await done(client.cache(between=between(args), **timeout)))}
+                cache = client.cache(between=between(args), **chosen(args, "lazy"), **timeout)
+                return {"handle": self.keep(await done(cache))}
             case "cached":
-                return {"kvs": [key_value(kv) for kv in resource.kvs()]}
+                if args.get("wait"):
+                    await done(resource.wait_loaded(**timeout))
+                return {"kvs": [key_value(kv) for kv in resource.kvs()], "loaded": resource.is_loaded}
             case "watch_cache":
                 return {"handle": self.keep(await done(resource.watch()))}
             case _:
@@ -398,13 +425,12 @@ def say(answer: Json) -> None:
         print(json.dumps(answer), flush=True)
 
 
-def at_once(answering: Coroutine[Any, Any, Json]) -> Json:
+def at_once(answering: Coroutine[Any, Any, Any]) -> Any:
     """The result of a coroutine that never suspends."""
     try:
         answering.send(None)
     except StopIteration as ended:
-        answer: Json = ended.value
-        return answer
+        return ended.value
     raise AssertionError("a blocking client has nothing to await")
 
 

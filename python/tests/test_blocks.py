@@ -3,10 +3,10 @@
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 
 import pytest
-from patience import PATIENCE
+from patience import PATIENCE, wait_until
 
 import d_engine
 from d_engine import aio
@@ -91,14 +91,57 @@ def test_nested_blocks_do_not_hide_a_loss(client: d_engine.Client) -> None:
         work()
 
 
-def test_closing_the_client_fails_a_block_unless_it_has_released(prefix: str) -> None:
-    client = d_engine.Client(call_timeout=PATIENCE).namespace(prefix)
-    with client.lock("released", ttl=TTL) as released:
+def test_block_that_closes_its_client_succeeds_and_releases(client: d_engine.Client, prefix: str) -> None:
+    own = d_engine.Client(call_timeout=PATIENCE).namespace(prefix)
+    with own.lock("released", ttl=TTL) as released:
         released.release(timeout=PATIENCE)
-        with pytest.raises(d_engine.LeaseNotFound) as caught, client.lock("held", ttl=TTL) as held:
-            client.close()
-    assert (caught.value.outcome, held.state, held.loss_reason) == ("unknown", "lost", "client_closed")
+        with own.lock("held", ttl=TTL) as held:
+            own.close()
+            assert client.try_lock("held") is None
+    assert (held.state, held.loss_reason) == ("lost", "client_closed")
     assert (released.state, released.loss_reason) == ("released", None)
+    client.lock("held", timeout=PATIENCE).release()
+
+
+def test_asyncio_block_that_closes_its_client_succeeds_and_releases(client: d_engine.Client, prefix: str) -> None:
+    async def work() -> None:
+        own = aio.Client(call_timeout=PATIENCE)
+        async with own.lock(f"{prefix}block", ttl=TTL), own.lock(f"{prefix}call", ttl=TTL) as guard:
+            await own.close()
+            await guard.release()
+
+    asyncio.run(work())
+    wait_until(lambda: client.count() == 0)
+
+
+def test_work_that_a_close_waits_for_succeeds(client: d_engine.Client, prefix: str) -> None:
+    own = d_engine.Client(call_timeout=PATIENCE).namespace(prefix)
+    run = own.once("job", 1, ttl=TTL)
+    assert run
+    with ThreadPoolExecutor() as thread, own.lock("lock", ttl=TTL) as guard, run:
+        closed = thread.submit(own.close, timeout=PATIENCE)
+        guard.lost(timeout=PATIENCE)
+        assert own.txn(when=[guard.still_held])
+    assert closed.result()
+    assert client.once("job", 1).record.status == "succeeded"
+
+
+@pytest.mark.parametrize("finishes", [False, True])
+def test_block_that_a_close_cancels_fails_unless_it_finishes(prefix: str, finishes: bool) -> None:
+    async def work(guard: aio.LockGuard) -> None:
+        async with guard, guard.cancel_on_loss():
+            with suppress(*[asyncio.CancelledError] if finishes else []):
+                await asyncio.Event().wait()
+
+    async def main() -> None:
+        async with aio.Client(call_timeout=PATIENCE) as client:
+            worker = asyncio.create_task(work(await client.lock(prefix, ttl=TTL)))
+            await client.get(prefix)
+            await client.close(timeout=PATIENCE)
+            with nullcontext() if finishes else pytest.raises(d_engine.LeaseNotFound, match="the client was closed"):
+                await worker
+
+    asyncio.run(main())
 
 
 def test_failed_nested_block_keeps_the_lock_of_a_closing_client(client: d_engine.Client, prefix: str) -> None:

@@ -1,32 +1,13 @@
 """Processes that fork, end, or are interrupted while they use a client. Each test runs real ones."""
 
-import os
 import signal
 import subprocess
-import sys
-import textwrap
-import threading
-from multiprocessing import get_context
 
 import pytest
 from patience import PATIENCE, wait_until
+from programs import ends_well, python
 
 import d_engine
-
-FORK = get_context("fork")
-
-
-def python(program: str) -> subprocess.Popen[str]:
-    """Starts a program, which finds the server through the environment."""
-    command = [sys.executable, "-c", textwrap.dedent(program)]
-    return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
-
-
-def ends_well(process: subprocess.Popen[str], patience: int = PATIENCE) -> str:
-    """The output of a program; fails if there was any on standard error."""
-    printed, complaints = process.communicate(timeout=patience)
-    assert (process.returncode, complaints) == (0, "")
-    return printed
 
 
 def interrupt_when_two_want(lock: str, process: subprocess.Popen[str]) -> None:
@@ -34,47 +15,6 @@ def interrupt_when_two_want(lock: str, process: subprocess.Popen[str]) -> None:
     with d_engine.Client(call_timeout=PATIENCE) as client:
         wait_until(lambda: client.count(prefix=f"{lock}/") == 2)
     process.send_signal(signal.SIGINT)
-
-
-def worker(client: d_engine.Client, key: str) -> None:
-    """What a forked worker does: the inherited client refuses, its block can be left, a new one works."""
-    with client, pytest.raises(d_engine.UsedAfterFork, match=str(os.getppid())):
-        client.get(key)
-    with d_engine.Client(call_timeout=PATIENCE) as own:
-        own.put(key, "child")
-
-
-@pytest.mark.parametrize("busy", [False, True], ids=["idle", "during a call"])
-def test_a_forked_worker_makes_its_own_client(client: d_engine.Client, prefix: str, busy: bool) -> None:
-    client.put("before", "")
-    held = client.lock("lock")
-    waiting = threading.Thread(target=lambda: client.lock("lock").release())
-    if busy:
-        waiting.start()
-    workers = [FORK.Process(target=worker, args=(client, f"{prefix}{number}")) for number in range(4)]
-    for process in workers:
-        process.start()
-    for process in workers:
-        process.join(PATIENCE)
-        assert process.exitcode == 0
-    # What the children did with the inherited client has no effect here.
-    assert held.is_held
-    held.release()
-    if busy:
-        waiting.join(PATIENCE)
-    assert [client.get(str(number)).value for number in range(4)] == [b"child"] * 4
-
-
-def test_a_forked_worker_logs_warnings(client: d_engine.Client, prefix: str, caplog: pytest.LogCaptureFixture) -> None:
-    def serve() -> None:
-        with d_engine.Client(call_timeout=PATIENCE) as own, own.register(prefix, "up"):
-            own.put(prefix, "superseded")
-            wait_until(lambda: prefix in caplog.text)
-
-    process = FORK.Process(target=serve)
-    process.start()
-    process.join(2 * PATIENCE)
-    assert process.exitcode == 0
 
 
 def test_a_client_needs_no_signal_masks_which_windows_lacks(prefix: str) -> None:
@@ -168,6 +108,86 @@ def test_a_signal_handler_may_close_the_client_that_waits() -> None:
     ends_well(process)
     with d_engine.Client(call_timeout=PATIENCE) as client:
         assert client.count(prefix="stopped/") == 0
+
+
+LEADERS = {
+    "exit": """
+        import signal, sys, d_engine
+
+        def work(leadership):
+            print("leading", flush=True)
+            while leadership.sleep(600):
+                pass
+
+        signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+        with d_engine.Client(call_timeout=60) as client:
+            client.election("NAME").lead("me", work, ttl=600)
+    """,
+    "close": """
+        import signal, d_engine
+
+        client = d_engine.Client(call_timeout=60)
+        signal.signal(signal.SIGTERM, lambda *_: client.close())
+        client.election("NAME").lead("me", lambda it: print("leading", flush=True) or it.sleep(600), ttl=600)
+    """,
+    "asyncio": """
+        import asyncio, contextlib, signal, d_engine.aio
+
+        async def work(leadership):
+            print("leading", flush=True)
+            await asyncio.Event().wait()
+
+        async def main():
+            asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, asyncio.current_task().cancel)
+            async with d_engine.aio.Client(call_timeout=60) as client:
+                await client.election("NAME").lead("me", work, ttl=600)
+
+        with contextlib.suppress(asyncio.CancelledError):
+            asyncio.run(main())
+    """,
+}
+
+
+@pytest.mark.parametrize("stop", LEADERS)
+def test_leader_resigns_at_sigterm(client: d_engine.Client, prefix: str, stop: str) -> None:
+    process = python(LEADERS[stop].replace("NAME", f"{prefix}boss"))
+    assert process.stdout is not None
+    assert process.stdout.readline() == "leading\n"
+    process.terminate()
+    ends_well(process)
+    assert client.election("boss").leader() is None
+
+
+def test_no_thread_outlives_its_client() -> None:
+    process = python("""
+        import asyncio, threading, time, d_engine, d_engine.aio
+
+        async def use():
+            async with d_engine.aio.Client(call_timeout=60) as client:
+                await client.get("key")
+
+        with d_engine.Client(call_timeout=60) as client:
+            client.get("key")
+        print(threading.active_count())
+        asyncio.run(use())
+        print(threading.active_count())
+        d_engine.Client(call_timeout=60).get("key")
+        while threading.active_count() > 1:
+            time.sleep(0.01)
+    """)
+    assert ends_well(process) == "1\n1\n"
+
+
+def test_default_warning_names_its_source_and_key(prefix: str) -> None:
+    process = python(f"""
+        import d_engine
+        with d_engine.Client(call_timeout=60) as client, client.register({prefix!r}, "up") as registration:
+            client.put({prefix!r}, "superseded")
+            next(state for state in registration.states() if state == "superseded")
+    """)
+    warning = process.communicate(timeout=PATIENCE)[1]
+    assert warning.startswith("d-engine: ")
+    assert prefix in warning
 
 
 def test_a_cell_of_a_notebook_can_be_interrupted() -> None:

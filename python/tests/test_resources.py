@@ -2,6 +2,7 @@
 
 import gc
 import logging
+import pydoc
 import signal
 import threading
 import time
@@ -14,8 +15,16 @@ import pytest
 from patience import PATIENCE, wait_until
 
 import d_engine
-from d_engine import op
+from d_engine import aio, op
 from d_engine.testing import Server
+
+READS: list[Callable[[d_engine.Cache], object]] = [
+    len,
+    list,
+    lambda cache: cache.get("a", b"default"),
+    lambda cache: cache.text("a"),
+    lambda cache: "a" in cache,
+]
 
 
 def test_a_watch_is_a_loop(client: d_engine.Client) -> None:
@@ -125,6 +134,60 @@ def test_a_cache_is_a_mapping(client: d_engine.Client) -> None:
         assert found.mod_revision == written
         with pytest.raises(KeyError):
             cache["none"]
+
+
+def test_closed_cache_passes_no_key_off_as_absent(client: d_engine.Client) -> None:
+    with client.cache(prefix="") as cache:
+        pass
+    for read in READS:
+        with pytest.raises(d_engine.Closed):
+            read(cache)
+    assert (cache.state, cache.error, cache.is_loaded) == ("ended", None, False)
+
+
+def test_lazy_cache_loads_once_the_cluster_is_up() -> None:
+    with Server() as server, server.client(call_timeout=PATIENCE) as client:
+        client.put("a", "1")
+        server.kill(0)
+        cache = client.cache(prefix="", lazy=True)
+        assert (cache.is_loaded, cache.state, cache.error) == (False, "stale", None)
+        for read in READS:
+            with pytest.raises(d_engine.Unavailable, match="not loaded"):
+                read(cache)
+        with pytest.raises(d_engine.DeadlineExceeded):
+            cache.wait_loaded(timeout=0.01)
+        server.restart(0)
+        cache.wait_loaded(timeout=PATIENCE)
+        assert (cache.is_loaded, cache.text("a")) == (True, "1")
+
+
+def test_values_are_also_text(client: d_engine.Client) -> None:
+    client.put("a", "ä")
+    client.put("binary", b"\xff")
+    assert (client.get("a").text, client.get("none").text) == ("ä", None)
+    assert client.get_many(["none", "a"]).texts == [None, "ä"]
+    with client.cache(prefix="") as cache, client.election("boss").campaign("me"):
+        assert (cache.text("a"), cache.text("none"), cache.text("none", 0)) == ("ä", None, 0)
+        leader = client.election("boss").leader()
+        assert leader is not None
+        assert leader.text == "me"
+        with pytest.raises(UnicodeDecodeError):
+            cache.text("binary", "not the default")
+
+
+def test_objects_describe_themselves(client: d_engine.Client, d_engine_server: Server) -> None:
+    with d_engine.Client(*d_engine_server.endpoints) as other:
+        pass
+    assert repr(other.namespace("a/")) == f"<Client {d_engine_server.endpoints[0]} namespace='a/' closed>"
+    with client.cache(prefix="a/") as cache, client.watch("key") as watch, client.register("me", "") as registration:
+        assert repr(cache).startswith("<Cache prefix='a/' ")
+        assert repr(watch) == f"<Watch key='key' open at revision {watch.revision}>"
+        assert repr(registration).startswith("<Registration 'me' ")
+    with client.lock("job", ttl=600) as guard:
+        assert repr(guard) == f"<LockGuard 'job' token={guard.token} held>"
+    assert repr(cache) == "<Cache prefix='a/' closed>"
+    for connect in (d_engine.connect, aio.connect):
+        assert "connect(*endpoints: str" in pydoc.plain(pydoc.render_doc(connect))
 
 
 def test_the_timeout_of_what_reads_many_pages_is_that_of_the_whole(client: d_engine.Client) -> None:

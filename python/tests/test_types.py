@@ -20,6 +20,8 @@ def test_the_blocking_client_is_typed(prefix: str) -> None:
             start = client.put("a", b"1", return_previous=True)
             assert_type(start.previous, d_engine.KeyValue | None)
         assert_type(client.get("a").value, bytes | None)
+        assert_type(client.get("a").text, str | None)
+        assert_type(client.election("boss").lead("me", lambda it: it.token), d_engine.FencingToken | None)
         for kv in client.range(prefix=""):
             assert_type(kv, d_engine.KeyValue)
         for update in client.watch(prefix="", start=start.revision):
@@ -33,6 +35,7 @@ def test_the_blocking_client_is_typed(prefix: str) -> None:
         with client.cache(prefix="") as cache:
             mapping: Mapping[bytes, bytes] = cache
             assert_type(cache.get("b", None), bytes | None)
+            assert_type(cache.text("b", "default"), str)
             assert b"a" in mapping
         answer = client.txn(when=[op.exists("a")], then=[op.get("a")])
         for result in answer.results:
@@ -65,6 +68,7 @@ def test_the_client_for_asyncio_is_typed(prefix: str) -> None:
             assert_type(await task, aio.LockGuard | None)
             async with client.election("boss").campaign("me") as lead:
                 assert_type(lead, aio.Leadership)
+            assert_type(await client.election("boss").lead("me", lambda it: it.sleep(0)), bool | None)
 
     asyncio.run(work())
 

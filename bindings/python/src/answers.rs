@@ -9,21 +9,10 @@ use d_engine_proto::v1::{self, answer, txn_result, watch_event::Kind};
 use prost::DecodeError;
 use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
-use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyBytes, PyList, PyTuple};
 
 use crate::handle::Handle;
-
-/// Functions that load a name from a Python module, once.
-macro_rules! from_python {
-    ($($name:ident = $module:literal $attribute:literal,)*) => {
-        $(fn $name<'py>(py: Python<'py>) -> PyResult<&'py Bound<'py, PyAny>> {
-            static LOADED: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-            let load = || Ok::<_, PyErr>(py.import($module)?.getattr($attribute)?.unbind());
-            Ok(LOADED.get_or_try_init(py, load)?.bind(py))
-        })*
-    };
-}
+use crate::names::from_python;
 
 from_python! {
     header_class = "d_engine.answers" "Header",
@@ -55,6 +44,7 @@ from_python! {
     skipped_class = "d_engine.answers" "Skipped",
     from_unix_ms = "d_engine._calls" "from_unix_ms",
     make_error = "d_engine.errors" "make_error",
+    used_after_fork = "d_engine.errors" "_used_after_fork",
     cancelled_too_late = "d_engine.errors" "cancelled_too_late",
 }
 
@@ -405,7 +395,16 @@ pub(crate) fn client_error(error: &Error) -> PyErr {
 
 /// An error of the bridge.
 pub(crate) fn error(error: BridgeError) -> PyErr {
-    not_sent(error.code(), error.to_string())
+    // The bridge's message asks for a new client, which Python does not need.
+    let BridgeError::Forked { made_in, used_in } = error else { return not_sent(error.code(), error.to_string()) };
+    Python::attach(|py| match used_after_fork(py).and_then(|make| make.call1((made_in, used_in))) {
+        Ok(error) => PyErr::from_value(error),
+        Err(error) => error,
+    })
+}
+
+pub(crate) fn closed_cache() -> PyErr {
+    not_sent(ErrorKind::Closed.number(), "the cache was closed, so it cannot tell which keys exist".to_owned())
 }
 
 pub(crate) fn unrecognized() -> PyErr {

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use d_engine_bridge::{ClientCore, Core, ForkGuard, Notices, OpenError, Options, Submission, poll_for};
+use d_engine_bridge::{Core, Options, Submission, poll_for};
 use d_engine_client::{Bytes, CancellationToken, ClientBuilder, Consistency};
 use d_engine_proto::v1;
 use pyo3::prelude::*;
 
 use crate::answers::{self, error};
+use crate::connector::{Configure, Connector};
 use crate::handle::Handle;
 use crate::input::{Data, Number, Seconds};
 use crate::queue::Queue;
@@ -24,11 +25,8 @@ const SIGNALS: Duration = Duration::from_millis(50);
 const CLOSE: Duration = Duration::from_secs(5);
 
 #[pyclass(frozen, module = "d_engine._native")]
-pub(crate) struct Client(ForkGuard<Inner>);
-
-struct Inner {
-    /// Shared by the clients of all namespaces: closing one closes all.
-    core: Arc<ClientCore>,
+pub(crate) struct Client {
+    connector: Arc<Connector>,
     /// The prefix that keys leave out.
     namespace: Bytes,
 }
@@ -37,7 +35,7 @@ struct Inner {
 /// whether to follow a restore. A tuple, as its errors are those of its items.
 type ExtraOptions = (Option<String>, bool, bool, Option<Number>, Option<Number>, bool);
 
-fn checked(more: ExtraOptions) -> PyResult<impl FnOnce(ClientBuilder) -> ClientBuilder> {
+fn checked(more: ExtraOptions) -> PyResult<Configure> {
     let (consistency, sessions, monotonic_reads, calls_max, bytes_max, follow_restore) = more;
     let consistency = match consistency.as_deref().map(requests::consistency).transpose()? {
         Some(v1::Consistency::Linearizable) => Some(Consistency::Linearizable),
@@ -48,7 +46,7 @@ fn checked(more: ExtraOptions) -> PyResult<impl FnOnce(ClientBuilder) -> ClientB
     // More than the largest limit is no limit.
     let [calls_max, bytes_max] =
         [calls_max, bytes_max].map(|limit| limit.map(|Number(limit)| u32::try_from(limit).unwrap_or(u32::MAX)));
-    Ok(move |mut builder: ClientBuilder| {
+    Ok(Box::new(move |mut builder: ClientBuilder| {
         builder = builder.sessions(sessions).monotonic_reads(monotonic_reads).follow_restore(follow_restore);
         if let Some(consistency) = consistency {
             builder = builder.default_consistency(consistency);
@@ -60,27 +58,15 @@ fn checked(more: ExtraOptions) -> PyResult<impl FnOnce(ClientBuilder) -> ClientB
             builder = builder.bytes_in_flight_max(bytes);
         }
         builder
-    })
-}
-
-impl Client {
-    fn of(core: Arc<ClientCore>, namespace: Bytes) -> Self {
-        Self(ForkGuard::new(Inner { core, namespace }))
-    }
-
-    fn inner(&self) -> PyResult<&Inner> {
-        self.0.get().map_err(error)
-    }
-
-    pub(crate) fn notices(&self) -> PyResult<Notices> {
-        Ok(self.inner()?.core.notices().clone())
-    }
+    }))
 }
 
 #[pymethods]
 impl Client {
     #[new]
+    #[expect(clippy::too_many_arguments, reason = "the options of a client")]
     fn new(
+        py: Python<'_>,
         endpoints: Vec<String>,
         only_endpoints: bool,
         call_timeout: Option<Seconds>,
@@ -106,12 +92,10 @@ impl Client {
             user,
             password,
         };
-        let notices = Notices::default();
-        match options.open_with(|builder| more(builder).observer(notices.clone())) {
-            Ok(client) => Ok(Self::of(Arc::new(ClientCore::new(client, notices)), Bytes::new())),
-            Err(OpenError::Refused(cause)) => Err(error(cause)),
-            Err(OpenError::Options(failed)) => Err(answers::client_error(&failed)),
-        }
+        let connector = Arc::new(Connector::new(options, more));
+        // Reports invalid options now.
+        connector.core(py)?;
+        Ok(Self { connector, namespace: Bytes::new() })
     }
 
     /// Makes a call and waits for its answer. If a signal handler interrupts the call and it still succeeds, `late`
@@ -124,11 +108,11 @@ impl Client {
         timeout: Option<Seconds>,
         late: Option<&Bound<'py, PyAny>>,
     ) -> PyResult<Bound<'py, PyAny>> {
-        let Inner { core, namespace } = self.inner()?;
+        let (core, namespace) = (self.connector.core(py)?, self.namespace.clone());
         let cancel = CancellationToken::new();
         let timeout = timeout.map(|Seconds(timeout)| timeout);
         let trace = current_span(py)?;
-        let submission = Submission { request: request.0.clone(), timeout, namespace: namespace.clone(), trace };
+        let submission = Submission { request: request.0.clone(), timeout, namespace, trace };
         let call = core.call(submission, cancel.clone());
         let (reply, raised) = wait(py, call, || cancel.cancel())?;
         let (answer, raised_since) = answers::object(py, core, &reply);
@@ -143,42 +127,57 @@ impl Client {
     /// Identifies the lock or the election that a request acquires, in all namespaces of this client: a number for the
     /// client, and the full name. `None` for any other request, and for a semaphore, of which one thread may hold
     /// several permits.
-    fn lock_id(&self, request: &Request) -> PyResult<Option<(usize, Vec<u8>)>> {
-        let Inner { core, namespace } = self.inner()?;
+    fn lock_id(&self, py: Python<'_>, request: &Request) -> PyResult<Option<(usize, Vec<u8>)>> {
+        let core = self.connector.core(py)?;
         let exclusive = request.claim().filter(|_| !request.is_semaphore());
-        Ok(exclusive.map(|claim| (Arc::as_ptr(core).addr(), [&namespace[..], &claim.name[..]].concat())))
+        Ok(exclusive.map(|claim| (Arc::as_ptr(core).addr(), [&self.namespace[..], &claim.name[..]].concat())))
     }
 
     /// A queue for the calls of an event loop.
-    fn queue(&self) -> PyResult<Queue> {
-        let Inner { core, namespace } = self.inner()?;
-        Queue::open(core, namespace)
+    fn queue(&self, py: Python<'_>) -> PyResult<Queue> {
+        Queue::open(self.connector.core(py)?, &self.namespace)
     }
 
     /// A client that sees only the keys with this prefix, without the prefix.
-    fn namespace(&self, prefix: Data) -> PyResult<Self> {
-        let Inner { core, namespace } = self.inner()?;
-        Ok(Self::of(Arc::clone(core), [&namespace[..], &prefix.0[..]].concat().into()))
+    fn namespace(&self, prefix: Data) -> Self {
+        let namespace = [&self.namespace[..], &prefix.0[..]].concat().into();
+        Self { connector: Arc::clone(&self.connector), namespace }
+    }
+
+    /// The prefix of its namespace.
+    fn prefix(&self) -> &[u8] {
+        &self.namespace
+    }
+
+    /// The timeout of requests without one of their own, in seconds.
+    fn call_timeout(&self) -> f64 {
+        self.connector.call_timeout().as_secs_f64()
+    }
+
+    /// Whether `close` was called, in this process or before its fork.
+    fn is_closed(&self) -> bool {
+        self.connector.is_closed()
     }
 
     /// The leader that the client knows.
     fn leader<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyAny>>> {
-        self.inner()?.core.client().leader().map(|leader| answers::known_leader(py, &leader)).transpose()
+        self.connector.core(py)?.client().leader().map(|leader| answers::known_leader(py, &leader)).transpose()
     }
 
     /// The client's statistics.
     fn stats<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
-        answers::stats(py, &self.inner()?.core.client().stats())
+        answers::stats(py, &self.connector.core(py)?.client().stats())
     }
 
-    /// Whether this client, in any of its namespaces, has opened the resource.
-    fn owns(&self, handle: &Handle) -> PyResult<bool> {
-        Ok(handle.number_in(&self.inner()?.core).is_some())
+    /// Whether this client, in any of its namespaces, has opened the resource in this process.
+    fn owns(&self, handle: &Handle) -> bool {
+        self.connector.opened().is_some_and(|core| handle.number_in(core).is_some())
     }
 
-    /// Closes the client. `inside` has the blocks that the caller is in, of any client.
+    /// Closes the client in this process. `inside` has the blocks that the caller is in, of any client.
     fn close(&self, py: Python<'_>, timeout: Option<Seconds>, inside: Vec<Bound<'_, Handle>>) -> PyResult<bool> {
-        let core = &self.inner()?.core;
+        self.connector.mark_closed();
+        let Some(core) = self.connector.opened() else { return Ok(true) };
         let timeout = timeout.map_or(CLOSE, |Seconds(timeout)| timeout);
         let inside: Vec<u64> = inside.into_iter().filter_map(|handle| handle.get().number_in(core)).collect();
         let (ended, raised) = wait(py, core.close_inside(timeout, &inside), || core.client().close())?;

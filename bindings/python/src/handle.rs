@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use d_engine_bridge::{ClientCore, ForkGuard, codes, enter};
-use d_engine_client::{Cache, CacheState, HoldState, LossReason, RegistrationState};
+use d_engine_client::{Cache, CacheState, ErrorKind, HoldState, LossReason, RegistrationState};
 use pyo3::prelude::*;
 use pyo3::types::PyList;
 
@@ -39,18 +39,20 @@ impl Handle {
         Ok(self.core.get().map_err(error)?.cache(self.number))
     }
 
-    /// The cache, to read its keys. Raises the error that has ended it.
-    fn readable_cache(&self) -> PyResult<Option<Cache>> {
-        let cache = self.cache()?;
-        match cache.as_ref().and_then(codes::cache_failure) {
-            Some(failure) => Err(answers::operation_error(&failure)),
-            None => Ok(cache),
-        }
+    /// The cache, to read its keys. Raises an error if it is closed, has not loaded, or is no longer updated.
+    fn readable_cache(&self) -> PyResult<Cache> {
+        let cache = self.cache()?.ok_or_else(answers::closed_cache)?;
+        codes::cache_failure(&cache).map_or(Ok(cache), |failure| Err(answers::operation_error(&failure)))
     }
 }
 
 #[pymethods]
 impl Handle {
+    /// Whether the resource belongs to the process that this one was forked from.
+    fn is_inherited(&self) -> bool {
+        self.core.get().is_err()
+    }
+
     /// The state of a lease, a lock or a leadership: "held", "released", or the name of the reason for its loss.
     fn hold_state(&self) -> &'static str {
         // A forked child cannot use the client of its parent.
@@ -84,6 +86,11 @@ impl Handle {
         self.core.get().ok()?.block_error(self.number).as_ref().map(answers::operation_error)
     }
 
+    /// The error of a block that was cancelled because of a loss, or because its client is closing.
+    fn cancellation_error(&self) -> Option<PyErr> {
+        self.core.get().ok()?.cancellation_error(self.number).as_ref().map(answers::operation_error)
+    }
+
     /// Notes that the application has received the resource, which then outlives this handle while it is needed. The
     /// result of an interrupted call must not: nothing would ever release it.
     fn adopt(&self) {
@@ -100,28 +107,32 @@ impl Handle {
 
     /// A key of a cache, with its value.
     fn cache_get<'py>(&self, py: Python<'py>, key: Data) -> PyResult<Option<Bound<'py, PyAny>>> {
-        let found = self.readable_cache()?.and_then(|cache| cache.get(key.0));
+        let found = self.readable_cache()?.get(key.0);
         found.map(|kv| answers::cached(py, kv)).transpose()
     }
 
     /// All keys of a cache with their values, as of one revision.
     fn cache_all<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyList>> {
         let all = PyList::empty(py);
-        if let Some(cache) = self.readable_cache()? {
-            for kv in cache.iter() {
-                all.append(answers::cached(py, kv)?)?;
-            }
+        for kv in self.readable_cache()?.iter() {
+            all.append(answers::cached(py, kv)?)?;
         }
         Ok(all)
     }
 
     /// The error that has ended the cache.
     fn cache_error(&self) -> PyResult<Option<PyErr>> {
-        Ok(self.cache()?.as_ref().and_then(codes::cache_failure).as_ref().map(answers::operation_error))
+        let has_failed = |cache: &Cache| cache.error().is_some_and(|error| error.kind() != ErrorKind::Closed);
+        let failure = self.cache()?.filter(has_failed).as_ref().and_then(codes::cache_failure);
+        Ok(failure.as_ref().map(answers::operation_error))
+    }
+
+    fn cache_is_loaded(&self) -> PyResult<bool> {
+        Ok(self.cache()?.is_some_and(|cache| cache.is_loaded()))
     }
 
     fn cache_len(&self) -> PyResult<usize> {
-        Ok(self.readable_cache()?.map_or(0, |cache| cache.len()))
+        Ok(self.readable_cache()?.len())
     }
 
     fn cache_revision(&self) -> PyResult<u64> {

@@ -4,6 +4,7 @@
 //! - `requests` turns arguments into messages, and `answers` turns answers into objects, whose classes are written in
 //!   Python.
 //! - `client` makes single blocking calls, `queue` many calls for an event loop.
+//! - `connector` opens a client again in a forked child. A `handle` stays with the process that opened it.
 //! - No thread of the bridge ever attaches to the interpreter, so nothing here can keep a process from ending. Every
 //!   wait detaches, so that other Python threads go on.
 
@@ -11,15 +12,17 @@ use pyo3::prelude::*;
 
 mod answers;
 mod client;
+mod connector;
 mod handle;
 mod input;
 mod log;
+mod names;
 mod queue;
 mod requests;
 mod trace;
 
-/// Nobody has tried it without the GIL, which free-threaded Python therefore turns on.
-#[pymodule(gil_used = true)]
+/// All classes are frozen and synchronize themselves, so nothing relies on the GIL.
+#[pymodule(gil_used = false)]
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("__version__", env!("CARGO_PKG_VERSION"))?;
     module.add_class::<client::Client>()?;

@@ -1,5 +1,5 @@
-//! The log records of all clients of a process, for `d_engine/_log.py`. No thread of the bridge calls Python, so a
-//! descriptor announces them.
+//! The log records of a client, for `d_engine/_log.py`. No thread of the bridge calls Python, so a descriptor announces
+//! them.
 
 use std::io::{Read, Write};
 use std::pin::Pin;
@@ -12,21 +12,20 @@ use parking_lot::Mutex;
 use pyo3::prelude::*;
 
 use crate::answers::error;
-use crate::client::Client;
 
 #[pyclass(frozen, module = "d_engine._native")]
 pub(crate) struct Log(ForkGuard<Inner>);
 
 struct Inner {
     pipe: Arc<Pipe>,
-    /// One for each client that may still log.
-    waits: Mutex<Vec<Wait>>,
+    notices: Notices,
+    next: Mutex<Next>,
 }
 
-type Wait = Pin<Box<dyn Future<Output = Option<(Noticed, Notices)>> + Send>>;
+type Next = Pin<Box<dyn Future<Output = Option<Noticed>> + Send>>;
 
-fn wait_for(notices: Notices) -> Wait {
-    Box::pin(async move { Some((notices.next().await?, notices)) })
+fn next_of(notices: Notices) -> Next {
+    Box::pin(async move { notices.next().await })
 }
 
 /// Becomes readable when it is woken. A waker keeps both ends open, so that it never raises `SIGPIPE`.
@@ -42,42 +41,42 @@ impl Wake for Pipe {
     }
 }
 
+impl Log {
+    /// It does not keep the client alive.
+    pub(crate) fn new(notices: Notices) -> PyResult<Self> {
+        let (reader, writer) = ready::pipe()?;
+        let (pipe, next) = (Arc::new(Pipe { reader, writer }), Mutex::new(next_of(notices.clone())));
+        Ok(Self(ForkGuard::new(Inner { pipe, notices, next })))
+    }
+}
+
 #[pymethods]
 impl Log {
-    #[new]
-    fn new() -> PyResult<Self> {
-        let (reader, writer) = ready::pipe()?;
-        Ok(Self(ForkGuard::new(Inner { pipe: Arc::new(Pipe { reader, writer }), waits: Mutex::default() })))
-    }
-
-    /// Adds the records of a client, without keeping the client alive.
-    fn follow(&self, client: &Client) -> PyResult<()> {
-        let Inner { pipe, waits } = self.0.get().map_err(error)?;
-        let wait = wait_for(client.notices()?);
-        waits.lock().push(wait);
-        pipe.wake_by_ref();
-        Ok(())
-    }
-
-    /// The descriptor that is readable when `take` should be called.
+    /// The descriptor that is readable when `take` should be called again.
     fn fileno(&self) -> PyResult<i32> {
         Ok(ready::descriptor(&self.0.get().map_err(error)?.pipe.reader))
     }
 
+    /// Whether the client was closed or dropped.
+    fn has_ended(&self) -> PyResult<bool> {
+        Ok(self.0.get().map_err(error)?.notices.has_ended())
+    }
+
     /// Takes the pending records: whether each is a warning, and its text.
     fn take(&self) -> PyResult<Vec<(bool, String)>> {
-        let inner = self.0.get().map_err(error)?;
-        let _ = (&inner.pipe.reader).read(&mut [0; 256]);
-        let waker = Waker::from(Arc::clone(&inner.pipe));
-        let (mut context, mut records) = (Context::from_waker(&waker), Vec::new());
-        inner.waits.lock().retain_mut(|wait| {
-            while let Poll::Ready(next) = wait.as_mut().poll(&mut context) {
-                let Some((noticed, notices)) = next else { return false };
-                records.push((noticed.warning, noticed.text));
-                *wait = wait_for(notices);
-            }
-            true
-        });
+        let Inner { pipe, notices, next } = self.0.get().map_err(error)?;
+        let _ = (&pipe.reader).read(&mut [0; 256]);
+        let waker = Waker::from(Arc::clone(pipe));
+        let (mut next, mut records) = (next.lock(), Vec::new());
+        while let Poll::Ready(noticed) = next.as_mut().poll(&mut Context::from_waker(&waker)) {
+            *next = next_of(notices.clone());
+            let Some(noticed) = noticed else {
+                // The descriptor stays readable, so that no thread waits for it after the end.
+                waker.wake_by_ref();
+                break;
+            };
+            records.push((noticed.warning, noticed.text));
+        }
         Ok(records)
     }
 }

@@ -123,10 +123,16 @@ impl Queue {
         Ok(self.inner()?.queue.descriptor())
     }
 
-    /// Refuses further calls. The queue ends after the last answer.
-    fn close(&self) -> PyResult<()> {
-        self.inner()?.queue.close();
-        Ok(())
+    /// Whether the queue belongs to the process that this one was forked from.
+    fn is_inherited(&self) -> bool {
+        self.inner.get().is_err()
+    }
+
+    /// Refuses further calls, unless the queue is inherited. The queue ends after the last answer.
+    fn close(&self) {
+        if let Ok(inner) = self.inner.get() {
+            inner.queue.close();
+        }
     }
 }
 

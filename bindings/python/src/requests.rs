@@ -51,6 +51,14 @@ impl Request {
         self.claim().is_some_and(|claim| claim.permits.is_some_and(|permits| permits != 1))
     }
 
+    /// The name of the lock, the election or the job that the request claims.
+    fn name(&self) -> &[u8] {
+        match &self.0 {
+            BridgeRequest::Client(ClientRequest::Once(run)) => &run.name,
+            _ => self.claim().map_or(&[], |claim| &claim.name),
+        }
+    }
+
     /// Whether the request waits until a lock or a leadership is free.
     fn waits(&self) -> bool {
         self.claim().is_some_and(|claim| !claim.now)
@@ -403,8 +411,9 @@ fn watch(
 }
 
 #[pyfunction]
-fn cache(keys: Keys) -> PyResult<Request> {
-    Ok(ClientRequest::Cache(key_range(keys)?).into())
+fn cache(keys: Keys, lazy: bool) -> PyResult<Request> {
+    let range = key_range(keys)?;
+    Ok(if lazy { ClientRequest::LazyCache(range) } else { ClientRequest::Cache(range) }.into())
 }
 
 #[pyfunction]
@@ -426,6 +435,17 @@ fn lock(name: Data, value: Option<Data>, ttl: Option<Seconds>, now: bool, permit
 #[pyfunction]
 fn campaign(name: Data, value: Data, ttl: Option<Seconds>) -> Request {
     ClientRequest::Campaign(claim(name, Some(value), ttl)).into()
+}
+
+#[pyfunction]
+fn candidate(name: Data, value: Data, ttl: Option<Seconds>) -> Request {
+    ClientRequest::Candidate(claim(name, Some(value), ttl)).into()
+}
+
+/// Campaigns until the candidate is elected, after a pause if its work has `failed`. Python logs the exception itself.
+#[pyfunction]
+fn next_term(candidate: &Handle, failed: bool) -> PyResult<Request> {
+    Ok(ClientRequest::NextTerm(FinishRun { handle: candidate.number()?, failed, ..FinishRun::default() }).into())
 }
 
 #[pyfunction]
@@ -545,6 +565,8 @@ pub(crate) fn add(module: &Bound<'_, PyModule>) -> PyResult<()> {
         wrap_pyfunction!(keep_lease, module)?,
         wrap_pyfunction!(lock, module)?,
         wrap_pyfunction!(campaign, module)?,
+        wrap_pyfunction!(candidate, module)?,
+        wrap_pyfunction!(next_term, module)?,
         wrap_pyfunction!(once, module)?,
         wrap_pyfunction!(finish, module)?,
         wrap_pyfunction!(ask_leader, module)?,

@@ -62,7 +62,7 @@ class AsyncUsage(ABC):
         handle, task = self._opened.handle, asyncio.current_task()
         if task is None:
             raise RuntimeError("`cancel_on_loss` must be used inside a task")
-        if loss := handle.block_error():
+        if loss := handle.cancellation_error():
             raise loss
 
         async def cancel() -> bool:
@@ -84,7 +84,8 @@ class AsyncUsage(ABC):
             watcher.cancel()
             has_cancelled = watcher.done() and not watcher.cancelled() and watcher.result()
             is_only_cause = has_cancelled and task.uncancel() <= earlier
-        if is_only_cause and (loss := handle.block_error()):
+        # A block that has caught the cancellation has finished, and fails only if it really lost the resource.
+        if is_only_cause and (loss := handle.cancellation_error() if cancelled else handle.block_error()):
             raise loss from cancelled
         if cancelled is not None:
             raise cancelled

@@ -12,7 +12,7 @@ from typing import Any, Generic, TypeAlias, TypeVar
 from weakref import WeakKeyDictionary, finalize
 
 from d_engine import _native
-from d_engine._calls import Opened, time_left
+from d_engine._calls import outcome_of_cancelled, time_left
 from d_engine.errors import DeadlineExceeded, Internal, cancelled_too_late
 from d_engine.types import Duration
 
@@ -39,7 +39,7 @@ class AsyncCalls:
         """Makes a call and waits for its answer. If it succeeds although it was cancelled, `late` gets the answer."""
         loop = asyncio.get_running_loop()
         queue = self._queues.get(loop)
-        if queue is None:
+        if queue is None or queue.native.is_inherited():
             queue = self._queues[loop] = _Queue(self._client.queue(), loop)
         id = queue.native.submit(request, timeout)
         answer = queue.waiting[id] = loop.create_future()
@@ -57,7 +57,7 @@ class AsyncCalls:
         """Closes the client, as `Calls.close` does. The default timeout starts when its threaded runs have ended."""
         loop = asyncio.get_running_loop()
         # For their tasks, the calls of this round of the loop are in flight already.
-        if queue := self._queues.get(loop):
+        if (queue := self._queues.get(loop)) and not queue.native.is_inherited():
             queue.send()
         runs = [
             done
@@ -69,11 +69,16 @@ class AsyncCalls:
             self._start_closing(_NO_LIMIT, inside)
             await asyncio.wait(runs)
         # Unshielded, a cancellation before the thread has started would leave the client open, and its locks held.
-        ended = await asyncio.shield(asyncio.wrap_future(self._start_closing(timeout, inside)))
+        thread, closing = self._start_closing(timeout, inside)
+        ended = await asyncio.shield(asyncio.wrap_future(closing))
+        # Its last step was to set the result.
+        thread.join()
         _close(self._queues)
         return ended
 
-    def _start_closing(self, timeout: Duration | None, inside: tuple[_native.Handle, ...]) -> Future[bool]:
+    def _start_closing(
+        self, timeout: Duration | None, inside: tuple[_native.Handle, ...]
+    ) -> tuple[Thread, Future[bool]]:
         closing: Future[bool] = Future()
 
         def close() -> None:
@@ -84,13 +89,9 @@ class AsyncCalls:
 
         # Not the loop's executor: all of its threads may be waiting for requests that only closing ends. If the loop
         # stops, its blocks never end, so a wait without a limit must not keep the process from exiting.
-        Thread(target=close, name="d-engine-close", daemon=timeout is _NO_LIMIT).start()
-        return closing
-
-
-def async_calls_of(client: _native.Client) -> AsyncCalls:
-    """The awaitable calls of this client."""
-    return AsyncCalls(client)
+        thread = Thread(target=close, name="d-engine-close", daemon=timeout is _NO_LIMIT)
+        thread.start()
+        return thread, closing
 
 
 class AsyncReader(Generic[T]):
@@ -202,7 +203,7 @@ class _Queue:
 
     async def cancel(
         self, request: _native.Request[T], id: int, answer: asyncio.Future[T], late: Callable[[T], None] | None
-    ) -> Exception:
+    ) -> BaseException:
         """Cancels a call, and waits until its outcome is known: about 100 ms at most."""
         if answer.cancelled():
             loop = asyncio.get_running_loop()
@@ -218,16 +219,7 @@ class _Queue:
             # directly would be cancelled with it, and miss the answer.
             with suppress(asyncio.CancelledError):
                 await asyncio.wait([answer])
-        try:
-            given = answer.result()
-        except Exception as error:
-            return error
-        if late is not None:
-            late(given)
-        if isinstance(given, Opened):
-            # Nobody will use the resource, and the answer may live as long as the exception.
-            given.handle.forget()
-        return cancelled_too_late(request.writes(), given)
+        return outcome_of_cancelled(request, answer.exception() or answer.result(), late)
 
 
 _Queues: TypeAlias = WeakKeyDictionary[asyncio.AbstractEventLoop, _Queue]

@@ -5,7 +5,7 @@ from types import TracebackType
 from typing import Literal, Self, TypeVar, overload
 
 from d_engine import _native
-from d_engine._calls import Opened
+from d_engine._cache_handle import CacheHandle
 from d_engine.aio._calls import AsyncCalls
 from d_engine.aio._opening import opening
 from d_engine.aio.watch import SnapshotWatch
@@ -25,20 +25,27 @@ class Cache(Mapping[bytes, bytes]):
 
     During an outage the cache keeps returning the last known values. An error such as a revoked permission stops the
     updates until its cause is gone. Meanwhile, every read raises that error.
+
+    No read passes a key off as absent: it raises `Unavailable` until the cache has loaded, and `Closed` after `close`.
+    In a forked child, the cache loads again at its first use. Reads then wait for that, up to the client's
+    `call_timeout` in total, and would block an event loop: call `wait_loaded` first there.
     """
 
-    def __init__(self, calls: AsyncCalls, opened: Opened) -> None:
+    def __init__(self, calls: AsyncCalls, handle: CacheHandle, keys: str) -> None:
         self._calls = calls
-        self._handle = opened.handle
-        self._handle.adopt()
+        self._handle = handle
+        self._keys = keys
+
+    def __repr__(self) -> str:
+        return f"<Cache {self._keys} {self._handle.describe()}>"
 
     def kv(self, key: Data) -> KeyValue | None:
         """Returns a key with its revisions and lease, or `None` if it does not exist."""
-        return self._handle.cache_get(key)
+        return self._handle.for_reading().cache_get(key)
 
     def kvs(self) -> list[KeyValue]:
         """All keys as of one revision."""
-        return self._handle.cache_all()
+        return self._handle.for_reading().cache_all()
 
     def __getitem__(self, key: Data) -> bytes:
         found = self.kv(key)
@@ -57,6 +64,15 @@ class Cache(Mapping[bytes, bytes]):
         found = self.kv(key)
         return default if found is None else found.value
 
+    @overload
+    def text(self, key: Data, /) -> str | None: ...
+    @overload
+    def text(self, key: Data, default: T, /) -> str | T: ...
+    def text(self, key: Data, default: object = None, /) -> object:
+        """Like `get`, but decodes the value as UTF-8, which may raise `UnicodeDecodeError`."""
+        found = self.kv(key)
+        return default if found is None else found.text
+
     def __contains__(self, key: object) -> bool:
         return isinstance(key, Data) and self.kv(key) is not None
 
@@ -74,39 +90,53 @@ class Cache(Mapping[bytes, bytes]):
         return {kv.key: kv.value for kv in self.kvs()}.values()
 
     def __len__(self) -> int:
-        return self._handle.cache_len()
+        return self._handle.for_reading().cache_len()
 
     @property
     def revision(self) -> int:
         """The revision of the cache, which includes all changes up to that revision."""
-        return self._handle.cache_revision()
+        return handle.cache_revision() if (handle := self._handle.if_open()) else 0
 
     @property
     def state(self) -> Literal["fresh", "stale", "ended"]:
-        """Whether the cache is receiving changes ("fresh"), is disconnected ("stale"), or has stopped ("ended")."""
-        return self._handle.cache_state()
+        """Whether the cache is receiving changes ("fresh"), is disconnected or loading ("stale"), or has "ended"."""
+        return handle.cache_state() if (handle := self._handle.if_open()) else "ended"
 
     @property
     def error(self) -> Error | None:
         """The error that has ended the cache. There is none during an outage, or after it or its client was closed."""
-        return self._handle.cache_error()
+        return handle.cache_error() if (handle := self._handle.if_open()) else None
+
+    @property
+    def is_loaded(self) -> bool:
+        """Whether the cache has its keys. It never waits. Only a lazy cache, or one after a fork, begins without."""
+        return handle.cache_is_loaded() if (handle := self._handle.if_open()) else False
+
+    async def wait_loaded(self, *, timeout: Duration | None = None) -> None:
+        """Waits until the cache has loaded, forever unless `timeout` is set.
+
+        It raises an error that needs an operator, such as `PermissionDenied`. The cache then keeps trying.
+        """
+        await self.wait_for(0, timeout=timeout)
 
     async def wait_for(self, revision: int, *, timeout: Duration | None = None) -> None:
         """Waits until the cache has all changes up to `revision`, such as that of your own write."""
-        await self._calls.call(_native.reach(self._handle, revision), timeout)
+        await self._calls.call(_native.reach(self._handle.get(), revision), timeout)
 
     @opening
     async def watch(self) -> SnapshotWatch:
         """Returns the current keys, as `kvs`, and a watch of the cache's later changes. Events have previous values.
 
-        It sends no request. After a compaction or a restore, or if its reader falls far behind, the watch delivers the
-        difference to the new contents. Once the cache has ended, the watch raises its `error`, or else `Closed`.
+        It sends no request, but waits until the cache has loaded. After a compaction or a restore, or if its reader
+        falls far behind, the watch delivers the difference to the new contents. Once the cache has ended, the watch
+        raises its `error`, or else `Closed`.
         """
-        return SnapshotWatch(self._calls, await self._calls.call(_native.watch_cache(self._handle)), progress=False)
+        opened = await self._calls.call(_native.watch_cache(self._handle.get()))
+        return SnapshotWatch(self._calls, opened, self._keys, progress=False)
 
     def close(self) -> None:
-        """Closes the cache, which is empty afterwards."""
-        self._handle.forget()
+        """Closes the cache. Its reads then raise `Closed`."""
+        self._handle.close()
 
     async def __aenter__(self) -> Self:
         return self

@@ -1,16 +1,22 @@
 """Elections."""
 
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from types import TracebackType
-from typing import Self
+from typing import Self, TypeVar
 
 from d_engine import _native, op
 from d_engine._calls import Opened
+from d_engine._log import logger
 from d_engine.aio._calls import AsyncCalls, AsyncReader
 from d_engine.aio._opening import opening
+from d_engine.aio._work import check_work, run_work
 from d_engine.aio.held import LockGuard
 from d_engine.answers import ElectionLeader
-from d_engine.errors import Error
+from d_engine.errors import Closed, DeadlineExceeded, Error
 from d_engine.types import Data, Duration
+
+T = TypeVar("T")
 
 
 class Election:
@@ -19,6 +25,56 @@ class Election:
     def __init__(self, calls: AsyncCalls, name: Data) -> None:
         self._calls = calls
         self._name = name
+
+    def __repr__(self) -> str:
+        return f"<Election {self._name!r}>"
+
+    async def lead(
+        self, value: Data, work: Callable[["Leadership"], Awaitable[T]], *, ttl: Duration | None = None
+    ) -> T | None:
+        """Calls `work` with the leadership whenever this process leads. `value` and `ttl` are those of `campaign`.
+
+        - It waits through an outage of any length, also at the start.
+        - If the work returns while it still leads, it resigns and returns the result.
+        - If the leadership is lost, it tells the work to stop, waits for it, and campaigns again. asyncio work is
+          cancelled. Other work must look at `Leadership.sleep` or `is_held`.
+        - If the work raises an `Exception`, it logs that, resigns, and campaigns again after a pause that grows from
+          1 to 30 s. Work that was told to stop may raise any `Exception`.
+        - If the client closes, it tells the work to stop, waits for it, resigns, and returns `None`, or the result of
+          work that has returned.
+        - A cancellation, `KeyboardInterrupt` or `SystemExit` is raised once the work has ended and it has resigned.
+
+        It raises only errors that cannot pass, such as `InvalidArgument` or `WrongCluster`. A denied permission, a
+        wrong password and an exceeded quota are logged and retried.
+        """
+        check_work(work)
+        with suppress(Closed):
+            candidate = (await self._calls.call(_native.candidate(self._name, value, ttl))).handle
+            try:
+                return await self._lead(candidate, _native.campaign(self._name, value, ttl), work)
+            finally:
+                candidate.forget()
+        return None
+
+    async def _lead(
+        self,
+        candidate: _native.Handle,
+        campaign: _native.Request[Opened],
+        work: Callable[["Leadership"], Awaitable[T]],
+    ) -> T:
+        has_failed = False
+        while True:
+            term = await self._calls.call(_native.next_term(candidate, has_failed))
+            leadership = Leadership(self._calls, campaign, None, term)
+            try:
+                return await run_work(work, leadership)
+            except Exception:
+                has_failed = term.handle.hold_error() is None
+                if has_failed:
+                    logger.exception("the leader's work in the election %r has failed, and is retried", self._name)
+            finally:
+                # An interrupt may have come before the block began.
+                term.handle.end_work()
 
     @opening
     async def campaign(
@@ -37,7 +93,7 @@ class Election:
     @opening
     async def observe(self, *, timeout: Duration | None = None) -> "Observer":
         """Observes the election: returns the current leader first, and then each new one."""
-        return Observer(self._calls, await self._calls.call(_native.observe(self._name), timeout))
+        return Observer(self._calls, await self._calls.call(_native.observe(self._name), timeout), self._name)
 
 
 class Leadership(LockGuard):
@@ -48,6 +104,15 @@ class Leadership(LockGuard):
         """The condition that this process still leads; the same as `still_held`."""
         return self.still_held
 
+    async def sleep(self, duration: Duration) -> bool:
+        """Sleeps between rounds of work, and returns whether this process still leads.
+
+        It returns `False` at once when the leadership is lost or released, or the client closes.
+        """
+        with suppress(DeadlineExceeded):
+            await self.lost(timeout=duration)
+        return self.is_held
+
     async def proclaim(self, value: Data, *, timeout: Duration | None = None) -> None:
         """Publishes a new value to the observers."""
         await self._calls.call(_native.proclaim(self._opened.handle, value), timeout)
@@ -56,10 +121,14 @@ class Leadership(LockGuard):
 class Observer:
     """Yields the successive leaders of an election."""
 
-    def __init__(self, calls: AsyncCalls, opened: Opened) -> None:
+    def __init__(self, calls: AsyncCalls, opened: Opened, name: Data) -> None:
+        self._name = name
         self._leaders: AsyncReader[ElectionLeader | None] = AsyncReader(calls)
         self._handle = opened.handle
         self._closed = False
+
+    def __repr__(self) -> str:
+        return f"<Observer {self._name!r} {'closed' if self._closed else 'open'}>"
 
     async def next(self, *, timeout: Duration | None = None) -> ElectionLeader | None:
         """Waits for the next leader, or `None` if there is none. An interrupted wait loses no update."""

@@ -1,6 +1,5 @@
 """Leases that are kept alive, and locks: held until they are released or lost."""
 
-import logging
 from contextlib import suppress
 from types import TracebackType
 from typing import Literal, Self
@@ -8,6 +7,7 @@ from typing import Literal, Self
 from d_engine import _native, op
 from d_engine._calls import Opened
 from d_engine._entered import Entered, enclosing_blocks
+from d_engine._log import logger
 from d_engine.aio._blocks import AsyncBlocks, AsyncUsage
 from d_engine.aio._calls import AsyncCalls
 from d_engine.answers import FencingToken
@@ -43,7 +43,10 @@ class Held(AsyncUsage):
 
     If the resource was lost before or during a block, so that another client may have held it, the block raises
     `LeaseNotFound`. If it cannot be released because no node responds, the block still succeeds, and the lease expires
-    after its TTL.
+    after its TTL. Closing the client reports a loss, to tell the block to stop. A block that then returns normally,
+    while the resource is in fact still held, succeeds.
+
+    A forked child cannot use its parent's resource, and never releases it: it gets `UsedAfterFork`.
     """
 
     def __init__(
@@ -63,6 +66,9 @@ class Held(AsyncUsage):
         cls._check_deadlock(calls, request, timeout)
         return cls(calls, request, timeout, await calls.call(request, timeout))
 
+    async def _another(self) -> Self:
+        return await self.open(self._calls, self._request, self._timeout)
+
     @staticmethod
     def _check_deadlock(calls: AsyncCalls, request: "_native.Request[Opened]", timeout: Duration | None) -> None:
         """Reports a request that would wait without end for a lock that the same thread or task holds."""
@@ -80,7 +86,7 @@ class Held(AsyncUsage):
             raise RuntimeError(f"deadlock: {cause}; {remedy}")
         # Outside a block, the guard may have been handed to another thread or task that will release it.
         if is_inside or (holder._blocks.depth == 0 and holder._acquirer is AsyncBlocks.current()):
-            logging.getLogger("d_engine").warning("possible deadlock: %s; %s", cause, remedy)
+            logger.warning("possible deadlock: %s; %s", cause, remedy)
 
     def _hold(self, opened: Opened) -> None:
         """Holds what was opened."""
@@ -164,14 +170,17 @@ class Held(AsyncUsage):
 
     async def _release(self, timeout: Duration | None, request: "_native.Request[None] | None" = None) -> None:
         handle = self._own.handle
-        was_released = handle.hold_state() == "released"
+        state = handle.hold_state()
+        # After a close, the end of the work still releases. It records no result of a run, though.
+        needs_client = state != "released" and (state != "client_closed" or request is not None)
         self._must_reacquire = True
         try:
             await self._calls.call(request or _native.release(handle), timeout)
         except Error as error:
-            if loss := handle.hold_error():
+            # Unlike `hold_error`, this ignores the loss by which a closing client tells a block to stop.
+            if handle.block_error() and (loss := handle.hold_error()):
                 raise loss from None
-            if not (was_released and isinstance(error, Closed)):
+            if needs_client or not isinstance(error, Closed):
                 raise
         finally:
             # The library may have refused the call.
@@ -195,7 +204,7 @@ class Held(AsyncUsage):
         if guard is None and self._request.is_semaphore() and not self._blocks.is_inside():
             if self._blocks.try_enter():
                 return self, self._timeout
-            guard = await self.open(self._calls, self._request, self._timeout)
+            guard = await self._another()
         elif self._must_reacquire:
             self._check_deadlock(self._calls, self._request, self._timeout)
         guard = guard or self
@@ -226,6 +235,9 @@ class Held(AsyncUsage):
 class KeptLease(Held):
     """A lease that is kept alive."""
 
+    def __repr__(self) -> str:
+        return f"<KeptLease {self.id} {self.loss_reason or self.state}>"
+
     @property
     def ttl(self) -> float:
         """The TTL in seconds: how long the lease lasts if this process dies."""
@@ -239,6 +251,10 @@ class KeptLease(Held):
 
 class LockGuard(Held):
     """A lock, or a permit of a semaphore, that is held."""
+
+    def __repr__(self) -> str:
+        name = self._request.name().decode(errors="backslashreplace")
+        return f"<{type(self).__name__} {name!r} token={self.token} {self.loss_reason or self.state}>"
 
     @property
     def token(self) -> FencingToken:

@@ -42,7 +42,7 @@ class JobRun(LockGuard):
         """
         text = f"{type(error).__name__}: {error}" if isinstance(error, BaseException) else error
         failure = None if text is None else text.encode(errors="backslashreplace")
-        # A run that was recorded while its client was closing still counts as lost.
+        # A run that was recorded while its client was closing still reports a loss.
         if not self._is_finished:
             await self._release(timeout, _native.finish(self._own.handle, failure))
             self._is_finished = True

@@ -27,12 +27,18 @@ class Watch:
     with `Compacted`, even if its own keys rarely change.
     """
 
-    def __init__(self, calls: AsyncCalls, opened: Opened, progress: bool) -> None:
+    def __init__(self, calls: AsyncCalls, opened: Opened, keys: str, progress: bool) -> None:
+        self._keys = keys
         self._updates: AsyncReader[Update] = AsyncReader(calls)
         self._handle = opened.handle
         self._progress = progress
         self._closed = False
         self.revision = opened.revision
+
+    def __repr__(self) -> str:
+        return (
+            f"<{type(self).__name__} {self._keys} {'closed' if self._closed else 'open'} at revision {self.revision}>"
+        )
 
     async def next(self, *, timeout: Duration | None = None) -> Update:
         """Waits for the next changes, forever unless `timeout` is set.
@@ -78,6 +84,6 @@ class SnapshotWatch(Watch):
     kvs: list[KeyValue]
     """All keys as of the revision where the watch begins, in byte order."""
 
-    def __init__(self, calls: AsyncCalls, opened: Opened, progress: bool) -> None:
-        super().__init__(calls, opened, progress)
+    def __init__(self, calls: AsyncCalls, opened: Opened, keys: str, progress: bool) -> None:
+        super().__init__(calls, opened, keys, progress)
         self.kvs = opened.kvs

@@ -1,18 +1,19 @@
 # Made by python/generate from ../aio: change it there.
 """The client."""
 
+import inspect
 from collections.abc import Iterator, Callable, Iterable, Sequence
-from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from types import TracebackType
 from typing import Literal, ParamSpec, Self, cast
 
 from d_engine import _log, _native
-from d_engine._calls import Opened, unix_ms
+from d_engine._cache_handle import CacheHandle
+from d_engine._calls import Opened, describe_keys, unix_ms
 from d_engine._entered import enclosing_blocks
 from d_engine._blocks import Decorator
-from d_engine._calls import calls_of
+from d_engine._calls import Calls
 from d_engine.blocking.cache import Cache
 from d_engine.blocking.election import Election
 from d_engine.blocking.held import KeptLease, LockGuard, forget_lost
@@ -38,7 +39,7 @@ from d_engine.answers import (
     Status,
     TxnResponse,
 )
-from d_engine.errors import Compacted, Locked, UsedAfterFork
+from d_engine.errors import Compacted, Locked
 from d_engine.op import Condition, Operation
 from d_engine.types import Between, Consistency, Data, Duration, LeaseId, Tls, addresses, tls_options
 
@@ -50,6 +51,9 @@ class Client:
 
     All requests share the client's connections and cluster metadata, so an application needs only one client. Creating
     a client does not wait for a connection; the first request does.
+
+    In a forked child, the client opens again at its first use, with connections and a session of its own. So it may be
+    created when a module is imported.
 
     Common request options:
 
@@ -110,32 +114,24 @@ class Client:
         """
         more = (consistency, sessions, monotonic_reads, calls_in_flight_max, bytes_in_flight_max, follow_restore)
         timeouts, login = (call_timeout, connect_timeout), (user, password)
-        options = (addresses(endpoints), only_endpoints, *timeouts, tls_options(tls), login, more)
+        nodes = addresses(endpoints)
+        self._use(_native.Client(nodes, only_endpoints, *timeouts, tls_options(tls), login, more), nodes)
 
-        def open() -> _native.Client:
-            return _log.followed(_native.Client(*options))
-
-        self._use(open(), open)
-
-    def _use(self, native: _native.Client, reopen: Callable[[], _native.Client]) -> None:
+    def _use(self, native: _native.Client, endpoints: list[str]) -> None:
         self._native = native
-        self._reopen = reopen
-        self._calls = calls_of(native)
+        self._endpoints = endpoints
+        self._calls = Calls(native)
 
-    def _for_this_process(self) -> "Client":
-        """Returns this client or, after a fork, a new one with the same options."""
-        with suppress(UsedAfterFork):
-            self._native.leader()
-            return self
-        client = Client.__new__(Client)
-        client._use(self._reopen(), self._reopen)
-        return client
+    def __repr__(self) -> str:
+        endpoints = ",".join(self._endpoints) or "of the default endpoints"
+        prefix = self._native.prefix().decode(errors="backslashreplace")
+        namespace = f" namespace={prefix!r}" if prefix else ""
+        return f"<Client {endpoints}{namespace} {'closed' if self._native.is_closed() else 'open'}>"
 
     def namespace(self, prefix: Data) -> "Client":
         """Returns a client confined to the keys under this prefix, which it adds and strips automatically."""
         client = Client.__new__(Client)
-        reopen = self._reopen
-        client._use(self._native.namespace(prefix), lambda: reopen().namespace(prefix))
+        client._use(self._native.namespace(prefix), self._endpoints)
         return client
 
     @property
@@ -151,17 +147,19 @@ class Client:
         """Closes the client, and every other client that shares its connections.
 
         1. Registered keys are deleted.
-        2. Everything that the client holds is lost, which tells its `with` block to stop. No successor starts yet.
+        2. Everything that the client holds reports a loss, which tells its `with` block to stop. It is in fact still
+           held, so a block that returns normally succeeds.
         3. Those blocks, and then the requests in flight, get `timeout` to finish. The default is 5 s, after the jobs
            that an `AsyncOnceExecutor` runs in threads have ended. Blocks that the caller is in are not waited for.
-        4. Locks and leaderships are released. They expire instead if their block still runs, or if a write was
-           interrupted and may still be applied. The keys of a kept lease stay until its TTL has passed.
+        4. Locks and leaderships are released. A block that still runs releases its own when it ends. They expire
+           instead if an interrupted write may still be applied. The keys of a kept lease stay until its TTL has passed.
 
         Releasing may take up to 5 s, even with a shorter `timeout`. Returns whether everything finished in time.
+        Closing the client in a forked child does not affect the parent.
         """
         ended = self._calls.close(timeout, enclosing_blocks.get())
         forget_lost()
-        _log.flush()
+        _log.join_closed()
         return ended
 
     def __enter__(self) -> Self:
@@ -170,9 +168,7 @@ class Client:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        # After a fork, the client belongs to the parent, where it stays open.
-        with suppress(UsedAfterFork):
-            self.close()
+        self.close()
 
     # Keys.
 
@@ -366,7 +362,8 @@ class Client:
         `timeout` applies only to opening the watch.
         """
         request = _native.watch((key, prefix, between), start, previous, only, keys_only, False)
-        return Watch(self._calls, self._calls.call(request, timeout), progress)
+        opened = self._calls.call(request, timeout)
+        return Watch(self._calls, opened, describe_keys(key, prefix, between), progress)
 
     def watch_from_snapshot(
         self,
@@ -379,13 +376,26 @@ class Client:
     ) -> SnapshotWatch:
         """Reads keys at one revision, as `kvs`, and watches them from the next one on, so that no change is missed."""
         request = _native.watch((None, prefix, between), None, previous, None, False, True)
-        return SnapshotWatch(self._calls, self._calls.call(request, timeout), progress)
+        opened = self._calls.call(request, timeout)
+        return SnapshotWatch(self._calls, opened, describe_keys(None, prefix, between), progress)
 
     def cache(
-        self, *, prefix: Data | None = None, between: Between | None = None, timeout: Duration | None = None
+        self,
+        *,
+        prefix: Data | None = None,
+        between: Between | None = None,
+        lazy: bool = False,
+        timeout: Duration | None = None,
     ) -> Cache:
-        """Returns a local copy of keys that is kept up to date. Reading it sends no request and never waits."""
-        return Cache(self._calls, self._calls.call(_native.cache((None, prefix, between)), timeout))
+        """Returns a local copy of keys that is kept up to date. Reading it sends no request.
+
+        With `lazy`, it returns at once, even if the cluster is down, and `timeout` does not apply. The cache loads in
+        the background, and its reads raise `Unavailable` until then: see `Cache.is_loaded` and `Cache.wait_loaded`.
+        """
+        keys = (None, prefix, between)
+        opened = self._calls.call(_native.cache(keys, lazy), timeout)
+        handle = CacheHandle(self._native, _native.cache(keys, True), opened.handle)
+        return Cache(self._calls, handle, describe_keys(*keys))
 
     # Registrations, leases, locks, elections.
 
@@ -397,7 +407,7 @@ class Client:
         If this process dies, the key is deleted after `ttl` (default: 10 s). Without a `timeout`, the first write waits
         through an outage of any length. An error that needs an operator, such as `PermissionDenied`, is raised at once.
         """
-        return Registration(self._calls, self._calls.call(_native.register(key, value, ttl), timeout))
+        return Registration(self._calls, self._calls.call(_native.register(key, value, ttl), timeout), key)
 
     def grant_lease(self, ttl: Duration, *, id: int | None = None, timeout: Duration | None = None) -> Lease:
         """Grants a lease that expires after `ttl` (100 ms to one year) unless it is renewed. It never expires early."""
@@ -591,6 +601,9 @@ def _connecting(make: Callable[P, Client]) -> Callable[P, Client]:
             raise
         return client
 
+    # For `help`, which would show `P.args`.
+    vars(connect)["__signature__"] = inspect.signature(make).replace(return_annotation=Client)
+    connect.__qualname__ = connect.__name__
     return connect
 
 

@@ -20,10 +20,14 @@ class Registration:
     does not fail if no node responds then.
     """
 
-    def __init__(self, calls: Calls, opened: Opened) -> None:
+    def __init__(self, calls: Calls, opened: Opened, key: Data) -> None:
+        self._key = key
         self._calls = calls
         self._handle = opened.handle
         self._handle.adopt()
+
+    def __repr__(self) -> str:
+        return f"<Registration {self._key!r} {self.state}>"
 
     @property
     def state(self) -> RegistrationState:

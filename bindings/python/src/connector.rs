@@ -1,0 +1,103 @@
+//! Opens a client once in each process that uses it.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use d_engine_bridge::{BridgeError, ClientCore, ForkGuard, Notices, OpenError, Options};
+use d_engine_client::ClientBuilder;
+use d_engine_proto::defaults;
+use pyo3::prelude::*;
+
+use crate::answers::{self, error};
+use crate::log::Log;
+use crate::names::from_python;
+
+from_python! {
+    forward_log = "d_engine._log" "forward",
+}
+
+/// Sets the options that the bridge does not have.
+pub(crate) type Configure = Box<dyn Fn(ClientBuilder) -> ClientBuilder + Send + Sync>;
+
+/// What the clients of all namespaces share: closing one closes all.
+pub(crate) struct Connector {
+    options: Options,
+    configure: Configure,
+    /// The list has the client of each ancestor of this process that opened one, and then that of this process.
+    cores: Link,
+    /// A child inherits it.
+    is_closed: AtomicBool,
+}
+
+/// It is set without leaving the interpreter, so no thread can fork meanwhile. Reading it takes no lock.
+type Link = OnceLock<Box<Entry>>;
+
+struct Entry {
+    core: ForkGuard<Arc<ClientCore>>,
+    next: Link,
+}
+
+impl Connector {
+    pub(crate) fn new(options: Options, configure: Configure) -> Self {
+        Self { options, configure, cores: Link::new(), is_closed: AtomicBool::new(false) }
+    }
+
+    /// The client of this process, which is opened if necessary. That sends no request.
+    pub(crate) fn core(&self, py: Python<'_>) -> PyResult<&Arc<ClientCore>> {
+        loop {
+            let end = match self.find() {
+                Ok(core) => return Ok(core),
+                Err(end) => end,
+            };
+            if self.is_closed() {
+                return Err(error(BridgeError::Closed));
+            }
+            let core = self.open()?;
+            let log = Log::new(core.notices().clone())?;
+            // A thread that loses the race drops its client.
+            if end.set(Box::new(Entry { core: ForkGuard::new(Arc::new(core)), next: Link::new() })).is_ok() {
+                forward_log(py)?.call1((log,))?;
+            }
+        }
+    }
+
+    /// The client of this process, if it has one.
+    pub(crate) fn opened(&self) -> Option<&Arc<ClientCore>> {
+        self.find().ok()
+    }
+
+    /// The client of this process, or else the end of the list.
+    fn find(&self) -> Result<&Arc<ClientCore>, &Link> {
+        let (mut last, mut end) = (None, &self.cores);
+        while let Some(entry) = end.get() {
+            (last, end) = (Some(entry), &entry.next);
+        }
+        last.and_then(|entry| entry.core.get().ok()).ok_or(end)
+    }
+
+    fn open(&self) -> PyResult<ClientCore> {
+        let notices = Notices::default();
+        match self.options.clone().open_with(|builder| (self.configure)(builder).observer(notices.clone())) {
+            Ok(client) => Ok(ClientCore::new(client, notices)),
+            Err(OpenError::Refused(cause)) => Err(error(cause)),
+            Err(OpenError::Options(failed)) => Err(answers::client_error(&failed)),
+        }
+    }
+
+    /// Keeps this process and its future children from opening the client.
+    pub(crate) fn mark_closed(&self) {
+        self.is_closed.store(true, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn call_timeout(&self) -> Duration {
+        match self.options.call_timeout {
+            Duration::ZERO => Duration::from_millis(defaults::CLIENT_CALL_TIMEOUT_MS),
+            timeout => timeout,
+        }
+    }
+}

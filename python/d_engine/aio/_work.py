@@ -1,0 +1,46 @@
+"""Runs the work of a leader."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, TypeVar
+
+if TYPE_CHECKING:
+    from d_engine.aio.election import Leadership
+
+T = TypeVar("T")
+
+
+def check_work(work: object) -> None:
+    """Rejects work that could never succeed."""
+    if not callable(work):
+        raise TypeError(f"`lead` takes an async function, which it calls in each term, not {work!r}")
+
+
+async def run_work(work: Callable[["Leadership"], Awaitable[T]], leadership: "Leadership") -> T:
+    """Runs the work as a block of the leadership, and cancels it at a loss.
+
+    It raises `CancelledError` if and only if the caller was cancelled, whatever the work has made of that.
+    """
+
+    async def block() -> T:
+        async with leadership, leadership.cancel_on_loss():
+            return await work(leadership)
+
+    caller = asyncio.current_task()
+    if caller is None:
+        raise RuntimeError("`lead` must be used inside a task")
+    earlier = caller.cancelling()
+    try:
+        # In the caller's task, the work could change the count: before Python 3.13, a failed `TaskGroup` does.
+        result = await asyncio.create_task(block())
+    except asyncio.CancelledError as cancelled:
+        if caller.cancelling() > earlier:
+            raise
+        raise RuntimeError("the work was cancelled, but not by its caller") from cancelled
+    except Exception as error:
+        if caller.cancelling() > earlier:
+            raise asyncio.CancelledError from error
+        raise
+    if caller.cancelling() > earlier:
+        raise asyncio.CancelledError
+    return result

@@ -1,0 +1,82 @@
+"""Under gevent, every wait lets other greenlets run. A wait that blocked would deadlock these programs."""
+
+import textwrap
+
+import pytest
+from programs import ends_well, python
+
+
+def under_gevent(prefix: str, program: str, patch: str = "patch_all()") -> str:
+    """The output of a program whose client is older than the patch, as with `gunicorn --preload`."""
+    start = f"""
+        import os, gevent, gevent.event, gevent.monkey, d_engine
+        client = d_engine.Client(call_timeout=60).namespace({prefix!r})
+        gevent.monkey.{patch}
+    """
+    return ends_well(python(textwrap.dedent(start) + textwrap.dedent(program)))
+
+
+@pytest.mark.parametrize("patch", ["patch_all()", "patch_all(thread=False)"])
+def test_greenlets_take_turns_with_a_lock(prefix: str, patch: str) -> None:
+    program = """
+        def count(lock):
+            with lock():
+                value = int(client.get("count").value or 0)
+                gevent.sleep(0)
+                client.put("count", str(value + 1))
+
+        shared = client.lock("shared", ttl=600)
+        for lock in (lambda: shared, lambda: client.lock("own", ttl=600)):
+            gevent.joinall([gevent.spawn(count, lock) for _ in range(10)], raise_error=True)
+        print(client.get("count").text)
+    """
+    assert under_gevent(prefix, program, patch) == "20\n"
+
+
+def test_interrupted_wait_has_an_outcome_and_leaves_the_queue(prefix: str) -> None:
+    program = """
+        with client.lock("job", ttl=600):
+            try:
+                with gevent.Timeout(0.1):
+                    client.lock("job", ttl=600, timeout=600)
+            except gevent.Timeout as timeout:
+                print(timeout.__cause__.outcome)
+            waiter = gevent.spawn(client.lock, "job", ttl=600)
+            gevent.sleep(0.1)
+            waiter.kill()
+        client.lock("job").release()
+        # An idle client keeps no hub running.
+        gevent.wait()
+    """
+    assert under_gevent(prefix, program) == "not applied\n"
+
+
+def test_close_lets_a_sleeping_leader_end(prefix: str) -> None:
+    program = """
+        working = gevent.event.Event()
+
+        def work(leadership):
+            working.set()
+            return leadership.sleep(600), client.get("last").text
+
+        leader = gevent.spawn(client.election("boss").lead, "me", work, ttl=600)
+        working.wait()
+        client.put("last", "request")
+        print(client.close(timeout=600), leader.get())
+    """
+    assert under_gevent(prefix, program) == "True (False, 'request')\n"
+
+
+def test_forked_worker_loads_its_cache_beside_other_greenlets(prefix: str) -> None:
+    program = """
+        client.put("key", "value")
+        cache, other = client.cache(prefix=""), d_engine.Client()
+        if child := os.fork():
+            assert os.waitpid(child, 0)[1] == 0
+        else:
+            readers = [gevent.spawn(cache.text, "key") for _ in range(3)]
+            print([reader.get() for reader in readers])
+        client.close()
+        other.close()
+    """
+    assert under_gevent(prefix, program) == "['value', 'value', 'value']\n"
