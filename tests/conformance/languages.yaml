@@ -29,10 +29,13 @@ node:
     fork: Node.js cannot fork itself
 c:
   title: C
+  cannot:
+    lead: the library runs no work of the application
 c_blocking:
   title: C, blocking
   cannot:
     cancel: a call that blocks its thread ends with its time, or with its client
+    lead: the library runs no work of the application
     lease_id: the function that grants a lease takes no id
 kotlin:
   title: Kotlin

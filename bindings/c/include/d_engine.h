@@ -34,7 +34,7 @@
 // The cache receives changes as they happen.
 #define D_ENGINE_FRESH 1
 
-// No node can be reached at the moment: the contents are as of the cache's revision.
+// No node can be reached at the moment: the contents are as of the cache's revision, unless it has not loaded.
 #define D_ENGINE_STALE 2
 
 // The cache has stopped updating, because its client was closed or because of an error that reads return.
@@ -152,7 +152,7 @@
 // The lock is lost: the client may no longer renew its lease or read its key.
 #define D_ENGINE_LOST_PERMISSION 6
 
-// The lock is lost: the client was closed.
+// The client was closed, or is closing: work under the lock must stop.
 #define D_ENGINE_LOST_CLIENT_CLOSED 7
 
 // The lock is lost: the cluster was restored from a backup, rolled back or replaced.
@@ -583,6 +583,21 @@ int32_t d_engine_cache_open(const d_engine_client *client,
                             d_engine_cache **cache,
                             d_engine_answer **answer);
 
+// Like d_engine_cache_open, but returns at once, so that an application can start while the cluster is down. The cache
+// loads in the background, and keeps trying. Until then, reads return D_ENGINE_UNAVAILABLE, or an error that needs an
+// operator.
+int32_t d_engine_cache_open_lazy(const d_engine_client *client,
+                                 d_engine_keys keys,
+                                 d_engine_cache **cache,
+                                 d_engine_answer **answer);
+
+// Whether a cache has loaded. Once true, it stays true. False if the cache is null or was inherited by a fork.
+bool d_engine_cache_is_loaded(const d_engine_cache *cache);
+
+// Waits up to timeout_ms until a cache has loaded; otherwise returns D_ENGINE_DEADLINE_EXCEEDED. An error that needs an
+// operator is returned at once, and the cache keeps trying. answer may be null; otherwise free it.
+int32_t d_engine_cache_wait_loaded(const d_engine_cache *cache, uint64_t timeout_ms, d_engine_answer **answer);
+
 // The cache that was opened through a queue, or null if the handle has none. Freeing it ends the handle.
 d_engine_cache *d_engine_cache_of(const d_engine_client *client, uint64_t handle);
 
@@ -609,8 +624,9 @@ int32_t d_engine_cache_wait(const d_engine_cache *cache,
 
 // Follows the changes of a cache. The answer has the cache's current keys, and d_engine_watch_next then returns the
 // later changes, with the previous values. After a compaction or a restore, and for a slow reader, the changes are
-// the difference between two states. The watch ends with the cache. answer may be null; otherwise free it. On
-// failure the watch is null; otherwise free it with d_engine_watch_free.
+// the difference between two states. The watch ends with the cache. For a lazy cache, this first waits for the load,
+// without a timeout. answer may be null; otherwise free it. On failure the watch is null; otherwise free it with
+// d_engine_watch_free.
 int32_t d_engine_cache_watch(const d_engine_cache *cache, d_engine_watch **watch, d_engine_answer **answer);
 
 // Ends and frees a cache that no thread uses any more. Passing null has no effect.
@@ -637,9 +653,9 @@ void d_engine_client_forget(const d_engine_client *client, uint64_t handle);
 
 // Closes a client. Registered keys are deleted. Work that was marked with d_engine_lock_begin_work sees its lock as
 // lost. That work, and then the requests in flight, get up to timeout_ms to finish; otherwise this returns
-// D_ENGINE_DEADLINE_EXCEEDED. Locks are then lost to their holders, and released. A lock expires instead if its work is
-// still running, or if a write was interrupted. Releases get up to 5 seconds in any case. Calling it again does nothing.
-// The client must still be freed.
+// D_ENGINE_DEADLINE_EXCEEDED. Locks are then lost to their holders, and released. A lock whose work is still running
+// stays until that work releases it, or until it expires. It also expires if a write was interrupted. Releases get up to
+// 5 seconds in any case. Calling it again does nothing. The client must still be freed.
 int32_t d_engine_client_close(const d_engine_client *client,
                               uint64_t timeout_ms);
 
@@ -772,16 +788,24 @@ int32_t d_engine_lock_error(const d_engine_lock *lock, d_engine_answer **answer)
 int32_t d_engine_lock_begin_work(const d_engine_lock *lock,
                                  d_engine_answer **answer);
 
+// Ends the work under a lock, and releases the lock in the background unless a release has begun. After the client was
+// closed, it waits up to a second for that. Returns D_ENGINE_LEASE_NOT_FOUND if the lock was lost. Unlike
+// d_engine_lock_error, it succeeds if a closing client has only told the work to stop. answer may be null; otherwise free
+// it.
+int32_t d_engine_lock_end_work(const d_engine_lock *lock,
+                               d_engine_answer **answer);
+
 // Keeps d_engine_client_close from waiting for the work under a lock. Call it before that work itself closes the
-// client. The lock then expires. Passing null has no effect.
+// client. The lock can still be released afterwards. Passing null has no effect.
 void d_engine_lock_skip_wait(const d_engine_lock *lock);
 
 // Whether a lock is no longer held: it was lost or released. Waits up to timeout_ms for that, and not at all with 0.
 bool d_engine_lock_lost(const d_engine_lock *lock, uint64_t timeout_ms);
 
 // Releases a lock, and returns once other clients can acquire it. A timeout of 0 means 5 seconds. Returns
-// D_ENGINE_LEASE_NOT_FOUND if the lock had been lost. After another failure the lock is no longer held either; call
-// this function again to retry the release. answer may be null; otherwise free it.
+// D_ENGINE_LEASE_NOT_FOUND if the lock had been lost, but succeeds if a closing client has only told its work to stop.
+// After another failure the lock is no longer held either; call this function again to retry the release. answer may be
+// null; otherwise free it.
 int32_t d_engine_lock_release(const d_engine_lock *lock, uint64_t timeout_ms, d_engine_answer **answer);
 
 // Frees a lock that no thread uses any more. If it was not released, it is released in the background; closing

@@ -20,7 +20,7 @@ pub struct d_engine_cache(ForkGuard<Resource>);
 
 /// The cache receives changes as they happen.
 pub const D_ENGINE_FRESH: i32 = 1;
-/// No node can be reached at the moment: the contents are as of the cache's revision.
+/// No node can be reached at the moment: the contents are as of the cache's revision, unless it has not loaded.
 pub const D_ENGINE_STALE: i32 = 2;
 /// The cache has stopped updating, because its client was closed or because of an error that reads return.
 pub const D_ENGINE_ENDED: i32 = 3;
@@ -46,6 +46,45 @@ pub unsafe extern "C" fn d_engine_cache_open(
     }
 }
 
+/// Like d_engine_cache_open, but returns at once, so that an application can start while the cluster is down. The cache
+/// loads in the background, and keeps trying. Until then, reads return D_ENGINE_UNAVAILABLE, or an error that needs an
+/// operator.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn d_engine_cache_open_lazy(
+    client: *const d_engine_client,
+    keys: d_engine_keys,
+    cache: *mut *mut d_engine_cache,
+    answer: *mut *mut d_engine_answer,
+) -> i32 {
+    // SAFETY: as for `d_engine_cache_open`.
+    unsafe {
+        ffi_call(answer, || {
+            let cache = out_pointer(cache)?;
+            open(client, ClientRequest::LazyCache(keys.to_range()?.into()), None, cache, d_engine_cache)
+        })
+    }
+}
+
+/// Whether a cache has loaded. Once true, it stays true. False if the cache is null or was inherited by a fork.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn d_engine_cache_is_loaded(cache: *const d_engine_cache) -> bool {
+    // SAFETY: the cache was not freed.
+    let resource = unsafe { deref(cache) }.ok().and_then(|cache| cache.0.get().ok());
+    resource.and_then(Resource::cache).is_some_and(|cache| cache.is_loaded())
+}
+
+/// Waits up to timeout_ms until a cache has loaded; otherwise returns D_ENGINE_DEADLINE_EXCEEDED. An error that needs an
+/// operator is returned at once, and the cache keeps trying. answer may be null; otherwise free it.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn d_engine_cache_wait_loaded(
+    cache: *const d_engine_cache,
+    timeout_ms: u64,
+    answer: *mut *mut d_engine_answer,
+) -> i32 {
+    // SAFETY: as for `d_engine_cache_wait`.
+    unsafe { d_engine_cache_wait(cache, 0, timeout_ms, answer) }
+}
+
 /// The cache that was opened through a queue, or null if the handle has none. Freeing it ends the handle.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_cache_of(client: *const d_engine_client, handle: u64) -> *mut d_engine_cache {
@@ -57,7 +96,7 @@ pub unsafe extern "C" fn d_engine_cache_of(client: *const d_engine_client, handl
     })
 }
 
-/// The answer to a read, before it has the keys: a success, or the error that has ended the cache.
+/// The answer to a read, before it has the keys: a success, or why the cache has ended or not loaded.
 fn answer_of(cache: &Cache) -> d_engine_answer {
     codes::cache_failure(cache).map_or_else(d_engine_answer::default, |failure| *Box::<d_engine_answer>::from(failure))
 }
@@ -135,8 +174,9 @@ pub unsafe extern "C" fn d_engine_cache_wait(
 
 /// Follows the changes of a cache. The answer has the cache's current keys, and d_engine_watch_next then returns the
 /// later changes, with the previous values. After a compaction or a restore, and for a slow reader, the changes are
-/// the difference between two states. The watch ends with the cache. answer may be null; otherwise free it. On
-/// failure the watch is null; otherwise free it with d_engine_watch_free.
+/// the difference between two states. The watch ends with the cache. For a lazy cache, this first waits for the load,
+/// without a timeout. answer may be null; otherwise free it. On failure the watch is null; otherwise free it with
+/// d_engine_watch_free.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_cache_watch(
     cache: *const d_engine_cache,
@@ -157,6 +197,6 @@ pub unsafe extern "C" fn d_engine_cache_watch(
 /// Ends and frees a cache that no thread uses any more. Passing null has no effect.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_cache_free(cache: *mut d_engine_cache) {
-    // SAFETY: it was made by `d_engine_cache_open` or `d_engine_cache_of`, and is used nowhere any more.
+    // SAFETY: it was made by one of the functions above, and is used nowhere any more.
     unsafe { free(cache) };
 }

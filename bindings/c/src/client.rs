@@ -287,9 +287,9 @@ pub unsafe extern "C" fn d_engine_client_forget(client: *const d_engine_client, 
 
 /// Closes a client. Registered keys are deleted. Work that was marked with d_engine_lock_begin_work sees its lock as
 /// lost. That work, and then the requests in flight, get up to timeout_ms to finish; otherwise this returns
-/// D_ENGINE_DEADLINE_EXCEEDED. Locks are then lost to their holders, and released. A lock expires instead if its work is
-/// still running, or if a write was interrupted. Releases get up to 5 seconds in any case. Calling it again does nothing.
-/// The client must still be freed.
+/// D_ENGINE_DEADLINE_EXCEEDED. Locks are then lost to their holders, and released. A lock whose work is still running
+/// stays until that work releases it, or until it expires. It also expires if a write was interrupted. Releases get up to
+/// 5 seconds in any case. Calling it again does nothing. The client must still be freed.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_client_close(client: *const d_engine_client, timeout_ms: u64) -> i32 {
     // SAFETY: the client was not freed.

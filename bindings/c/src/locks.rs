@@ -4,8 +4,8 @@ use std::ffi::c_char;
 use std::time::Duration;
 
 use ::d_engine_client::{HoldState, LossReason};
-use d_engine_bridge::ForkGuard;
 use d_engine_bridge::messages::{Claim, ClientRequest, Opened};
+use d_engine_bridge::{ForkGuard, enter};
 
 use crate::answer::d_engine_answer;
 use crate::bytes::d_engine_bytes;
@@ -31,7 +31,7 @@ pub const D_ENGINE_LOST_REVOKED: i32 = 4;
 pub const D_ENGINE_LOST_KEY_DELETED: i32 = 5;
 /// The lock is lost: the client may no longer renew its lease or read its key.
 pub const D_ENGINE_LOST_PERMISSION: i32 = 6;
-/// The lock is lost: the client was closed.
+/// The client was closed, or is closing: work under the lock must stop.
 pub const D_ENGINE_LOST_CLIENT_CLOSED: i32 = 7;
 /// The lock is lost: the cluster was restored from a backup, rolled back or replaced.
 pub const D_ENGINE_LOST_CLUSTER_RESTORED: i32 = 8;
@@ -173,8 +173,23 @@ pub unsafe extern "C" fn d_engine_lock_begin_work(
     }
 }
 
+/// Ends the work under a lock, and releases the lock in the background unless a release has begun. After the client was
+/// closed, it waits up to a second for that. Returns D_ENGINE_LEASE_NOT_FOUND if the lock was lost. Unlike
+/// d_engine_lock_error, it succeeds if a closing client has only told the work to stop. answer may be null; otherwise free
+/// it.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn d_engine_lock_end_work(lock: *const d_engine_lock, answer: *mut *mut d_engine_answer) -> i32 {
+    // SAFETY: the lock was not freed, and the answer has room.
+    unsafe {
+        ffi_call(answer, || {
+            let Resource { core, opened } = deref(lock)?.0.get()?;
+            Ok(enter(|| core.end_work(opened.handle))?.map_or_else(Box::default, Into::into))
+        })
+    }
+}
+
 /// Keeps d_engine_client_close from waiting for the work under a lock. Call it before that work itself closes the
-/// client. The lock then expires. Passing null has no effect.
+/// client. The lock can still be released afterwards. Passing null has no effect.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_lock_skip_wait(lock: *const d_engine_lock) {
     // SAFETY: the lock was not freed.
@@ -197,8 +212,9 @@ pub unsafe extern "C" fn d_engine_lock_lost(lock: *const d_engine_lock, timeout_
 }
 
 /// Releases a lock, and returns once other clients can acquire it. A timeout of 0 means 5 seconds. Returns
-/// D_ENGINE_LEASE_NOT_FOUND if the lock had been lost. After another failure the lock is no longer held either; call
-/// this function again to retry the release. answer may be null; otherwise free it.
+/// D_ENGINE_LEASE_NOT_FOUND if the lock had been lost, but succeeds if a closing client has only told its work to stop.
+/// After another failure the lock is no longer held either; call this function again to retry the release. answer may be
+/// null; otherwise free it.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_lock_release(
     lock: *const d_engine_lock,
@@ -214,5 +230,11 @@ pub unsafe extern "C" fn d_engine_lock_release(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_lock_free(lock: *mut d_engine_lock) {
     // SAFETY: it was made by `d_engine_lock_acquire`, and is used nowhere any more.
-    unsafe { free(lock) };
+    unsafe {
+        // A client that is already closed would not wait for the release.
+        if d_engine_lock_state(lock) == D_ENGINE_LOST_CLIENT_CLOSED {
+            d_engine_lock_end_work(lock, std::ptr::null_mut());
+        }
+        free(lock);
+    }
 }

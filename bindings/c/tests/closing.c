@@ -37,11 +37,21 @@ static void stop(void) {
     d_engine_lock_free(lock);
 }
 
+// Work that outlasts the close, and only frees its lock.
+static void stop_inside_work(void) {
+    assert(d_engine_lock_begin_work(lock, NULL) == D_ENGINE_OK);
+    d_engine_lock_skip_wait(lock);
+    d_engine_client_close(client, 60000);
+    d_engine_lock_free(lock);
+}
+
 int main(void) {
-    for (int at_exit = 0; at_exit < 2; at_exit++) {
+    enum { IN_ORDER, AT_EXIT, INSIDE_WORK, WAYS };
+    for (int way = IN_ORDER; way < WAYS; way++) {
         if (fork() == 0) {
             start();
-            if (at_exit) atexit(stop);
+            if (way == AT_EXIT) atexit(stop);
+            else if (way == INSIDE_WORK) stop_inside_work();
             else stop();
             exit(0);
         }
@@ -51,5 +61,6 @@ int main(void) {
     start();
     assert(d_engine_lock_begin_work(lock, NULL) == D_ENGINE_OK);
     assert(d_engine_client_close(client, 0) == D_ENGINE_DEADLINE_EXCEEDED && warnings == 1);
+    assert(d_engine_lock_error(lock, NULL) == D_ENGINE_LEASE_NOT_FOUND && d_engine_lock_end_work(lock, NULL) == D_ENGINE_OK);
     return 0;
 }

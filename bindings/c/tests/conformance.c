@@ -193,6 +193,7 @@ static const struct operation {
     {"update", 106, of_handle, nothing, 0},
     {"wait_registered", 122, of_handle, nothing, 0},
     {"cache", 113, interval, opened, 0},
+    {"lazy_cache", 124, interval, opened, 0},
     {"watch_cache", 118, of_handle, opened, 0},
 };
 enum { OPERATIONS = sizeof operations / sizeof *operations };
@@ -442,6 +443,7 @@ static bool blocking;
 
 static void call(json_int_t id, const char *name, size_t client, json_int_t timeout_ms, json_t *with) {
     if ((blocking || is_local(name)) && call_blocking(id, name, clients[client].client, timeout_ms, with)) return;
+    if (json_is_true(json_object_get(with, "lazy"))) name = "lazy_cache";
     size_t i = 0;
     while (i < OPERATIONS && strcmp(operations[i].name, name)) i++;
     if (i == OPERATIONS) {

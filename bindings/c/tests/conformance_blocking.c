@@ -289,7 +289,8 @@ static int32_t registration_state(struct task *task, d_engine_answer **answer, j
 
 static int32_t cache(struct task *task, d_engine_answer **answer, json_t *said) {
     d_engine_cache *opened = NULL;
-    int32_t code = d_engine_cache_open(task->client, interval(task), task->timeout_ms, &opened, answer);
+    int32_t code = flag(task, "lazy") ? d_engine_cache_open_lazy(task->client, interval(task), &opened, answer)
+                                      : d_engine_cache_open(task->client, interval(task), task->timeout_ms, &opened, answer);
     give(said, "handle", (uintptr_t)opened);
     return code;
 }
@@ -298,7 +299,13 @@ static int32_t cached(struct task *task, d_engine_answer **answer, json_t *said)
     uint64_t handle = number(task, "handle");
     // Never freed, as that would end the handle.
     const d_engine_cache *opened = handle < ADDRESSES ? d_engine_cache_of(task->client, handle) : (d_engine_cache *)(uintptr_t)handle;
+    if (flag(task, "wait")) {
+        int32_t waited = d_engine_cache_wait_loaded(opened, task->timeout_ms ? task->timeout_ms : LONG_MS, answer);
+        if (waited != D_ENGINE_OK) return waited;
+        d_engine_answer_free(*answer);
+    }
     int32_t code = d_engine_cache_range(opened, d_engine_prefix(d_engine_text("")), answer);
+    json_object_set_new(said, "loaded", json_boolean(d_engine_cache_is_loaded(opened)));
     json_object_set_new(said, "kvs", key_values(*answer));
     return code;
 }
