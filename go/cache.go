@@ -25,7 +25,7 @@ type Cache struct {
 	mu   sync.RWMutex
 	copy *localCopy
 
-	failureLogged sync.Once
+	failureLogged, closeLogged sync.Once
 }
 
 // CacheState says whether a cache is up to date.
@@ -52,10 +52,15 @@ func (s CacheState) String() string {
 }
 
 // Cache opens a cache of a range of keys, and returns once it is loaded. The context applies only to loading; call
-// Close to stop the cache. If the context has no deadline, the call timeout applies to each page of keys.
+// Close to stop the cache. If the context has no deadline, the call timeout applies to each page of keys. To start
+// while the cluster is down, use [Client.LazyCache].
 func (c *Client) Cache(ctx context.Context, keys Keys) (*Cache, error) {
+	return c.openCache(ctx, operationCache, keys)
+}
+
+func (c *Client) openCache(ctx context.Context, tag int, keys Keys) (*Cache, error) {
 	var opened opened
-	if err := c.wait(ctx, operationCache, keys, &opened); err != nil {
+	if err := c.wait(ctx, tag, keys, &opened); err != nil {
 		return nil, err
 	}
 	copy, err := c.queue.cache(opened.handle)
@@ -71,8 +76,8 @@ func (c *Client) Cache(ctx context.Context, keys Keys) (*Cache, error) {
 func (c *Cache) Get(key string) *KeyValue {
 	var found *KeyValue
 	var err error
-	c.read(func(copy *localCopy) { found, err = copy.get(key) })
-	c.logFailure(err)
+	isOpen := c.read(func(copy *localCopy) { found, err = copy.get(key) })
+	c.logFailure(isOpen, err)
 	return found
 }
 
@@ -80,8 +85,8 @@ func (c *Cache) Get(key string) *KeyValue {
 func (c *Cache) Range(keys Keys) []*KeyValue {
 	var found []*KeyValue
 	var err error
-	c.read(func(copy *localCopy) { found, err = copy.getRange(keys) })
-	c.logFailure(err)
+	isOpen := c.read(func(copy *localCopy) { found, err = copy.getRange(keys) })
+	c.logFailure(isOpen, err)
 	return found
 }
 
@@ -119,12 +124,15 @@ func (c *Cache) Err() error {
 	return err
 }
 
-// Get and Range cannot return an error, so stale values would go unnoticed without this.
-func (c *Cache) logFailure(err error) {
-	if err != nil {
-		c.failureLogged.Do(func() {
-			cmp.Or(c.client.logger, slog.Default()).Error("d-engine: a cache returns stale values", "error", err)
+// Get and Range cannot return an error, so stale and missing values would go unnoticed without this.
+func (c *Cache) logFailure(isOpen bool, err error) {
+	logger := cmp.Or(c.client.logger, slog.Default())
+	if !isOpen {
+		c.closeLogged.Do(func() {
+			logger.Error("d-engine: a cache is read after Close, and finds no keys: close it after its last reader")
 		})
+	} else if err != nil {
+		c.failureLogged.Do(func() { logger.Error("d-engine: a cache returns stale values", "error", err) })
 	}
 }
 
@@ -166,7 +174,8 @@ func (c *Cache) Watch(ctx context.Context) ([]*KeyValue, *Watch, error) {
 	return opened.kvs, watch, nil
 }
 
-// Close stops the cache, which is empty afterwards. The error is always nil.
+// Close stops the cache. TryGet and TryRange then fail with ErrClosed. Get and Range find nothing, and the first such read
+// logs an error. Close always returns nil.
 func (c *Cache) Close() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -85,7 +85,8 @@ func TestALargeCacheMayTakeLongerThanACall(t *testing.T) {
 }
 
 func TestACacheMayBeReadWhileItIsClosed(t *testing.T) {
-	client := open(t, dengine.Config{})
+	log := new(said)
+	client := open(t, dengine.Config{Logger: slog.New(slog.NewTextHandler(log, nil))})
 	put(t, client, "closing/a", "1")
 	cache, err := client.Cache(t.Context(), dengine.Prefix("closing/"))
 	if err != nil {
@@ -105,6 +106,23 @@ func TestACacheMayBeReadWhileItIsClosed(t *testing.T) {
 	readers.Wait()
 	if cache.State() != dengine.Ended {
 		t.Errorf("%v", cache.State())
+	}
+	if _, err := cache.TryGet("closing/a"); !errors.Is(err, dengine.ErrClosed) || !log.has("read after Close") {
+		t.Errorf("TryGet returned %v, or Get has logged nothing", err)
+	}
+}
+
+func TestALazyCacheFailsItsReadsUntilItHasLoaded(t *testing.T) {
+	cache, err := openSilent(t, dengine.Config{}).LazyCache(dengine.AllKeys())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := cache.TryGet("key"); !errors.Is(err, dengine.ErrUnavailable) || cache.IsLoaded() {
+		t.Errorf("TryGet returned %v, or the cache has loaded", err)
+	}
+	go cache.Close()
+	if _, err := cache.WaitLoaded(t.Context()); !errors.Is(err, dengine.ErrClosed) {
+		t.Errorf("WaitLoaded returned %v", err)
 	}
 }
 

@@ -65,8 +65,8 @@ func (c *Client) Close() error {
 
 // Shutdown closes the client. It deletes registered keys, cancels the work under [Lock.Do] and its like, and waits for
 // that work and then for requests in flight, as long as the context allows. Locks and leaderships are then lost to their
-// holders, and released. A lock expires instead if its work is still running, or if a write was interrupted. The keys of
-// a [KeptLease] stay until its TTL has passed.
+// holders, and released. A lock whose work is still running stays until that work ends, or until it expires. It also
+// expires if a write was interrupted. The keys of a [KeptLease] stay until its TTL has passed.
 //
 // If work or a request has not finished, Shutdown returns the context's error, or else ErrClosed.
 //

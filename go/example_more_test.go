@@ -164,6 +164,18 @@ func ExampleElection() {
 	// <nil>
 }
 
+func ExampleElection_Lead() {
+	client, _ := dengine.New(dengine.Config{})
+	defer client.Close()
+
+	err := client.Election("migrator").Lead(context.Background(), nil, func(ctx context.Context, term *dengine.Leadership) error {
+		_, err := client.Txn(ctx).If(term.StillLeads()).Then(dengine.OpPut("schema", []byte("2"))).Commit()
+		return err
+	})
+	fmt.Println(err)
+	// Output: <nil>
+}
+
 func ExampleClient_KeepLease() {
 	client, _ := dengine.New(dengine.Config{})
 	defer client.Close()

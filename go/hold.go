@@ -155,7 +155,7 @@ func (h *held) release(ctx context.Context) error {
 		}
 		err = h.native.release(timeout)
 	}
-	return cmp.Or(h.native.err(), err)
+	return cmp.Or(h.native.endWork(), err)
 }
 
 // A context that also ends when it is no longer held.

@@ -280,7 +280,7 @@ func (n *nativeHold) state() (HoldState, LossReason) {
 	}
 }
 
-// The error of its loss, if it was lost.
+// The error of its loss, also if a closing client has only told its work to stop.
 func (n *nativeHold) err() error {
 	defer runtime.KeepAlive(n)
 	var answer *C.d_engine_answer
@@ -294,6 +294,16 @@ func (n *nativeHold) beginWork() error {
 	defer runtime.KeepAlive(n)
 	var answer *C.d_engine_answer
 	code := C.d_engine_lock_begin_work(n.lock, &answer)
+	defer C.d_engine_answer_free(answer)
+	return errorOf(code, answer)
+}
+
+// Ends the work, and releases in the background unless a release has begun. Unlike err, it returns nil if a closing
+// client has only told the work to stop.
+func (n *nativeHold) endWork() error {
+	defer runtime.KeepAlive(n)
+	var answer *C.d_engine_answer
+	code := C.d_engine_lock_end_work(n.lock, &answer)
 	defer C.d_engine_answer_free(answer)
 	return errorOf(code, answer)
 }
@@ -341,6 +351,10 @@ func (c *localCopy) revision() Revision {
 
 func (c *localCopy) state() CacheState {
 	return CacheState(C.d_engine_cache_state(c.cache))
+}
+
+func (c *localCopy) isLoaded() bool {
+	return bool(C.d_engine_cache_is_loaded(c.cache))
 }
 
 func (c *localCopy) free() {

@@ -154,7 +154,7 @@ type Leader struct {
 type Leadership struct{ held *held }
 
 // Campaign waits until this candidate is elected, as long as the context allows. Other clients can see its value. It
-// waits through outages as [Client.Lock] does.
+// waits through outages as [Client.Lock] does. For work that must always run on one replica, use [Election.Lead].
 func (e *Election) Campaign(ctx context.Context, value []byte, options ...ClaimOption) (*Leadership, error) {
 	var opened opened
 	if err := e.client.wait(ctx, operationCampaign, newClaim(e.name, value, options), &opened); err != nil {

@@ -137,11 +137,6 @@ func (c *Client) Once(ctx context.Context, name string, scheduled time.Time, opt
 // error, the run is no longer held.
 // With takeover, the default timeout is an hour. After a timeout, the client keeps trying to record the result.
 func (r *JobRun) Finish(ctx context.Context, failure error) error {
-	text := ""
-	if failure != nil {
-		text = failure.Error()
-	}
-	request := appending(func(b []byte) []byte { return appendFinishRun(b, uint64(r.held.handle), failure != nil, text) })
 	// The context may be that of the run, which ends as soon as the library has the request.
 	if ctx.Err() != nil {
 		ctx = context.WithoutCancel(ctx)
@@ -150,15 +145,24 @@ func (r *JobRun) Finish(ctx context.Context, failure error) error {
 	defer cancel()
 	defer r.held.setAwaited(false)
 	defer r.held.ask()
-	err := r.held.client.call(ctx, operationFinish, request, nothing{})
+	err := r.held.client.call(ctx, operationFinish, finishRequest(r.held.handle, failure), nothing{})
 	if err == nil {
 		return nil
 	}
-	if r.IsHeld() || errors.Is(err, ErrQueueFull) {
+	if r.IsHeld() || errors.Is(err, ErrQueueFull) || errors.Is(err, ErrClosed) {
 		// The queue has not taken the call.
 		_ = r.Release(ctx)
 	}
-	return cmp.Or(r.held.native.err(), err)
+	return cmp.Or(r.held.native.endWork(), r.held.native.err(), err)
+}
+
+// The result of a run, or of a candidate's last work.
+func finishRequest(of handle, failure error) appender {
+	text := ""
+	if failure != nil {
+		text = failure.Error()
+	}
+	return appending(func(b []byte) []byte { return appendFinishRun(b, uint64(of), failure != nil, text) })
 }
 
 func (s *Skipped) read(b []byte) error {

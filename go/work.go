@@ -3,18 +3,22 @@ package dengine
 import (
 	"cmp"
 	"context"
+	"errors"
+	"fmt"
 	"slices"
 )
 
 // Do runs work under the lock, and then releases it, also after a panic. The context of the work ends when the lock is
 // lost or the client begins to close. [Client.Shutdown] waits for the work, and the lock is never released while it runs.
 //
-// Do returns the error of the work, or else ErrLeaseNotFound if the lock was lost. Work does not begin after a loss.
+// Do returns the error of the work. If the lock was lost, the error matches ErrLeaseNotFound, too. So does that of work
+// which a closing client has interrupted, while work that finishes under its lock succeeds. Work does not begin after a
+// loss.
 func (l *Lock) Do(ctx context.Context, work func(context.Context) error) error {
 	return l.held.do(ctx, work)
 }
 
-// Do runs work as the leader, and then resigns. See [Lock.Do].
+// Do runs work as the leader, and then resigns. See [Lock.Do]. [Election.Lead] also campaigns again.
 func (l *Leadership) Do(ctx context.Context, work func(context.Context) error) error {
 	return l.held.do(ctx, work)
 }
@@ -64,14 +68,19 @@ func (h *held) setAwaited(isAwaited bool) bool {
 
 func (h *held) do(ctx context.Context, work func(context.Context) error) error {
 	err := h.during(ctx, work)
-	return cmp.Or(err, h.native.err())
+	return cmp.Or(err, h.native.endWork())
 }
 
-func (h *held) during(ctx context.Context, work func(context.Context) error) error {
+func (h *held) during(ctx context.Context, work func(context.Context) error) (failure error) {
 	defer func() {
 		// What cannot be released expires, so only a loss fails the work.
 		if h.state() != Released {
 			_ = h.release(ctx)
+		}
+		// Work that was told to stop usually returns only the error of its context, which looks like an orderly shutdown.
+		loss := cmp.Or(h.native.endWork(), h.native.err())
+		if failure != nil && loss != nil && !errors.Is(failure, ErrLeaseNotFound) {
+			failure = fmt.Errorf("%w: %w", failure, loss)
 		}
 	}()
 	if err := h.beginWork(); err != nil {

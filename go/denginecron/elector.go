@@ -7,15 +7,12 @@ import (
 	"log/slog"
 	"os"
 	"sync/atomic"
-	"time"
 
 	dengine "d-engine.example/d-engine.git/go"
 )
 
 // ErrNotElected means that this replica does not lead the election.
 var ErrNotElected = errors.New("denginecron: this replica is not the leader")
-
-const retryPause = time.Second
 
 // Elector is a [github.com/go-co-op/gocron/v2.Elector] that lets one replica at a time start jobs.
 //
@@ -27,36 +24,26 @@ type Elector struct {
 	stopped    chan struct{}
 }
 
-// NewElector campaigns in the background, and again after each loss, until the elector or its client is closed. A
-// campaign that fails is logged with [slog], and retried after a second.
+// NewElector campaigns in the background with [dengine.Election.Lead], until the elector or its client is closed. An error
+// that cannot pass, such as an invalid TTL, is logged with [slog].
 func NewElector(election *dengine.Election, options ...dengine.ClaimOption) *Elector {
 	ctx, stop := context.WithCancel(context.Background())
 	elector := &Elector{stop: stop, stopped: make(chan struct{})}
-	go elector.campaign(ctx, election, options)
+	go func() {
+		defer close(elector.stopped)
+		host, _ := os.Hostname()
+		err := election.Lead(ctx, fmt.Appendf(nil, "%s, process %d", host, os.Getpid()), elector.lead, options...)
+		if err != nil && ctx.Err() == nil {
+			slog.Error("d-engine cannot campaign for the scheduler", "error", err)
+		}
+	}()
 	return elector
 }
 
-func (e *Elector) campaign(ctx context.Context, election *dengine.Election, options []dengine.ClaimOption) {
-	defer close(e.stopped)
-	host, _ := os.Hostname()
-	for ctx.Err() == nil {
-		leadership, err := election.Campaign(ctx, fmt.Appendf(nil, "%s, process %d", host, os.Getpid()), options...)
-		switch {
-		case err == nil:
-			e.leadership.Store(leadership)
-			<-leadership.Context(ctx).Done()
-			// If this fails, the leadership was lost or will expire.
-			_ = leadership.Resign(ctx)
-		case ctx.Err() != nil || errors.Is(err, dengine.ErrClosed):
-			return
-		default:
-			slog.Error("d-engine cannot campaign for the scheduler", "error", err)
-			select {
-			case <-ctx.Done():
-			case <-time.After(retryPause):
-			}
-		}
-	}
+func (e *Elector) lead(ctx context.Context, leadership *dengine.Leadership) error {
+	e.leadership.Store(leadership)
+	<-ctx.Done()
+	return ctx.Err()
 }
 
 // IsLeader returns nil if this replica leads, and otherwise [ErrNotElected]. It sends no request.

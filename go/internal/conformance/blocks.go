@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	dengine "d-engine.example/d-engine.git/go"
 )
@@ -51,4 +52,28 @@ func (d *driver) useBlocks(ctx context.Context, client *dengine.Client, operatio
 	case err := <-result:
 		return nil, err
 	}
+}
+
+func lead(ctx context.Context, client *dengine.Client, with *arguments) (answer, error) {
+	terms, finished := 0, false
+	work := func(ctx context.Context, leadership *dengine.Leadership) error {
+		terms, finished = terms+1, false
+		if _, err := client.Put(ctx, string(with.Key), fmt.Append(nil, terms), dengine.WithLease(leadership.Lease())); err != nil {
+			return err
+		}
+		switch with.Work[min(terms, len(with.Work))-1] {
+		case "wait":
+			<-ctx.Done()
+			return ctx.Err()
+		case "fail":
+			return errors.New("planned failure")
+		}
+		finished = true
+		return nil
+	}
+	err := client.Election(string(with.Name)).Lead(ctx, []byte(with.Value), work, with.claimOptions()...)
+	if err != nil && err != context.Canceled {
+		return nil, err
+	}
+	return answer{"terms": terms, "finished": finished && err == nil}, nil
 }

@@ -58,6 +58,8 @@ type arguments struct {
 	ScheduledMS                  int64 `json:"scheduled_ms"`
 	Overlap, Takeover, Failed    bool
 	Error                        string
+	Work                         []string
+	Lazy, Wait                   bool
 }
 
 type comparison struct {
@@ -332,6 +334,8 @@ func (d *driver) use(ctx context.Context, client *dengine.Client, operation stri
 			return nil, err
 		}
 		return heldAnswer(d.keep(leads), leads.Token(), leads.Lease()), nil
+	case "lead":
+		return lead(ctx, client, with)
 	case "once":
 		run, err := client.Once(ctx, string(with.Name), time.UnixMilli(with.ScheduledMS), with.claimOptions()...)
 		var skipped *dengine.Skipped
@@ -424,10 +428,22 @@ func (d *driver) discover(ctx context.Context, client *dengine.Client, operation
 		}
 		return found, nil
 	case "cache":
+		if with.Lazy {
+			return kept(client.LazyCache(with.keys()))
+		}
 		return kept(client.Cache(ctx, with.keys()))
 	case "cached":
+		if lazy, isLazy := d.find(with.Handle).(*dengine.LazyCache); isLazy {
+			if with.Wait {
+				if _, err := lazy.WaitLoaded(ctx); err != nil {
+					return nil, err
+				}
+			}
+			kvs, err := lazy.TryRange(dengine.Keys{})
+			return answer{"kvs": keyValues(kvs), "loaded": lazy.IsLoaded()}, err
+		}
 		kvs, err := cache.TryRange(dengine.Keys{})
-		return answer{"kvs": keyValues(kvs)}, err
+		return answer{"kvs": keyValues(kvs), "loaded": true}, err
 	case "watch_cache":
 		_, watch, err := cache.Watch(ctx)
 		return kept(watch, err)

@@ -124,7 +124,7 @@ func (d *driver) execute(ctx context.Context, said *line) (answer, error) {
 	with := &said.With
 	switch said.Do {
 	case "hello":
-		return answer{"schema": 1, "can": []string{"cancel"}}, nil
+		return answer{"schema": 1, "can": []string{"cancel", "lead"}}, nil
 	case "open":
 		client, err := dengine.New(dengine.Config{
 			Endpoints:     with.Endpoints,

@@ -16,7 +16,7 @@ use crate::process::CmdExt as _;
 const STATICCHECK: &str = "honnef.co/go/tools/cmd/staticcheck@v0.8.2";
 
 /// The modules of the stage `go_client`.
-const CLIENT_MODULES: [&str; 3] = ["go", "go/denginecron", "examples/dns-go"];
+const CLIENT_MODULES: [&str; 4] = ["go", "go/denginecron", "examples/dns-go", "examples/web-go"];
 
 #[derive(Subcommand)]
 pub enum Task {
