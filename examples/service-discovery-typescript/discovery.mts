@@ -11,9 +11,9 @@ async function register(client: Client, key: string, address: string, signal: Ab
   for await (const state of registration.states({ signal })) console.log(`${key}: ${registration.error ?? state}`);
 }
 
-/** Prints all instances and then every change. At its start, it waits up to a minute for the cluster. */
+/** Prints all instances and then every change. At its start, it waits for the cluster. */
 async function watch(client: Client, prefix: string, signal: AbortSignal): Promise<void> {
-  await using instances = await client.cache({ prefix }, { timeoutMs: 60_000, signal });
+  await using instances = await client.cache({ prefix }, { lazy: true });
   const changes = await instances.watch({ signal });
   for (const { key, value } of changes.kvs) console.log(`+ ${key} ${value}`);
   for await (const { events } of changes) {
@@ -27,7 +27,7 @@ if (!(command === "watch" && name) && !(command === "register" && address)) {
   process.exit(2);
 }
 const stop = new AbortController();
-process.once("SIGINT", () => stop.abort());
+for (const signal of ["SIGINT", "SIGTERM"]) process.once(signal, () => stop.abort());
 
 await using client = new Client({ followRestore: true });
 try {

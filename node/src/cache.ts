@@ -1,6 +1,6 @@
 /** Caches: local copies of ranges of keys. */
 
-import { type DEngineError, failed, invalid } from "./error.js";
+import { DEngineError, failed, invalid } from "./error.js";
 import * as pb from "./generated/messages.js";
 import { bounds, type Keys } from "./keys.js";
 import { checked } from "./names.js";
@@ -11,15 +11,22 @@ import type { Resource } from "./scope.js";
 import { SnapshotWatch } from "./watch.js";
 import { type Bytes, Reader, toBuffer } from "./wire.js";
 
+/** The options of a cache. The timeout and the signal apply only to opening it. */
+export interface CacheOptions extends CallOptions {
+  /** Open without waiting for the cluster, and load in the background. Reads throw `Unavailable` until then. */
+  readonly lazy?: boolean | undefined;
+}
+
 /**
  * A local copy of a range of keys, which other threads keep up to date. Reads are synchronous and send no request, even
  * while no node is reachable. A cache does not keep the process alive.
  *
  * An error such as a revoked permission stops the updates until its cause is gone. Meanwhile, `get` and
- * `range` throw that error.
+ * `range` throw that error. They also throw before a lazy cache has loaded, and after `close`.
  */
 export class Cache implements AsyncDisposable {
   readonly #resource: Resource;
+  #isClosed = false;
 
   /** @internal */
   constructor(resource: Resource) {
@@ -33,9 +40,23 @@ export class Cache implements AsyncDisposable {
 
   /** The keys in a range, by default all, in byte order and as of one revision. */
   range(keys: Keys = { prefix: "" }): pb.KeyValue[] {
+    if (this.#isClosed) throw new DEngineError("Closed", "notApplied", "the cache was closed");
     const { kvs, failure } = this.#read(keys);
     if (failure !== undefined) throw failed(failure);
     return kvs;
+  }
+
+  /** Whether the cache has loaded, which only a lazy one may not have. It stays true until `close`, also in an outage. */
+  get isLoaded(): boolean {
+    return this.#resource.native.isCacheLoaded(this.#resource.handle);
+  }
+
+  /**
+   * Waits until the cache has loaded, by default without a timeout. An error that needs an operator, such as a missing
+   * permission, fails it at once, and the cache keeps trying.
+   */
+  async waitLoaded(options: CallOptions = {}): Promise<void> {
+    await this.waitFor(0n, options);
   }
 
   /** The revision that the cache has reached; 0 once it is closed. */
@@ -48,7 +69,10 @@ export class Cache implements AsyncDisposable {
     return this.#resource.native.cacheState(this.#resource.handle);
   }
 
-  /** The error that has ended the cache. There is none during an outage, or after the cache or its client was closed. */
+  /**
+   * The error that has ended the cache, or that says that it has not loaded. A loaded cache has none during an outage, or
+   * after it or its client was closed.
+   */
   get error(): DEngineError | undefined {
     const { failure } = this.#read("");
     return failure && failed(failure);
@@ -68,7 +92,7 @@ export class Cache implements AsyncDisposable {
 
   /**
    * Returns the current keys, as `kvs`, and a watch of the cache's later changes. Events have previous values. It sends
-   * no request, and the signal also closes the watch.
+   * no request, but waits until the cache has loaded. The signal also closes the watch.
    *
    * After a compaction or a restore, or if its reader falls far behind, the watch delivers the difference to the new
    * contents. Once the cache has ended, the watch fails with its `error`, or else with `Closed`.
@@ -79,8 +103,9 @@ export class Cache implements AsyncDisposable {
     return new SnapshotWatch(...opened, options.signal);
   }
 
-  /** Ends the cache, which is empty from then on. */
+  /** Ends the cache. Reads then throw `Closed`. */
   close(): void {
+    this.#isClosed = true;
     this.#resource.close();
   }
 

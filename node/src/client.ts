@@ -1,7 +1,7 @@
 /** The client. */
 
 import { Buffer } from "node:buffer";
-import { Cache } from "./cache.js";
+import { Cache, type CacheOptions } from "./cache.js";
 import { Election } from "./election.js";
 import { type DEngineError, invalid } from "./error.js";
 import * as pb from "./generated/messages.js";
@@ -230,10 +230,11 @@ export class Client implements AsyncDisposable {
     return new SnapshotWatch(...opened, options.signal);
   }
 
-  /** Opens a local copy of keys, and returns once it is loaded. */
-  async cache(keys: Keys, options: CallOptions = {}): Promise<Cache> {
+  /** Opens a local copy of keys, and returns once it is loaded, or at once with `lazy`. */
+  async cache(keys: Keys, options: CacheOptions = {}): Promise<Cache> {
     checked(options, "cache");
-    return new Cache((await this.#scope.open(pb.requests.cache, bounds(keys), options))[0]);
+    const request = options?.lazy ? pb.requests.lazyCache : pb.requests.cache;
+    return new Cache((await this.#scope.open(request, bounds(keys), options))[0]);
   }
 
   /**
@@ -336,6 +337,8 @@ export class Client implements AsyncDisposable {
   /**
    * Waits for a lock, runs `work` and releases the lock. If the lock is lost meanwhile, its `signal` aborts, and this
    * fails with `LeaseNotFound` once the work has ended. The timeout and the signal in `options` apply to the wait.
+   *
+   * Closing the client also aborts the signal. Work that then returns succeeds, because the lock was held to its end.
    */
   async withLock<T>(name: Bytes, work: Work<Lock, T>, options: LockOptions = {}): Promise<T> {
     return await during(await this.lock(name, options), work);
@@ -394,10 +397,10 @@ export class Client implements AsyncDisposable {
    *
    * 1. Registered keys are deleted.
    * 2. Everything that the client holds is lost, and its `signal` aborts. No successor starts yet.
-   * 3. The work of `withLock`, `withLease`, `lead`, `execute` and `await using`, and then the requests in flight, get
+   * 3. Work under these, as in `withLock`, `keepLeading` or `await using`, and then the requests in flight, get
    *    `timeoutMs` to finish, 5 seconds by default. A callback that the caller is part of is not waited for.
-   * 4. Locks and leaderships are released. They expire instead if their work still runs, or if a write was interrupted.
-   *    The keys of a kept lease stay until its TTL has passed.
+   * 4. Locks and leaderships are released. One whose work still runs stays until that work ends, or until it expires. All
+   *    expire if a write was interrupted. The keys of a kept lease stay until its TTL has passed.
    */
   async close(options: Pick<CallOptions, "timeoutMs"> = {}): Promise<boolean> {
     const { timeoutMs = 5000 } = checked(options, "close");

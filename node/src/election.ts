@@ -1,13 +1,16 @@
 /** Leader election. */
 
 import type { Buffer } from "node:buffer";
+import { inspect } from "node:util";
+import { cancelled, type DEngineError, invalid } from "./error.js";
 import * as pb from "./generated/messages.js";
 import { type CampaignOptions, claim, during, FencingToken, Lock, type Work } from "./held.js";
 import { stoppable } from "./iteration.js";
 import { checked } from "./names.js";
-import type { CallOptions } from "./options.js";
-import { done, whenAccepted } from "./queue.js";
+import { type CallOptions, checkCallOptions } from "./options.js";
+import { done, type Write, whenAccepted } from "./queue.js";
 import type { Resource, Scope } from "./scope.js";
+import { onAbort } from "./signals.js";
 import type { Condition } from "./txn.js";
 import type { Bytes, Reader } from "./wire.js";
 
@@ -17,6 +20,12 @@ export interface ElectionLeader {
   value: Buffer;
   /** The fencing token, which is greater than that of every earlier leader. */
   token: FencingToken;
+}
+
+/** The options of `keepLeading`. */
+export interface KeepLeadingOptions extends Pick<CampaignOptions, "ttlMs"> {
+  /** Ends the campaign, and stops the work. */
+  readonly signal?: AbortSignal | undefined;
 }
 
 /** An election, in which at most one candidate leads at a time. */
@@ -38,7 +47,51 @@ export class Election {
     );
   }
 
-  /** Campaigns, runs `work` and resigns. It fails with `LeaseNotFound` if the leadership was lost meanwhile. */
+  /**
+   * Runs `work` whenever this process is the leader, until the work is done. Other clients can see `value` meanwhile. It
+   * waits for the cluster, also at the start, and never runs the work twice at once.
+   *
+   * - If the leadership is lost, its `signal` aborts. This waits for the work, and campaigns again.
+   * - If the work throws, this logs a warning, resigns, and campaigns again after a pause that grows from 1 to 30 seconds.
+   * - If the work returns while it leads, this resigns and returns its result.
+   * - If the client closes, this stops the work, waits for it, resigns, and returns `undefined`. If the `signal` in
+   *   `options` aborts, it does the same but fails with `Cancelled`.
+   *
+   * The result or error of work that was told to stop is ignored. Otherwise, this fails only with an error that cannot
+   * pass, such as `InvalidArgument`. A denied permission, a wrong password and an exceeded quota are logged and retried.
+   */
+  async keepLeading<T>(
+    value: Bytes,
+    work: Work<Leadership, T>,
+    options: KeepLeadingOptions = {},
+  ): Promise<T | undefined> {
+    checkCallOptions(options);
+    // It would count as a failure of the work, and be retried forever.
+    if (typeof work !== "function") throw invalid("work", "a function", work);
+    const { signal, ttlMs } = checked(options, "keepLeading");
+    const open = <M>(write: Write<M>, message: M): Promise<[Resource, pb.Opened]> =>
+      whenAccepted(() => this.#scope.open(write, message, { signal }));
+    let candidate: Resource | undefined;
+    try {
+      [candidate] = await open(pb.requests.candidate, claim(this.#name, value, { ttlMs }));
+      for (let error: string | undefined; ; ) {
+        const request = { handle: candidate.handle, failed: error !== undefined, error: error ?? "" };
+        const term = await runTerm(new Leadership(...(await open(pb.requests.nextTerm, request))), work, signal);
+        if ("result" in term) return term.result;
+        error = term.error;
+      }
+    } catch (error) {
+      if ((error as DEngineError).code !== "Closed") throw error;
+      return undefined;
+    } finally {
+      candidate?.close();
+    }
+  }
+
+  /**
+   * Leads for one term: campaigns, runs `work` and resigns. It fails as `Client.withLock` does, also with `LeaseNotFound` if
+   * the leadership was lost. `keepLeading` campaigns again instead.
+   */
   async lead<T>(value: Bytes, work: Work<Leadership, T>, options: CampaignOptions = {}): Promise<T> {
     return await during(await this.campaign(value, options), work);
   }
@@ -96,6 +149,31 @@ export class Leadership extends Lock {
       checked(options),
     );
   }
+}
+
+/** Runs the work of one term, and resigns. Work that was told to stop has neither a result nor an error. */
+async function runTerm<T>(
+  leadership: Leadership,
+  work: Work<Leadership, T>,
+  signal: AbortSignal | undefined,
+): Promise<{ result: T } | { error?: string }> {
+  const stopListening = signal && onAbort(signal, () => leadership.stopWork(cancelled(signal)));
+  let end: { result: T } | { error?: string } = {};
+  try {
+    // The election may have overtaken the abort.
+    signal?.throwIfAborted();
+    end = { result: await leadership.runWork(work) };
+  } catch (error) {
+    end = { error: (error instanceof Error ? String(error) : inspect(error)).toWellFormed() };
+  }
+  stopListening?.();
+  const wasStopped = signal?.aborted || leadership.state === "lost";
+  // What cannot be released expires, so only a loss matters.
+  const wasLost = await leadership.release().then(
+    () => false,
+    ({ code }: DEngineError) => code === "LeaseNotFound",
+  );
+  return wasStopped || (wasLost && "result" in end) ? {} : end;
 }
 
 function readLeader(reader: Reader, end: number): ElectionLeader | undefined {

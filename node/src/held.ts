@@ -134,28 +134,35 @@ export class Held implements AsyncDisposable {
 
   /**
    * Releases a lock, resigns a leadership or revokes a lease, and returns once other clients can take over. It fails with
-   * `LeaseNotFound` if this was lost. The default timeout is 5 seconds. Even after another error, this is no longer held;
-   * call it again to retry. A signal that has already aborted is ignored.
+   * `LeaseNotFound` if this was lost, but not if a closing client has only told its work to stop. The default timeout is 5
+   * seconds. Even after another error, this is no longer held; call it again to retry. A signal that has already aborted
+   * is ignored.
    */
   async release(options: CallOptions = {}): Promise<void> {
-    await this.endWith(() => this.#ask(pb.requests.release, forRelease(options)));
+    const wasHeld = this.isHeld;
+    try {
+      await this.endWith(() => this.#ask(pb.requests.release, forRelease(options)));
+    } catch (error) {
+      // After the client was closed, the end of the work has released this instead.
+      if (wasHeld || (error as DEngineError).code !== "Closed") throw error;
+    }
   }
 
   /** @internal Sends a request that releases this. */
   protected async endWith(request: () => Promise<void>): Promise<void> {
-    const { native, handle } = this.#resource;
-    const wasHeld = this.isHeld;
     // The work must be told to stop before another client can take over.
-    if (wasHeld) this.#ended.abort(endError(undefined));
+    this.stopWork(endError(undefined));
     try {
       await request();
     } catch (error) {
-      const loss = native.holdError(handle);
-      if (loss !== null) throw failed(pb.readOperationError(new Reader(loss), loss.length));
-      if (wasHeld || (error as DEngineError).code !== "Closed") throw error;
-    } finally {
-      this.#endWork();
+      throw this.#endWork() ?? error;
     }
+    this.#endWork();
+  }
+
+  /** @internal Aborts the signal while this is still held. */
+  stopWork(reason: DEngineError): void {
+    if (this.isHeld) this.#ended.abort(reason);
   }
 
   /** @internal Makes closing the client wait until this is released. It throws if this is no longer held. */
@@ -184,9 +191,10 @@ export class Held implements AsyncDisposable {
   /** @internal Ends a block. */
   async dispose(): Promise<void> {
     if (this.state !== "released") await this.release().catch(() => {});
-    const reason = this.lossReason;
-    // If only the release has found the loss, the signal does not tell of it.
-    if (reason !== undefined) throw this.signal.reason.code === "Closed" ? endError(reason) : this.signal.reason;
+    const loss = this.#endWork();
+    if (loss === undefined) return;
+    // The signal does not tell of a loss that only the release has found, or that came after the client began to close.
+    throw this.signal.reason.code === "LeaseNotFound" && this.lossReason !== "clientClosed" ? this.signal.reason : loss;
   }
 
   #ask(write: typeof pb.requests.lost, options: CallOptions): Promise<void> {
@@ -210,36 +218,45 @@ export class Held implements AsyncDisposable {
     return hasBegun;
   }
 
-  /** Ends the block, and releases this in the background if no request has done so. */
-  #endWork(): void {
+  /** Ends the block, and releases this in the background if no request has done so. Returns the error of a true loss. */
+  #endWork(): DEngineError | undefined {
     const { native, handle, scope } = this.#resource;
     scope.queue.blocks.delete(handle);
-    native.endWork(handle);
+    const loss = native.endWork(handle);
     this.#refresh();
+    return loss === null ? undefined : failed(pb.readOperationError(new Reader(loss), loss.length));
   }
 }
 
 /** The error for the work under a lock that was lost or released. The client cannot know the outcome of that work. */
 function endError(reason: LossReason | undefined): DEngineError {
   const subject = "the lock, leadership or lease";
-  return reason === undefined
-    ? new DEngineError("Closed", "unknown", `${subject} is no longer held: it was released`)
-    : new DEngineError("LeaseNotFound", "unknown", `${subject} was lost (${reason}): another client may have held it`);
+  if (reason === undefined)
+    return new DEngineError("Closed", "unknown", `${subject} is no longer held: it was released`);
+  const message =
+    reason === "clientClosed"
+      ? `the client was closed, which stops the work under ${subject} (${reason})`
+      : `${subject} was lost (${reason}): another client may have held it`;
+  return new DEngineError("LeaseNotFound", "unknown", message);
 }
 
 /** Work that runs while something is held. It should stop when the `signal` of its argument aborts. */
 export type Work<H, T> = (held: H) => T | PromiseLike<T>;
 
-/** Runs `work`, and then releases `held`. The loss of `held` replaces an error of the work, and has it as its cause. */
+/**
+ * Runs `work`, and then releases `held`. A loss replaces an error of the work, and has it as its cause. So does the close of
+ * the client, which has probably caused that error.
+ */
 export async function during<H extends Held, T>(held: H, work: Work<H, T>): Promise<T> {
   let result: T;
   try {
     result = await held.runWork(work);
   } catch (cause) {
-    await held.dispose().catch(({ code, outcome, message }: DEngineError) => {
-      throw new DEngineError(code, outcome, message, { cause });
-    });
-    throw cause;
+    const loss = await held.dispose().then(
+      (): DEngineError | undefined => held.lossReason && endError(held.lossReason),
+      (error: DEngineError) => error,
+    );
+    throw loss === undefined ? cause : new DEngineError(loss.code, loss.outcome, loss.message, { cause });
   }
   await held.dispose();
   return result;

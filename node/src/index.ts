@@ -8,9 +8,9 @@
 
 import { addon } from "./native.js";
 
-export { Cache } from "./cache.js";
+export { Cache, type CacheOptions } from "./cache.js";
 export { Client, type GetManyResponse, type GetResponse, type LeaseOptions } from "./client.js";
-export { Election, type ElectionLeader, Leadership } from "./election.js";
+export { Election, type ElectionLeader, type KeepLeadingOptions, Leadership } from "./election.js";
 export { DEngineError, type ErrorCode } from "./error.js";
 export { ERROR_NUMBERS } from "./generated/codes.js";
 export type {

@@ -45,6 +45,7 @@ const RULES = {
   "a new lease": call({ known: ["id"], rejected: [LEASE] }),
   "a lock": call({ ...campaign, known: ["ttlMs", "permits", "label", "value"] }),
   "a campaign": call(campaign),
+  keepLeading: { known: ["ttlMs", "signal"], rejected: [...campaign.rejected, /^timeout/] },
   once: call({
     known: ["ttlMs", "label", "overlap", "takeover", "manual", "nextTime", "retentionMs"],
     rejected: [...campaign.rejected, RUN_POLICY],
@@ -58,7 +59,7 @@ const RULES = {
   txn: read({ known: [], rejected: [EXPIRY, LEASE, CONDITION] }),
   watch: call({ ...watch, known: [...watch.known, "fromRevision", "noPuts", "noDeletes", "keysOnly"] }),
   watchFromSnapshot: call(watch),
-  cache: call({ known: [], rejected: [RANGE, REVISION] }),
+  cache: call({ known: ["lazy"], rejected: [RANGE, REVISION] }),
   "the watch of a cache": call({ known: [], rejected: [RANGE, REVISION, FILTER] }),
   leases: call({ known: ["consistency"], rejected: [FRESHNESS] }),
   leaseTimeToLive: call({ known: ["keys"], rejected: [/keys$/] }),

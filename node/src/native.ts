@@ -24,7 +24,10 @@ export interface Stats {
   watchResumes: number;
 }
 
-/** `"fresh"`: changes arrive as they happen. `"stale"`: no node is reachable. `"ended"`: closed, or ended by an error. */
+/**
+ * `"fresh"`: changes arrive as they happen. `"stale"`: no node is reachable, or a lazy cache is loading. `"ended"`: closed,
+ * or ended by an error.
+ */
 export type CacheState = "fresh" | "stale" | "ended";
 
 /** The state of a lock, a permit, a leadership or a kept lease. `"lost"` is final. */
@@ -40,13 +43,14 @@ export interface NativeClient {
   forget(handle: number): void;
   detach(handle: number): void;
   beginWork(handle: number): boolean;
-  endWork(handle: number): void;
+  endWork(handle: number): Buffer | null;
   takeNotice(): Buffer | null;
   holdState(handle: number): string;
   holdError(handle: number): Buffer | null;
   registrationState(handle: number): number;
   cursor(handle: number): bigint;
   cached(handle: number, start: Uint8Array, end: Uint8Array): Buffer;
+  isCacheLoaded(handle: number): boolean;
   cacheState(handle: number): CacheState;
   leader(): LeaderHint | null;
   stats(): Stats;

@@ -63,7 +63,6 @@ export class JobRun extends Lock {
   /** The record of this run as it started. */
   readonly record: RunRecord;
   readonly #resource: Resource;
-  /** A run that was recorded while its client was closing still counts as lost, but has not failed. */
   #isFinished = false;
 
   /** @internal */
@@ -105,11 +104,6 @@ export class JobRun extends Lock {
     const request = { handle, failed, error: failed ? String(error).toWellFormed() : "" };
     await this.endWith(() => scope.call(pb.requests.finish, request, done, checked(forRelease(options))));
     this.#isFinished = true;
-  }
-
-  /** @internal Abandons the run unless it has finished. */
-  override async dispose(): Promise<void> {
-    if (!this.#isFinished) await super.dispose();
   }
 }
 

@@ -284,7 +284,8 @@ describe("with one node", () => {
     assert.equal(cache.get("settings/b")?.value.toString(), "2");
     assert.deepEqual([cache.range().length, cache.get("settings/"), cache.revision >= revision], [2, undefined, true]);
     cache.close();
-    assert.deepEqual([cache.state, cache.range(), cache.error], ["ended", [], undefined]);
+    assert.deepEqual([cache.state, cache.error, cache.isLoaded], ["ended", undefined, false]);
+    assert.throws(() => cache.get("settings/b"), { code: "Closed" });
   });
 
   test("await using releases a lock, and the next holder has a greater token", async () => {
@@ -439,7 +440,7 @@ describe("with one node", () => {
       await assert.rejects(other.lockNow("scoped"), { code: "Locked" });
       await client.put("checkpoint", "1");
     };
-    await Promise.all([assert.rejects(work(), { code: "LeaseNotFound" }), client.close({ timeoutMs: 60_000 })]);
+    await Promise.all([work(), client.close({ timeoutMs: 60_000 })]);
     await other.lockNow("scoped");
   });
 

@@ -66,6 +66,26 @@ async function lost(held: d.Held, call: d.CallOptions): Promise<void> {
   if (!wasAborted) throw new d.DEngineError("DeadlineExceeded", "notApplied", "the signal did not abort");
 }
 
+async function lead(client: d.Client, args: Json, signal: AbortSignal | undefined): Promise<Json> {
+  let terms = 0;
+  async function work({ lease, signal: stop }: d.Leadership): Promise<boolean> {
+    await client.put(bytes(args.key), `${++terms}`, { lease });
+    const step = args.work[terms - 1] ?? args.work.at(-1);
+    if (step === "fail") throw new Error("planned failure");
+    if (step === "finish") return true;
+    if (!stop.aborted) await once(stop, "abort");
+    throw stop.reason;
+  }
+  try {
+    const election = client.election(bytes(args.name));
+    const finished = await election.keepLeading(bytes(args.value), work, { ttlMs: args.ttl_ms || undefined, signal });
+    return { terms, finished: finished ?? false };
+  } catch (error) {
+    if ((error as d.DEngineError).code !== "Cancelled") throw error;
+    return { terms, finished: false };
+  }
+}
+
 function tokens(args: Json): Json {
   try {
     const [token, other] = [d.FencingToken.parse(args.text), d.FencingToken.parse(args.other)];
@@ -176,6 +196,7 @@ async function request(client: d.Client, name: string, args: Json, call: d.CallO
       if (args.block) return held(await enter((work) => election.lead(value, work, options)));
       return held(await election.campaign(value, options));
     },
+    lead: () => lead(client, args, call.signal),
     once: async () => {
       const result = await client.once(args.name, new Date(args.scheduled_ms), options);
       if (result.won && args.block) await enter<d.JobRun>((work) => result.execute(work));
@@ -215,8 +236,11 @@ async function request(client: d.Client, name: string, args: Json, call: d.CallO
       const { error }: d.Registration = resource;
       return { state, code: error ? d.ERROR_NUMBERS[error.code] : 0 };
     },
-    cache: async () => ({ handle: keep(await client.cache(keys(args), call)) }),
-    cached: async () => ({ kvs: resource.range() }),
+    cache: async () => ({ handle: keep(await client.cache(keys(args), options)) }),
+    cached: async () => {
+      if (args.wait) await resource.waitLoaded(call);
+      return { kvs: resource.range(), loaded: resource.isLoaded };
+    },
     watch_cache: async () => ({ handle: keep(await resource.watch(call)) }),
   };
   const send = requests[name];
@@ -226,7 +250,7 @@ async function request(client: d.Client, name: string, args: Json, call: d.CallO
 
 async function execute({ id, do: name, client: clientName, timeout_ms, with: args = {} }: Json): Promise<Json> {
   const client = clients.get(clientName) as d.Client;
-  if (name === "hello") return { schema: 1, can: ["cancel", "lease_id", "without_session"] };
+  if (name === "hello") return { schema: 1, can: ["cancel", "lead", "lease_id", "without_session"] };
   if (name === "exit") process.exit(0);
   if (name === "open") {
     const { endpoints, call_timeout_ms, only_endpoints, without_session, tls, user, password } = args;

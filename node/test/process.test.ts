@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { readdirSync } from "node:fs";
+import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { describe, test } from "node:test";
 import { Worker } from "node:worker_threads";
@@ -132,6 +132,10 @@ describe("with one node", () => {
   for (const name of guide) {
     test(`the program ${name} of docs/guides/node.md runs`, async () => {
       using program = new Program(cluster.endpoints(), join(shown, name));
+      if (readFileSync(join(shown, name), "utf8").includes("SIGTERM")) {
+        await program.line();
+        program.child.kill("SIGTERM");
+      }
       assert.equal(await program.exited, 0);
     });
   }

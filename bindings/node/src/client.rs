@@ -134,10 +134,13 @@ impl NativeClient {
         self.shared.core.begin_work(handle.cast_unsigned()).is_none()
     }
 
-    /// Ends the block, if there is one, and releases in the background what is not released yet.
+    /// Ends the block, if there is one, and releases in the background what is not released yet. Returns an encoded
+    /// `OperationError` if the resource was lost, but not if a closing client has only told its work to stop.
+    #[must_use]
     #[napi]
-    pub fn end_work(&self, handle: i64) {
-        let _ = enter(|| self.shared.core.end_work(handle.cast_unsigned()));
+    pub fn end_work(&self, handle: i64) -> Option<Buffer> {
+        let loss = enter(|| self.shared.core.end_work(handle.cast_unsigned())).ok().flatten();
+        loss.map(|error| error.encode_to_vec().into())
     }
 
     /// Takes the next log record, an encoded `Noticed`. It also works after the queue has closed.
@@ -187,6 +190,13 @@ impl NativeClient {
             Opened { revision: view.revision().get(), kvs, failure, ..Opened::default() }
         });
         BufferSlice::copy_from(env, read.unwrap_or_default().encode_to_vec())
+    }
+
+    /// Whether a cache has loaded. False once it is closed.
+    #[must_use]
+    #[napi]
+    pub fn is_cache_loaded(&self, handle: i64) -> bool {
+        self.shared.core.cache(handle.cast_unsigned()).is_some_and(|cache| cache.is_loaded())
     }
 
     /// Whether a cache receives changes at the moment.
