@@ -28,7 +28,7 @@ async fn no_read_finds_a_key_whose_time_is_over() {
     let reign = cluster.reign().await;
     let mut tasks = JoinSet::new();
     for number in 0..KEYS {
-        let (scene, client, mut rng) = (scene.clone(), cluster.client(Duration::from_secs(10)), rng.fork());
+        let (scene, client, mut rng) = (scene.clone(), cluster.client(wait::PATIENCE), rng.fork());
         tasks.spawn(async move {
             let (key, ttl) = (format!("key {number}"), Duration::from_millis(rng.u64(200..2_500)));
             let sent = scene.now();
