@@ -646,6 +646,11 @@ public protocol NativeClientProtocol: AnyObject, Sendable {
     func beginWork(handle: UInt64)  -> Data?
     
     /**
+     * Whether a cache has loaded, by its handle. False once it was closed.
+     */
+    func cacheIsLoaded(handle: UInt64)  -> Bool
+    
+    /**
      * Whether a cache receives changes at the moment, by its handle.
      */
     func cacheState(handle: UInt64)  -> NativeCacheState
@@ -655,6 +660,11 @@ public protocol NativeClientProtocol: AnyObject, Sendable {
      * `Opened` with the revision and the keys, if it has room. Returns the size of that; 0: the cache has ended.
      */
     func cached(handle: UInt64, buffer: inout Data, size: UInt64)  -> UInt64
+    
+    /**
+     * The encoded `OperationError` of a block that the host cancels halfway, after a loss or because the client is closing.
+     */
+    func cancellationError(handle: UInt64)  -> Data?
     
     /**
      * For the finalizer of a client: ends `drain`, so that this object can be freed. Detached resources outlive it.
@@ -821,6 +831,19 @@ open func beginWork(handle: UInt64) -> Data?  {
 }
     
     /**
+     * Whether a cache has loaded, by its handle. False once it was closed.
+     */
+open func cacheIsLoaded(handle: UInt64) -> Bool  {
+    return try!  FfiConverterBool.lift(try! rustCall() {
+        uniffiCallStatus in
+    uniffi_d_engine_uniffi_fn_method_nativeclient_cache_is_loaded(
+            self.uniffiCloneHandle(),
+        FfiConverterUInt64.lower(handle),uniffiCallStatus
+    )
+})
+}
+    
+    /**
      * Whether a cache receives changes at the moment, by its handle.
      */
 open func cacheState(handle: UInt64) -> NativeCacheState  {
@@ -848,6 +871,19 @@ open func cached(handle: UInt64, buffer: inout Data, size: UInt64) -> UInt64  {
         FfiConverterUInt64.lower(size),uniffiCallStatus
     )
         }
+})
+}
+    
+    /**
+     * The encoded `OperationError` of a block that the host cancels halfway, after a loss or because the client is closing.
+     */
+open func cancellationError(handle: UInt64) -> Data?  {
+    return try!  FfiConverterOptionData.lift(try! rustCall() {
+        uniffiCallStatus in
+    uniffi_d_engine_uniffi_fn_method_nativeclient_cancellation_error(
+            self.uniffiCloneHandle(),
+        FfiConverterUInt64.lower(handle),uniffiCallStatus
+    )
 })
 }
     
@@ -1233,7 +1269,7 @@ public func FfiConverterTypeNativeLog_lift(_ handle: UInt64) throws -> NativeLog
  */
 public struct NativeOptions: Equatable, Hashable {
     /**
-     * Nodes to connect to first, `host:port`; one that answers is enough. Else `D_ENGINE_ENDPOINTS`.
+     * Nodes to connect to first, each `host:port` or a comma-separated list. Else `D_ENGINE_ENDPOINTS`.
      */
     public let endpoints: [String]
     /**
@@ -1301,7 +1337,7 @@ public struct NativeOptions: Equatable, Hashable {
     // declare one manually.
     public init(
         /**
-         * Nodes to connect to first, `host:port`; one that answers is enough. Else `D_ENGINE_ENDPOINTS`.
+         * Nodes to connect to first, each `host:port` or a comma-separated list. Else `D_ENGINE_ENDPOINTS`.
          */endpoints: [String], 
         /**
          * Connect to these only, and not to others that they report. Else `D_ENGINE_ONLY_ENDPOINTS`.

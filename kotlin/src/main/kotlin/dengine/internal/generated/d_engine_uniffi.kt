@@ -749,9 +749,13 @@ internal object IntegrityCheckingUniffiLib {
     ): Int
     external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_begin_work(
     ): Int
+    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_cache_is_loaded(
+    ): Int
     external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_cache_state(
     ): Int
     external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_cached(
+    ): Int
+    external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_cancellation_error(
     ): Int
     external fun uniffi_d_engine_uniffi_checksum_method_nativeclient_close_queue(
     ): Int
@@ -816,10 +820,14 @@ internal object UniffiLib {
     ): Long
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_begin_work(`ptr`: Long,`handle`: Long,uniffi_out_err: Pointer,
     ): RustBuffer.ByValue
+    external fun uniffi_d_engine_uniffi_fn_method_nativeclient_cache_is_loaded(`ptr`: Long,`handle`: Long,uniffi_out_err: Pointer,
+    ): Byte
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_cache_state(`ptr`: Long,`handle`: Long,uniffi_out_err: Pointer,
     ): RustBuffer.ByValue
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_cached(`ptr`: Long,`handle`: Long,`buffer`: ForeignBytes.ByValue,`size`: Long,uniffi_out_err: Pointer,
     ): Long
+    external fun uniffi_d_engine_uniffi_fn_method_nativeclient_cancellation_error(`ptr`: Long,`handle`: Long,uniffi_out_err: Pointer,
+    ): RustBuffer.ByValue
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_close_queue(`ptr`: Long,uniffi_out_err: Pointer,
     ): Unit
     external fun uniffi_d_engine_uniffi_fn_method_nativeclient_close_within(`ptr`: Long,`patienceMs`: Long,`inside`: RustBuffer.ByValue,uniffi_out_err: Pointer,
@@ -1406,6 +1414,11 @@ internal interface NativeClientInterface {
     fun `beginWork`(`handle`: kotlin.ULong): kotlin.ByteArray?
 
     /**
+     * Whether a cache has loaded, by its handle. False once it was closed.
+     */
+    fun `cacheIsLoaded`(`handle`: kotlin.ULong): kotlin.Boolean
+
+    /**
      * Whether a cache receives changes at the moment, by its handle.
      */
     fun `cacheState`(`handle`: kotlin.ULong): NativeCacheState
@@ -1415,6 +1428,11 @@ internal interface NativeClientInterface {
      * `Opened` with the revision and the keys, if it has room. Returns the size of that; 0: the cache has ended.
      */
     fun `cached`(`handle`: kotlin.ULong, `buffer`: java.nio.ByteBuffer, `size`: kotlin.ULong): kotlin.ULong
+
+    /**
+     * The encoded `OperationError` of a block that the host cancels halfway, after a loss or because the client is closing.
+     */
+    fun `cancellationError`(`handle`: kotlin.ULong): kotlin.ByteArray?
 
     /**
      * For the finalizer of a client: ends `drain`, so that this object can be freed. Detached resources outlive it.
@@ -1641,6 +1659,23 @@ internal open class NativeClient: Disposable, AutoCloseable, NativeClientInterfa
 
 
     /**
+     * Whether a cache has loaded, by its handle. False once it was closed.
+     */override fun `cacheIsLoaded`(`handle`: kotlin.ULong): kotlin.Boolean {
+            return FfiConverterBoolean.lift(
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_d_engine_uniffi_fn_method_nativeclient_cache_is_loaded(
+        it,
+
+        FfiConverterULong.lower(`handle`),_status)
+}
+    }
+    )
+    }
+
+
+
+    /**
      * Whether a cache receives changes at the moment, by its handle.
      */override fun `cacheState`(`handle`: kotlin.ULong): NativeCacheState {
             return FfiConverterTypeNativeCacheState.lift(
@@ -1670,6 +1705,23 @@ internal open class NativeClient: Disposable, AutoCloseable, NativeClientInterfa
         FfiConverterULong.lower(`handle`),
         FfiConverterByRefBytes.lower(`buffer`),
         FfiConverterULong.lower(`size`),_status)
+}
+    }
+    )
+    }
+
+
+
+    /**
+     * The encoded `OperationError` of a block that the host cancels halfway, after a loss or because the client is closing.
+     */override fun `cancellationError`(`handle`: kotlin.ULong): kotlin.ByteArray? {
+            return FfiConverterOptionalByteArray.lift(
+    callWithHandle {
+    uniffiRustCall() { _status ->
+    UniffiLib.uniffi_d_engine_uniffi_fn_method_nativeclient_cancellation_error(
+        it,
+
+        FfiConverterULong.lower(`handle`),_status)
 }
     }
     )
@@ -2254,7 +2306,7 @@ internal object FfiConverterTypeNativeLog: FfiConverter<NativeLog, Long> {
  */
 internal data class NativeOptions (
     /**
-     * Nodes to connect to first, `host:port`; one that answers is enough. Else `D_ENGINE_ENDPOINTS`.
+     * Nodes to connect to first, each `host:port` or a comma-separated list. Else `D_ENGINE_ENDPOINTS`.
      */
     val `endpoints`: List<kotlin.String>
     ,
