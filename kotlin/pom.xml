@@ -66,7 +66,8 @@
       <version>${shedlock.version}</version>
       <optional>true</optional>
     </dependency>
-    <!-- For dengine.spring. Version 7 gives LockRegistry a type parameter, which would break reflection under version 6. -->
+    <!-- For dengine.spring, which also uses the spring-context that comes with it. Version 7 gives LockRegistry a type
+         parameter, which would break reflection under version 6. -->
     <dependency>
       <groupId>org.springframework.integration</groupId>
       <artifactId>spring-integration-core</artifactId>
@@ -79,6 +80,29 @@
       <artifactId>junit-jupiter</artifactId>
       <version>5.14.5</version>
       <scope>test</scope>
+    </dependency>
+    <dependency>
+      <groupId>org.junit.platform</groupId>
+      <artifactId>junit-platform-launcher</artifactId>
+      <version>1.14.5</version>
+      <scope>test</scope>
+    </dependency>
+    <!-- For examples/service-spring. Its logging would print to the standard output of the other tests' processes. -->
+    <dependency>
+      <groupId>org.springframework.boot</groupId>
+      <artifactId>spring-boot-starter-web</artifactId>
+      <version>3.5.7</version>
+      <scope>test</scope>
+      <exclusions>
+        <exclusion>
+          <groupId>org.springframework.boot</groupId>
+          <artifactId>spring-boot-starter-logging</artifactId>
+        </exclusion>
+        <exclusion>
+          <groupId>org.springframework.boot</groupId>
+          <artifactId>spring-boot-starter-json</artifactId>
+        </exclusion>
+      </exclusions>
     </dependency>
     <!-- For the stage `adapters`. ShedLock's suite for providers was last published in this version. -->
     <dependency>
@@ -152,7 +176,20 @@
             <!-- Suppresses the warning that this API level is old. -->
             <arg>-Xsuppress-version-warnings</arg>
           </args>
+          <compilerPlugins>
+            <plugin>all-open</plugin>
+          </compilerPlugins>
+          <pluginOptions>
+            <option>all-open:annotation=dengine.internal.Proxyable</option>
+          </pluginOptions>
         </configuration>
+        <dependencies>
+          <dependency>
+            <groupId>org.jetbrains.kotlin</groupId>
+            <artifactId>kotlin-maven-allopen</artifactId>
+            <version>${kotlin.version}</version>
+          </dependency>
+        </dependencies>
         <executions>
           <execution>
             <id>compile</id>

@@ -1,23 +1,16 @@
-import dengine.DEngineException;
-import dengine.ErrorKind;
 import dengine.Event;
 import dengine.Keys;
+import dengine.javaapi.CacheListener;
+import dengine.javaapi.CacheOptions;
 import dengine.javaapi.DEngineClient;
 
 /** Prints the settings whose keys begin with a prefix, and then each change of them. */
 class Settings {
-    public static void main(String[] arguments) throws InterruptedException {
-        while (true) {
-            // The cache survives outages and compactions. It ends if the cluster is restored, which needs a new client.
-            try (var client = DEngineClient.create(); var settings = client.cache(Keys.prefix(arguments[0]))) {
-                settings.addListener(Settings::print).ended().join();
-            } catch (DEngineException error) {
-                if (error.getKind() == ErrorKind.INVALID_ARGUMENT) {
-                    throw error;
-                }
-                System.err.println(error.getMessage());
-            }
-            Thread.sleep(1000);
+    public static void main(String[] arguments) {
+        // The cache waits for the cluster, and survives outages, compactions and restores.
+        try (var client = DEngineClient.builder().followRestore(true).build();
+                var settings = client.cache(Keys.prefix(arguments[0]), CacheOptions.builder().lazy(true).build())) {
+            settings.addListener(CacheListener.resilient(Settings::print)).ended().join();
         }
     }
 

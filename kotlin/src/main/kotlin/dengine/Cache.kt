@@ -1,5 +1,6 @@
 package dengine
 
+import dengine.internal.Proxyable
 import dengine.internal.generated.OperationField.REACH
 import dengine.internal.generated.OperationField.WATCH_CACHE
 import dengine.internal.generated.handle
@@ -15,10 +16,14 @@ import kotlin.time.Duration
  * Use [waitFor] where a read has to include a certain revision, such as that of your own write.
  *
  * An error such as a revoked permission stops the updates until its cause is gone. Meanwhile [get] and
- * [range] throw that [error] instead of returning stale values.
+ * [range] throw that [error] instead of returning stale values. They also throw until a lazy cache has loaded, and after [close].
  */
+@Proxyable
 public class Cache internal constructor(private val resource: Resource) : AutoCloseable {
     private val copy = resource.client.queue.library.copy(resource)
+
+    @get:JvmSynthetic
+    internal val client: Client get() = resource.client
 
     /** The key with its value, or `null` if it does not exist. */
     public operator fun get(key: String): KeyValue? = get(key.encodeToByteArray())
@@ -29,27 +34,31 @@ public class Cache internal constructor(private val resource: Resource) : AutoCl
     /** The keys in a range with their values, in byte order and all as of one revision. */
     public fun range(keys: Keys = Keys.all()): List<KeyValue> {
         val found = copy.read(keys)
+        if (resource.closed) throw DEngineException(ErrorKind.CLOSED, Outcome.NOT_APPLIED, "the cache was closed")
         found.failure?.let { throw it }
         return found.kvs
     }
 
-    /** The revision that the cache has reached; 0 once it was closed. */
+    /** Whether the cache has loaded and is still open. Until a lazy cache has loaded, reads throw [ErrorKind.UNAVAILABLE]. */
+    public val isLoaded: Boolean get() = copy.isLoaded
+
+    /** The revision that the cache has reached; 0 before it has loaded, and once it was closed. */
     public val revision: Long get() = copy.read(Keys.key(ByteArray(1))).revision
 
     /** Whether the cache receives changes at the moment. */
     public val state: CacheState get() = copy.state
 
-    /** The error that has ended the cache. It is `null` during an outage, and if the cache or its client was closed. */
+    /** Why the cache has ended or has not loaded. It is `null` in a later outage, and after the cache or client was closed. */
     public val error: DEngineException? get() = copy.read(Keys.key(ByteArray(1))).failure
 
     /**
      * Returns the current keys, and a watch of the cache's later changes with the previous values. It sends no request. Unlike
      * [Client.watch], it continues after a compaction, with the difference. Changes of a key are merged if the reader falls far
      * behind. Once the cache has ended, the watch fails with the [error], or with [ErrorKind.CLOSED]. The watch keeps the cache
-     * from being garbage-collected.
+     * from being garbage-collected. For a lazy cache, this first waits as [waitLoaded] does.
      */
     public suspend fun watch(): SnapshotWatch {
-        error?.let { throw it }
+        if (isLoaded) error?.let { throw it }
         return resource.client.open(WATCH_CACHE, null, { handle(resource.handle) }) { changes, opened ->
             // From here on, the library keeps the cache for the watch.
             Reference.reachabilityFence(resource)
@@ -62,7 +71,15 @@ public class Cache internal constructor(private val resource: Resource) : AutoCl
         resource.ask(REACH, timeout, {}) { reach(it, revision) }
     }
 
-    /** Ends the cache, which is empty from then on. */
+    /**
+     * Waits until a lazy cache has loaded, at most for [timeout] if that is set. It fails with an error that needs an operator,
+     * such as a denied permission. The cache then keeps trying.
+     */
+    public suspend fun waitLoaded(timeout: Duration? = null) {
+        waitFor(0, timeout)
+    }
+
+    /** Ends the cache. Reads then throw [ErrorKind.CLOSED]. */
     override fun close() {
         resource.close()
     }
@@ -73,7 +90,7 @@ public enum class CacheState {
     /** Changes arrive as they happen. */
     FRESH,
 
-    /** No node can be reached at the moment. The contents are as of the cache's revision. */
+    /** No node can be reached at the moment, or a lazy cache has not loaded. The contents are as of the cache's revision. */
     STALE,
 
     /**

@@ -1,5 +1,6 @@
 package dengine
 
+import dengine.internal.Proxyable
 import dengine.internal.Queue
 import dengine.internal.Reader
 import dengine.internal.Request
@@ -11,6 +12,7 @@ import dengine.internal.generated.OperationField.GET
 import dengine.internal.generated.OperationField.GET_VALUES
 import dengine.internal.generated.OperationField.INCREMENT
 import dengine.internal.generated.OperationField.KEEP_LEASE
+import dengine.internal.generated.OperationField.LAZY_CACHE
 import dengine.internal.generated.OperationField.LEASE_GRANT
 import dengine.internal.generated.OperationField.LEASE_LIST
 import dengine.internal.generated.OperationField.LEASE_RENEW
@@ -71,11 +73,12 @@ import kotlin.time.Duration.Companion.seconds
  * - Reads take a `consistency`, a `minRevision` that the responding node must have applied, and a past `revision` to read.
  * - If the application uses OpenTelemetry, each request carries the current span to the servers.
  */
+@Proxyable
 public class Client private constructor(internal val queue: Queue, private val namespace: ByteArray) : AutoCloseable {
     /** Creates a client without waiting for a connection; the first request waits. */
     public constructor(options: ClientOptions) : this(Queue(options), ByteArray(0))
 
-    /** Creates a client for the nodes at [endpoints] (`host:port`). Default: the nodes in `D_ENGINE_ENDPOINTS`. */
+    /** Creates a client for the nodes at [endpoints], each `host:port` or a comma-separated list. Default: `D_ENGINE_ENDPOINTS`. */
     public constructor(vararg endpoints: String, configure: ClientOptions.() -> Unit = {}) :
         this(ClientOptions().apply { this.endpoints = endpoints.asList() }.apply(configure))
 
@@ -325,8 +328,14 @@ public class Client private constructor(internal val queue: Queue, private val n
     }
 
     /** Opens a local copy of keys, and returns once it is loaded. */
-    public suspend fun cache(keys: Keys, timeout: Duration? = null): Cache =
-        open(CACHE, timeout, keys::write) { resource, _ -> Cache(resource) }
+    public suspend fun cache(keys: Keys, timeout: Duration? = null): Cache = cache(keys, lazy = false, timeout)
+
+    /**
+     * Like the other overload. With [lazy], it returns at once, and the cache loads in the background, so an application can start
+     * while the cluster is down: see [Cache.isLoaded].
+     */
+    public suspend fun cache(keys: Keys, lazy: Boolean, timeout: Duration? = null): Cache =
+        open(if (lazy) LAZY_CACHE else CACHE, timeout, keys::write) { resource, _ -> Cache(resource) }
 
     /**
      * Keeps [key] present until the registration or the client is closed. If this process dies, the key is deleted after [ttl]
@@ -521,16 +530,16 @@ public class Client private constructor(internal val queue: Queue, private val n
 
     /** Like [shutdown] with a timeout of zero: it waits up to a second for cancelled blocks, and five for releases. */
     override fun close() {
-        queue.threadHolds.beginBlocks()
-        queue.library.close(Duration.ZERO)
+        queue.library.close(Duration.ZERO, inside = queue.threadHolds.beginBlocks().map { it.resource.handle })
     }
 
     /**
      * Closes the client. It deletes registered keys, and cancels the blocks of [withLock] and its like. Blocks and requests then
      * have up to [timeout] to finish, and the result is true if all have. Other requests fail and report their outcome.
      *
-     * Locks and leaderships are lost with [LossReason.CLIENT_CLOSED], and released. They expire after their TTL instead if their
-     * block is still running, as one that calls this is, or if a write was interrupted. The keys of a kept lease expire, too.
+     * Locks and leaderships count as lost with [LossReason.CLIENT_CLOSED], but a block that still returns succeeds. They are
+     * released, at the latest when their block ends. They expire after their TTL instead if a write was interrupted. The keys of a
+     * kept lease expire, too.
      */
     public suspend fun shutdown(timeout: Duration = 5.seconds): Boolean {
         val blocks = enclosingBlocks().filter { it.resource.client.queue === queue }

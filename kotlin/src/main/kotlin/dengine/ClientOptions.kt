@@ -6,8 +6,8 @@ import kotlin.time.toKotlinDuration
 /** Options of a [Client]. An unset option is read from the environment variable that it names, or else takes its default. */
 public class ClientOptions {
     /**
-     * The nodes for the initial connection, `host:port`. One reachable node is enough. Default: `D_ENGINE_ENDPOINTS`, or else
-     * 127.0.0.1:9081.
+     * The nodes for the initial connection, each `host:port` or a comma-separated list. One reachable node is enough. Default:
+     * `D_ENGINE_ENDPOINTS`, or else 127.0.0.1:9081.
      */
     public var endpoints: List<String> = emptyList()
 

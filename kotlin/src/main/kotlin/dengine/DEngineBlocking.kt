@@ -1,5 +1,6 @@
 package dengine
 
+import dengine.internal.Proxyable
 import dengine.internal.defaultLogger
 import dengine.internal.ownDispatcher
 import kotlinx.coroutines.CoroutineScope
@@ -24,6 +25,7 @@ import kotlin.time.Duration as KotlinDuration
  * overrides the consistency. Interrupting the thread cancels its request, which throws a [DEngineException] of the kind
  * [ErrorKind.CANCELLED] with the outcome; the thread stays interrupted.
  */
+@Proxyable
 public class DEngineBlocking private constructor(
     private val client: Client,
     private val timeout: KotlinDuration?,

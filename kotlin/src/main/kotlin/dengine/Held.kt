@@ -4,9 +4,11 @@ import dengine.internal.Library
 import dengine.internal.generated.OperationField.LOST
 import dengine.internal.generated.OperationField.RELEASE
 import dengine.internal.patiently
+import kotlinx.coroutines.CancellationException
 import kotlinx.coroutines.CoroutineStart
 import kotlinx.coroutines.NonCancellable
 import kotlinx.coroutines.currentCoroutineContext
+import kotlinx.coroutines.isActive
 import kotlinx.coroutines.launch
 import kotlinx.coroutines.withContext
 import java.lang.ref.Reference
@@ -62,17 +64,18 @@ public abstract class Held internal constructor(internal val resource: Resource)
      * Releases it, and returns once others can have it. If the coroutine is cancelled, it is released in the
      * background. After an error, another call tries again.
      */
-    internal suspend fun giveUp(timeout: Duration?): Unit = endWith { resource.ask(RELEASE, timeout, {}) }
+    internal suspend fun giveUp(timeout: Duration?): Unit = endWith(recordsResult = false) { resource.ask(RELEASE, timeout, {}) }
 
-    /** Sends a [request] that releases it. */
-    internal suspend fun endWith(request: suspend () -> Unit) {
-        val wasReleased = state == HoldState.RELEASED
+    /** Sends a [request] that releases it. A closed client rejects that: [endWork] then releases, but records no result. */
+    internal suspend fun endWith(recordsResult: Boolean, request: suspend () -> Unit) {
+        val needsRequest = recordsResult && state != HoldState.RELEASED
         try {
             request()
             hasEnded = true
         } catch (failed: DEngineException) {
-            lossError?.let { throw it }
-            if (failed.kind != ErrorKind.CLOSED || !wasReleased) throw failed
+            endWork()?.let { throw lossError ?: it }
+            if (failed.kind != ErrorKind.CLOSED) throw failed
+            if (needsRequest) throw lossError ?: failed
         } finally {
             endWork()
         }
@@ -90,7 +93,9 @@ public abstract class Held internal constructor(internal val resource: Resource)
         }
     }
 
-    internal val lossError: DEngineException? get() = query(Library::holdError)
+    private val lossError: DEngineException? get() = query(Library::holdError)
+
+    internal val cancellationError: DEngineException? get() = query(Library::cancellationError)
 
     /** Records that the current thread works under it. */
     internal fun assignToThread(holder: Holder? = null): Unit = threadHolds.add(this, holder)
@@ -149,20 +154,27 @@ private class HoldLost(val loss: DEngineException) : Exception(loss)
 
 /** Runs [work] as long as this is held, and releases it afterwards. */
 internal suspend fun <H : Held, T> H.during(work: suspend (H) -> T): T {
+    var returned: Result<T>? = null
     val done = runCatching {
         beginWork()?.let { throw it }
         withContext(Blocks(enclosingBlocks() + this)) {
             val watcher = launch(start = CoroutineStart.UNDISPATCHED) {
                 awaitLost()
-                lossError?.let { throw HoldLost(it) }
+                cancellationError?.let { throw HoldLost(it) }
             }
-            work(this@during).also { watcher.cancel() }
+            returned = Result.success(work(this@during))
+            watcher.cancel()
         }
     }
     val lost = withContext(NonCancellable) { runCatching { giveUpAfterWork() } }.exceptionOrNull()
-    throw when (val failed = done.exceptionOrNull()) {
-        null -> lost ?: return done.getOrThrow()
-        is HoldLost -> (lost ?: failed.loss).apply { failed.suppressed.forEach(::addSuppressed) }
-        else -> failed.apply { lost?.let(::addSuppressed) }
+    val failed = done.exceptionOrNull()
+    val result = returned
+    throw when {
+        // A closing client tells the work to stop. If the work still returns, it has succeeded unless the hold was really lost.
+        result != null && (failed == null || failed is HoldLost) -> lost ?: return result.getOrThrow()
+        failed is HoldLost -> (lost ?: failed.loss).apply { failed.suppressed.forEach(::addSuppressed) }
+        // The work has noticed the loss first. Its exception would end the caller silently.
+        failed is CancellationException && currentCoroutineContext().isActive && lost != null -> lost
+        else -> checkNotNull(failed).apply { lost?.let(::addSuppressed) }
     }
 }

@@ -13,6 +13,10 @@ public class Keys private constructor(
     /** A human-readable form of the range. */
     override fun toString(): String = "[${start.decodeToString()}, ${end.decodeToString()})"
 
+    override fun equals(other: Any?): Boolean = other is Keys && start.contentEquals(other.start) && end.contentEquals(other.end)
+
+    override fun hashCode(): Int = 31 * start.contentHashCode() + end.contentHashCode()
+
     internal fun write(to: Writer) {
         to.keyRange(start, end)
     }

@@ -1,5 +1,6 @@
 package dengine
 
+import dengine.internal.Proxyable
 import dengine.internal.Reader
 import dengine.internal.Request
 import dengine.internal.generated.LeaderMessage
@@ -74,6 +75,7 @@ public class Lock internal constructor(
 }
 
 /** An election, in which at most one candidate leads at a time. */
+@Proxyable
 public class Election internal constructor(private val client: Client, private val name: ByteArray) {
     /**
      * Waits until this candidate is elected, at most for [timeout] if that is set. Other clients can see its [value]. If this
@@ -89,8 +91,8 @@ public class Election internal constructor(private val client: Client, private v
         }
 
     /**
-     * Waits until this candidate is elected, runs [work], and resigns. If the leadership is lost meanwhile, the work is
-     * cancelled, and this fails with [ErrorKind.LEASE_NOT_FOUND]: campaign again.
+     * Leads for one term: waits until this candidate is elected, runs [work], and resigns. If the leadership is lost meanwhile,
+     * the work is cancelled, and this fails with [ErrorKind.LEASE_NOT_FOUND]. [keepLeading] campaigns again instead.
      */
     public suspend fun <T> lead(
         value: String = "",
@@ -98,6 +100,21 @@ public class Election internal constructor(private val client: Client, private v
         timeout: Duration? = null,
         work: suspend (Leadership) -> T,
     ): T = campaign(value, ttl, timeout).during(work)
+
+    /**
+     * Runs [work] whenever this process is the leader, until the work returns. [value] and [ttl] are those of [campaign].
+     *
+     * - It waits for a cluster that is unavailable, also at the start.
+     * - After a loss, it cancels the work, waits for it, and campaigns again.
+     * - If the work throws an exception, it logs that, resigns, and campaigns again after a pause that grows from 1 to 30 seconds.
+     * - If the coroutine is cancelled or the client closes, it cancels the work, waits for it, and resigns.
+     *
+     * It fails only with an error that cannot pass, such as [ErrorKind.INVALID_ARGUMENT] or [ErrorKind.WRONG_CLUSTER].
+     *
+     * @return the result of the work, or `null` if the client was closed first
+     */
+    public suspend fun <T> keepLeading(value: String = "", ttl: Duration? = null, work: suspend (Leadership) -> T): T? =
+        client.keepLeading(name, value.encodeToByteArray(), ttl, work)
 
     /** The current leader, or `null` if there is no leader. */
     public suspend fun leader(timeout: Duration? = null): ElectionLeader? =

@@ -44,16 +44,10 @@ public class JobRun internal constructor(resource: Resource, opened: Opened, ove
      */
     public suspend fun <T> execute(work: suspend (JobRun) -> T): T {
         checkNotEnded()
-        var recorded: Result<T>? = null
-        return try {
-            during {
-                val done = runCatching { work(this) }
-                if (done.isSuccess || currentCoroutineContext().isActive) withContext(NonCancellable) { finishAfterWork(done) }
-                done.getOrThrow().also { recorded = done }
-            }
-        } catch (failed: DEngineException) {
-            // A closing client cancels the work, but still records a success.
-            (recorded ?: throw failed).getOrThrow()
+        return during {
+            val done = runCatching { work(this) }
+            if (done.isSuccess || currentCoroutineContext().isActive) withContext(NonCancellable) { finishAfterWork(done) }
+            done.getOrThrow()
         }
     }
 
@@ -64,7 +58,9 @@ public class JobRun internal constructor(resource: Resource, opened: Opened, ove
      * With takeover, the default timeout is an hour. After a timeout, the client keeps trying to record the result.
      */
     public suspend fun finish(error: String? = null, timeout: Duration? = null) {
-        endWith { resource.ask(FINISH, timeout, {}) { finishRun(it, error != null, error.orEmpty().encodeToByteArray()) } }
+        endWith(recordsResult = true) {
+            resource.ask(FINISH, timeout, {}) { finishRun(it, error != null, error.orEmpty().encodeToByteArray()) }
+        }
     }
 
     /** Abandons the run unless it has finished, and releases it as [Lock.release] does. */

@@ -1,5 +1,6 @@
 package dengine
 
+import dengine.internal.Proxyable
 import dengine.internal.Queue
 import dengine.internal.generated.OperationField.NEXT_STATE
 import dengine.internal.generated.OperationField.PROCLAIM
@@ -17,8 +18,10 @@ import kotlin.time.Duration
  * Keeps a key present until this or its client is closed, whether or not the application still refers to it. The key comes back
  * after an outage, a pause of this process, a revoked lease or a deletion. See [Client.register].
  */
+@Proxyable
 public class Registration internal constructor(private val resource: Resource) : AutoCloseable {
-    private val queue: Queue get() = resource.client.queue
+    @get:JvmSynthetic
+    internal val queue: Queue get() = resource.client.queue
 
     /** The state, as far as this process knows. Sends no request. */
     public val state: RegistrationState get() = RegistrationState.of(queue.library.registrationState(resource.handle))

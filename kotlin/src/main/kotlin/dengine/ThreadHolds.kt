@@ -21,7 +21,9 @@ internal class ThreadHolds {
         owners -= held
     }
 
-    fun isOwn(held: Held): Boolean = owners[held]?.thread === Thread.currentThread()
+    /** Whether the work under [held] cannot end before the caller returns: it is the caller, or it waits for shutdown hooks. */
+    fun waitsForCaller(held: Held): Boolean =
+        owners[held]?.thread?.let { it === Thread.currentThread() || it.isIn(listOf(EXITING)) } == true
 
     fun count(holder: Holder): Int = owners.count { (held, owner) -> owner.holder == holder && held.isHeld }
 
@@ -34,11 +36,15 @@ internal class ThreadHolds {
 }
 
 /** False for a thread that has ended, waits for shutdown hooks in `System.exit`, or waits for the next task of its pool. */
-private fun Thread.mayBeInBlock(): Boolean =
-    isAlive && stackTrace.none { frame -> OUTSIDE_BLOCKS.any("${frame.className}.${frame.methodName}"::endsWith) }
+private fun Thread.mayBeInBlock(): Boolean = isAlive && !isIn(OUTSIDE_BLOCKS)
+
+private fun Thread.isIn(methods: List<String>): Boolean =
+    stackTrace.any { frame -> methods.any("${frame.className}.${frame.methodName}"::endsWith) }
+
+private const val EXITING = "java.lang.Shutdown.exit"
 
 /** Without packages where others, such as Tomcat, have copied the class. */
-private val OUTSIDE_BLOCKS = listOf("java.lang.Shutdown.exit", ".ThreadPoolExecutor.getTask", ".ForkJoinPool.awaitWork")
+private val OUTSIDE_BLOCKS = listOf(EXITING, ".ThreadPoolExecutor.getTask", ".ForkJoinPool.awaitWork")
 
 /** A thread as the holder of one lock of one client. It serves to detect a thread that waits for itself. */
 internal data class Holder(private val thread: Thread, private val queue: Queue, private val lock: Bytes) {

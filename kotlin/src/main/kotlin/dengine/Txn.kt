@@ -26,6 +26,10 @@ public class Condition private constructor(
         if (target == CompareField.VALUE) to.element(target, value) else to.zero(target, number)
     }
 
+    override fun equals(other: Any?): Boolean = other is Condition && encoded(::write) == encoded(other::write)
+
+    override fun hashCode(): Int = encoded(::write).hashCode()
+
     /** The value of a key, to be compared byte by byte. For a key that does not exist, only [notEqualTo] holds. */
     public class Value internal constructor(private val key: ByteArray) {
         /** Holds if the value is this one. */
@@ -132,6 +136,10 @@ public class Operation private constructor(private val field: Int, private val r
     internal fun write(to: Writer) {
         to.message(field, request)
     }
+
+    override fun equals(other: Any?): Boolean = other is Operation && encoded(::write) == encoded(other::write)
+
+    override fun hashCode(): Int = encoded(::write).hashCode()
 
     /** Factory functions for operations. */
     public companion object {
@@ -254,6 +262,8 @@ public class Operation private constructor(private val field: Int, private val r
         ): Operation = Operation(TxnOperationField.TXN, transaction(conditions.toList(), then.toList(), otherwise.toList()))
     }
 }
+
+private fun encoded(message: Request): Bytes = Writer().apply(message).run { Bytes(bytes.copyOf(size)) }
 
 internal fun transaction(conditions: List<Condition>, then: List<Operation>, otherwise: List<Operation>): Request = {
     txnRequest(conditions.map { it::write }, then.map { it::write }, otherwise.map { it::write }, null)

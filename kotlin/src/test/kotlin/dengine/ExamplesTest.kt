@@ -6,6 +6,8 @@ import java.io.File
 import java.util.concurrent.TimeUnit
 import kotlinx.coroutines.runBlocking
 import org.junit.jupiter.api.Assertions.assertEquals
+import org.junit.jupiter.api.Assertions.assertFalse
+import org.junit.jupiter.api.Assertions.assertTrue
 import org.junit.jupiter.api.Test
 import org.junit.jupiter.api.Timeout
 import org.junit.jupiter.api.extension.ExtendWith
@@ -15,8 +17,9 @@ import org.junit.jupiter.api.io.TempDir
 @ExtendWith(DEngineExtension::class)
 @Timeout(value = 5, unit = TimeUnit.MINUTES, threadMode = Timeout.ThreadMode.SEPARATE_THREAD)
 class ExamplesTest {
-    private fun DEngineCluster.run(vararg program: String, use: (Process) -> Unit) {
-        val process = ProcessBuilder(javaCommand(*program)).redirectError(ProcessBuilder.Redirect.INHERIT)
+    private fun DEngineCluster.run(vararg program: String, errors: File? = null, use: (Process) -> Unit) {
+        val process = ProcessBuilder(javaCommand(*program))
+            .redirectError(errors?.let(ProcessBuilder.Redirect::to) ?: ProcessBuilder.Redirect.INHERIT)
             .apply { environment()["D_ENGINE_ENDPOINTS"] = endpoints.joinToString(",") }
             .start()
         try {
@@ -28,16 +31,16 @@ class ExamplesTest {
 
     @Test
     fun `when a worker dies, another one goes on with the next step`(cluster: DEngineCluster) {
-        // A worker that stalls for longer than its TTL prints that it was replaced, instead of the step that it may have done.
-        var replacements = 0
+        // A worker that stalls for longer than its TTL leads again, without printing the step that it may have done.
+        var terms = 0
         fun Process.steps() = generateSequence { inputReader().readLine() }
-            .onEach { if ("was replaced" in it) replacements++ }
+            .onEach { if ("leads" in it) terms++ }
             .filter { "did step" in it }
             .map { it.substringAfterLast(' ').toInt() }
         val job = arrayOf("WorkerKt", "nightly", "1000000")
         cluster.run(*job) { first ->
             val begun = first.steps().first()
-            assertEquals(true, begun in 1..1 + replacements)
+            assertEquals(true, begun in 1..terms)
             cluster.run(*job) { second ->
                 // Through its handle, since `Process` would also close its output.
                 first.toHandle().destroyForcibly()
@@ -45,7 +48,7 @@ class ExamplesTest {
                 val last = first.steps().lastOrNull() ?: begun
                 // The step during which it was killed may be done, but not printed.
                 val next = second.steps().first()
-                assertEquals(true, next - last in 1..2 + replacements, "step $next after $last")
+                assertEquals(true, next - last in 1..terms, "step $next after $last")
             }
         }
     }
@@ -82,7 +85,7 @@ class ExamplesTest {
 
     @Test
     fun `the examples of the guide for Java run`(cluster: DEngineCluster, @TempDir directory: File) {
-        val examples = File("../docs/guides/java.md").readText().split("```java").drop(1).map { it.substringBefore("```") }
+        val examples = javaExamples().filterNot { "class " in it }
         val program = directory.resolve("Guide.java")
         program.writeText(
             """
@@ -97,6 +100,23 @@ class ExamplesTest {
         )
         cluster.run(program.path) { assertEquals(0, it.waitFor()) }
     }
+
+    @Test
+    fun `the leader of the guide for Java hands over at SIGTERM`(cluster: DEngineCluster, @TempDir directory: File) {
+        val program = directory.resolve("Leader.java")
+        // With a TTL that is longer than the test, only a resignation lets the successor lead.
+        program.writeText(javaExamples().single { "class Leader" in it }.replace("ttl(Duration.ofSeconds", "ttl(Duration.ofHours"))
+        cluster.run(program.path, errors = directory.resolve("errors")) { leader ->
+            assertTrue(leader.inputReader().readLine().startsWith("leading"))
+            leader.toHandle().destroy()
+            assertEquals(EXIT_AFTER_SIGTERM, leader.waitFor())
+        }
+        assertFalse("Exception" in directory.resolve("errors").readText())
+        cluster.javaClient().campaign("relay", "successor").close()
+    }
+
+    private fun javaExamples(): List<String> =
+        File("../docs/guides/java.md").readText().split("```java").drop(1).map { it.substringBefore("```") }
 
     private fun execute(vararg command: String) {
         val process = ProcessBuilder(*command)

@@ -1,5 +1,6 @@
 package dengine
 
+import dengine.javaapi.CacheOptions
 import dengine.javaapi.CandidateListener
 import dengine.javaapi.DEngineClient
 import dengine.javaapi.HeldLeadership
@@ -24,14 +25,19 @@ import org.junit.jupiter.api.extension.ExtendWith
 @Timeout(value = 3, unit = TimeUnit.MINUTES, threadMode = Timeout.ThreadMode.SEPARATE_THREAD)
 class OutageTest {
     @Test
-    fun `candidates, timed locks and releases outlast an outage`(cluster: DEngineCluster) {
+    fun `candidates, lazy caches, timed locks and releases outlast an outage`(cluster: DEngineCluster) {
         DEngineClient.builder().endpoints(cluster.endpoints).callTimeout(Duration.ofSeconds(1)).build().use { client ->
             val patient = cluster.javaClient()
+            patient.put("setting", "")
             val job = LockConfiguration(Instant.now(), "job", Duration.ofHours(1), Duration.ZERO)
             val provider = DEngineLockProvider(client)
             // On a busy machine, a request may take longer than a second.
             val running = generateSequence { runCatching { provider.lock(job).get() } }.firstNotNullOf { it.getOrNull() }
             cluster.kill(0)
+
+            val cache = client.cache(Keys.key("setting"), CacheOptions.builder().lazy(true).build())
+            val changed = CompletableFuture<Event>().also { changed -> cache.addListener { changed.complete(it) } }
+            assertFalse(cache.isLoaded)
 
             val elected = CompletableFuture<HeldLeadership>()
             val listener = object : CandidateListener {
@@ -53,6 +59,7 @@ class OutageTest {
 
             cluster.restart(0)
             elected.get()
+            changed.get()
             assertTrue(locked.get())
             while (patient.count(Keys.prefix("shedlock/")) > 0) Thread.yield()
         }

@@ -22,8 +22,10 @@ class ReleasedTest {
             owner = declared.first().substringAfterLast(' ')
             listOf(declared.first()) + declared.drop(1).map { "$owner is a $it" }
         }
+        // Code that was compiled against a final class or method also runs with an open one.
+        val asFinal = today.map { it.replace(Regex("public (?=(synthetic )?(class|fun) )"), "public final ") }
         val check = ProcessBuilder("../tests/released/check", "kotlin.txt").redirectErrorStream(true).start()
-        check.outputStream.writer().use { it.write(today.joinToString("\n")) }
+        check.outputStream.writer().use { it.write((today + asFinal).joinToString("\n")) }
         assertEquals("", check.inputStream.reader().readText())
         assertEquals(0, check.waitFor())
     }

@@ -338,7 +338,7 @@ class ResourcesTest {
     }
 
     @Test
-    fun `closing releases the locks of its own, ended and idle threads, but not of working ones`(cluster: DEngineCluster) {
+    fun `closing releases the locks of its own, ended and idle threads, and of working ones when they end`(cluster: DEngineCluster) {
         val (client, hour) = DEngineBlocking(*cluster.endpoints.toTypedArray()) to java.time.Duration.ofHours(1)
         val (worker, idle) = Executors.newSingleThreadExecutor() to Executors.newSingleThreadExecutor()
         client.lock("own", hour)
@@ -354,9 +354,10 @@ class ResourcesTest {
         }
         entered.await()
         client.close()
-        listOf(worker, idle).forEach { it.shutdownNow() }
         val other = cluster.blockingClient()
         assertEquals(listOf("of-working"), listOf("own", "of-ended", "of-idle", "of-working").filter { other.tryLock(it) == null })
+        listOf(worker, idle).forEach { it.shutdownNow() }
+        other.within(java.time.Duration.ofMinutes(1)).lock("of-working")
     }
 
     @Test

@@ -26,6 +26,11 @@ internal class Log(private val records: NativeLog, private val logger: System.Lo
         ended.completeOnTimeout(Unit, 1, TimeUnit.SECONDS).join()
     }
 
+    /** Logs an exception of the application's code, with its stack trace, on the caller's thread. */
+    fun warn(text: String, error: Throwable) {
+        runCatching { (logger ?: defaultLogger).log(Level.WARNING, text, error) }
+    }
+
     private fun write(encoded: ByteArray) {
         // A failing logger has no further effect.
         runCatching {

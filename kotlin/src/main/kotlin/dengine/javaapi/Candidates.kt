@@ -1,5 +1,6 @@
 package dengine.javaapi
 
+import dengine.Client
 import dengine.DEngineException
 import dengine.Election
 import dengine.ErrorKind
@@ -8,10 +9,12 @@ import dengine.Leadership
 import dengine.Outcome
 import dengine.internal.patiently
 import kotlinx.coroutines.Job
+import kotlinx.coroutines.awaitCancellation
 import kotlinx.coroutines.coroutineScope
 import kotlinx.coroutines.currentCoroutineContext
 import kotlinx.coroutines.delay
 import kotlinx.coroutines.ensureActive
+import kotlinx.coroutines.joinAll
 import kotlinx.coroutines.launch
 import kotlinx.coroutines.withTimeoutOrNull
 import java.util.concurrent.ConcurrentHashMap
@@ -23,47 +26,72 @@ import kotlin.time.Duration.Companion.seconds
 private val FOREVER: Duration = 36_500.days
 
 /**
- * The candidates of [DEngineClient.joinElection], for a client and all of its views. Applications rely on still leading in
- * `onDeposed`, whereas a closing client counts its leaderships as lost. So [stop] comes before the client closes.
+ * The candidates of [DEngineClient.lead] and [DEngineClient.joinElection], for a client and all of its views. Applications rely on
+ * still leading while they wind down, whereas a closing client counts its leaderships as lost. So [stop] comes before it closes.
  */
 internal class Candidates {
     private val running = Job()
 
     /** A term is added before [running] is checked, so either [stop] sees the term, or its work never starts. */
-    private val terms: MutableSet<Held> = ConcurrentHashMap.newKeySet()
+    private val terms: MutableMap<Held, Job> = ConcurrentHashMap()
 
     @JvmSynthetic
-    fun join(election: Election, value: String, ttl: Duration?, listener: CandidateListener): Subscription = subscribe(listener) {
-        while (running.isActive) patiently { election.win(value, ttl) }.use { lead(HeldLeadership(it), listener) }
-        currentCoroutineContext().ensureActive()
-        throw DEngineException(ErrorKind.CLOSED, Outcome.NOT_APPLIED, "the client was closed")
+    fun join(client: Client, name: String, value: String, ttl: Duration?, listener: CandidateListener): Subscription =
+        client.queue.subscriptions.start(listener) {
+            val election = client.election(name)
+            while (running.isActive) patiently { election.win(value, ttl) }.use { serveTerm(HeldLeadership(it), listener) }
+            currentCoroutineContext().ensureActive()
+            throw DEngineException(ErrorKind.CLOSED, Outcome.NOT_APPLIED, "the client was closed")
+        }
+
+    /** Returns whether the work has finished. */
+    @JvmSynthetic
+    suspend fun lead(election: Election, value: String, ttl: Duration?, work: LeaderWork): Boolean {
+        var hasFinished = false
+        untilStopped {
+            hasFinished = election.keepLeading(value, ttl) { term ->
+                inTerm(term) { if (running.isActive) WorkThread(term, work).runToEnd() else awaitCancellation() }
+            } != null
+        }
+        return hasFinished
     }
 
-    /** Deposes the leaders, and waits up to [timeout] until they have resigned, except for a listener that calls this itself. */
+    /** Stops the leaders, and waits up to [timeout] for their work, except for work that waits for this itself. */
     @JvmSynthetic
     suspend fun stop(timeout: Duration) {
+        (Thread.currentThread() as? WorkThread)?.takeIf { it.leadership in terms }?.acknowledgeStop()
         running.complete()
-        val others = terms.filterNot { it.threadHolds.isOwn(it) }
-        withTimeoutOrNull(timeout) { others.forEach { it.awaitLost() } }
+        val others = terms.filterKeys { !it.threadHolds.waitsForCaller(it) }.values
+        withTimeoutOrNull(timeout) { others.joinAll() }
     }
 
-    private suspend fun lead(leadership: HeldLeadership, listener: CandidateListener) {
-        val term = leadership.held.also(terms::add)
-        try {
+    private suspend fun serveTerm(leadership: HeldLeadership, listener: CandidateListener) {
+        val term = leadership.held
+        inTerm(term) {
             if (!running.isActive || term.beginWork() != null) return
             try {
                 term.call { listener.onElected(leadership) }
-                coroutineScope {
-                    val leading = launch { term.awaitLost() }
-                    val stopping = running.invokeOnCompletion { leading.cancel() }
-                    leading.invokeOnCompletion { stopping.dispose() }
-                }
+                untilStopped { term.awaitLost() }
             } finally {
                 term.call { listener.onDeposed(leadership) }
             }
+        }
+    }
+
+    private inline fun inTerm(term: Held, work: () -> Unit) {
+        val working = Job().also { terms[term] = it }
+        try {
+            work()
         } finally {
             terms -= term
+            working.complete()
         }
+    }
+
+    private suspend fun untilStopped(work: suspend () -> Unit): Unit = coroutineScope {
+        val working = launch { work() }
+        val stopping = running.invokeOnCompletion { working.cancel() }
+        working.invokeOnCompletion { stopping.dispose() }
     }
 }
 

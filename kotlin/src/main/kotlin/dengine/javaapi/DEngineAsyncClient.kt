@@ -16,6 +16,7 @@ import dengine.NodeStatus
 import dengine.PutResponse
 import dengine.SwapResponse
 import dengine.TxnResponse
+import dengine.internal.Proxyable
 import kotlinx.coroutines.flow.toList
 import java.time.Duration
 import java.time.Instant
@@ -33,6 +34,7 @@ import kotlin.time.toKotlinDuration
  * They do not say whether a write was applied, whereas [DEngineClient.withTimeout] does. Cancelling a dependent stage, or a
  * timeout of `get`, does not cancel the request.
  */
+@Proxyable
 public class DEngineAsyncClient internal constructor(private val client: Client, private val timeout: Duration?) {
     /** See [DEngineClient.put]. */
     @JvmOverloads
@@ -151,11 +153,12 @@ public class DEngineAsyncClient internal constructor(private val client: Client,
         options: WatchOptions = WatchOptions.builder().build(),
         listener: WatchListener,
     ): CompletableFuture<WatchSubscription> =
-        future(discard = Subscription::close) { options.watch(client, keys, timeout).deliverTo(listener) }
+        future(discard = Subscription::close) { options.watch(client, keys, timeout).deliverTo(client, listener) }
 
     /** See [DEngineClient.cache]. */
-    public fun cache(keys: Keys): CompletableFuture<LocalCache> =
-        future(discard = LocalCache::close) { LocalCache(client.cache(keys, timeout.kotlin)) }
+    @JvmOverloads
+    public fun cache(keys: Keys, options: CacheOptions = CacheOptions.builder().build()): CompletableFuture<LocalCache> =
+        future(discard = LocalCache::close) { options.cache(client, keys, timeout) }
 
     /** See [DEngineClient.register]. */
     @JvmOverloads
@@ -251,7 +254,7 @@ public class DEngineAsyncClient internal constructor(private val client: Client,
 
     /** See [DEngineClient.observe]. */
     public fun observe(election: String, listener: LeaderListener): CompletableFuture<Subscription> =
-        future(discard = Subscription::close) { client.election(election).observer(timeout.kotlin).deliverTo(listener) }
+        future(discard = Subscription::close) { client.election(election).observer(timeout.kotlin).deliverTo(client, listener) }
 
     /** See [DEngineClient.leader]. */
     public fun leader(election: String): CompletableFuture<Optional<ElectionLeader>> =

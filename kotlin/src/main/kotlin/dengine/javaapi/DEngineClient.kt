@@ -17,8 +17,10 @@ import dengine.PutResponse
 import dengine.Stats
 import dengine.SwapResponse
 import dengine.TxnResponse
+import dengine.internal.Proxyable
 import dengine.pagesBlocking
 import dengine.wait
+import dengine.waitInterruptibly
 import dengine.waitUninterruptibly
 import kotlinx.coroutines.flow.toList
 import java.time.Duration
@@ -27,7 +29,7 @@ import java.util.Optional
 import java.util.stream.Stream
 import kotlin.streams.asStream
 import kotlin.time.Duration.Companion.seconds
-import kotlin.time.measureTime
+import kotlin.time.TimeSource
 import kotlin.time.toKotlinDuration
 
 /** Bounded, because a listener may wait for the thread that closes the client, as `System.exit` waits for shutdown hooks. */
@@ -46,6 +48,7 @@ private val DEPOSE_TIMEOUT = 30.seconds
  * Strings are stored as UTF-8. A failed request throws a [DEngineException], which says whether a write was applied. Interrupting
  * a thread cancels its request, which then fails with the kind `CANCELLED`; the thread stays interrupted.
  */
+@Proxyable
 public class DEngineClient internal constructor(
     private val client: Client,
     private val timeout: Duration?,
@@ -172,10 +175,12 @@ public class DEngineClient internal constructor(
         keys: Keys,
         options: WatchOptions = WatchOptions.builder().build(),
         listener: WatchListener,
-    ): WatchSubscription = wait { options.watch(client, keys, timeout) }.deliverTo(listener)
+    ): WatchSubscription = wait { options.watch(client, keys, timeout) }.deliverTo(client, listener)
 
-    /** Opens a local copy of keys, and returns once it is loaded. */
-    public fun cache(keys: Keys): LocalCache = wait { LocalCache(client.cache(keys, timeout.kotlin)) }
+    /** Opens a local copy of keys, and returns once it is loaded, unless it is [lazy][CacheOptions.Builder.lazy]. */
+    @JvmOverloads
+    public fun cache(keys: Keys, options: CacheOptions = CacheOptions.builder().build()): LocalCache =
+        wait { options.cache(client, keys, timeout) }
 
     /**
      * Keeps [key] present until the registration or the client is closed. An existing key is taken over without a deletion.
@@ -271,7 +276,32 @@ public class DEngineClient internal constructor(
     public fun once(name: String, scheduled: Instant, options: OnceOptions = OnceOptions.builder().build()): RunClaim =
         wait { options.claim(client, name, scheduled, timeout) }.apply { run.ifPresent { it.held.assignToThread() } }
 
-    /** Waits until this candidate is elected, by default without a timeout. Other clients can see its [value]. */
+    /**
+     * Runs [work] whenever this process is the leader, and blocks until the work returns. Other clients can see its [value].
+     *
+     * - It waits for a cluster that is unavailable, also at the start. This client's timeout does not apply.
+     * - After a loss, it tells the work to stop, waits for it, and campaigns again.
+     * - If the work throws an exception, it logs that, resigns, and campaigns again after a pause that grows from 1 to 30 seconds.
+     * - If this thread is interrupted or the client closes, it tells the work to stop, waits for it, and resigns.
+     *
+     * It fails only with an error that cannot pass, such as `INVALID_ARGUMENT` or `WRONG_CLUSTER`.
+     *
+     * @return true if the work returned without being told to stop, or false if the client was closed first
+     * @throws InterruptedException if this thread was interrupted
+     */
+    @JvmOverloads
+    @Throws(InterruptedException::class)
+    public fun lead(
+        election: String,
+        value: String,
+        options: CampaignOptions = CampaignOptions.builder().build(),
+        work: LeaderWork,
+    ): Boolean = waitInterruptibly { candidates.lead(client.election(election), value, options.ttl.kotlin, work) }
+
+    /**
+     * Waits until this candidate is elected, by default without a timeout. Other clients can see its [value]. It fails if the
+     * client has never reached the cluster, whereas [lead] waits.
+     */
     @JvmOverloads
     public fun campaign(
         election: String,
@@ -298,11 +328,11 @@ public class DEngineClient internal constructor(
         value: String,
         options: CampaignOptions = CampaignOptions.builder().build(),
         listener: CandidateListener,
-    ): Subscription = candidates.join(client.election(election), value, options.ttl.kotlin, listener)
+    ): Subscription = candidates.join(client, election, value, options.ttl.kotlin, listener)
 
     /** Passes the leaders of an election to [listener]. */
     public fun observe(election: String, listener: LeaderListener): Subscription =
-        wait { client.election(election).observer(timeout.kotlin) }.deliverTo(listener)
+        wait { client.election(election).observer(timeout.kotlin) }.deliverTo(client, listener)
 
     /** The leader of an election, if there is one. */
     public fun leader(election: String): Optional<ElectionLeader> =
@@ -318,29 +348,32 @@ public class DEngineClient internal constructor(
     public val stats: Stats get() = client.stats
 
     /**
-     * Like [shutdown], but it gives blocks only a second, and requests no time. The leaders of [joinElection] have up to 30 seconds
-     * to stop their work in [CandidateListener.onDeposed], where they can still use the client.
+     * Like [shutdown], but it gives blocks only a second, and requests and listeners no time. The leaders of [lead] and
+     * [joinElection] have up to 30 seconds to stop their work, and can still use the client meanwhile.
      */
     override fun close(): Unit = client.use { waitUninterruptibly { candidates.stop(DEPOSE_TIMEOUT) } }
 
     /**
-     * Closes the client and all of its views. It deposes the leaders of [joinElection], deletes registered keys, and completes
-     * [Hold.lost]. Leaders, blocks and requests together have up to [timeout] to finish, and the result is true if all have.
+     * Closes the client and all of its views. It stops the leaders of [lead] and [joinElection], deletes registered keys, and
+     * completes [Hold.lost]. Leaders, blocks, requests and listeners together have up to [timeout] to finish, and the result is
+     * true if all have. A block or a listener that calls this is not waited for.
      *
-     * Locks, leaderships and runs are released, unless a write was interrupted or their block is still running: then they expire
-     * after their TTL. A block is a [reentrantLock], [HeldRun.execute], or whatever another busy thread has acquired without
-     * [async]. A block or a listener that calls this is not waited for.
+     * Locks, leaderships and runs are released, at the latest when their block ends. They expire after their TTL instead if a
+     * write was interrupted. A block is a [reentrantLock], [HeldRun.execute], or whatever another busy thread has acquired without
+     * [async]. A block that ends while the client closes succeeds.
      */
     public fun shutdown(timeout: Duration): Boolean = client.use {
+        val begun = TimeSource.Monotonic.markNow()
+        val left = { timeout.toKotlinDuration() - begun.elapsedNow() }
         wait {
-            val elapsed = measureTime { candidates.stop(timeout.toKotlinDuration()) }
-            client.shutdown(timeout.toKotlinDuration() - elapsed)
+            candidates.stop(left())
+            client.shutdown(left()) and client.queue.subscriptions.endWithin(left())
         }
     }
 
     /** Creates clients. */
     public companion object {
-        /** Creates a client for the nodes at [endpoints], with the defaults of [DEngineClientBuilder]. */
+        /** Creates a client with default options. Each of the [endpoints] is `host:port` or a comma-separated list. */
         @JvmStatic
         public fun create(vararg endpoints: String): DEngineClient = builder().endpoints(*endpoints).build()
 

@@ -3,6 +3,7 @@ package dengine.javaapi
 import dengine.Client
 import dengine.DEngineException
 import dengine.Holder
+import dengine.internal.Proxyable
 import dengine.isOutage
 import dengine.waitInterruptibly
 import dengine.waitUninterruptibly
@@ -19,6 +20,7 @@ import java.util.concurrent.locks.Lock
  * reached the cluster. Unlike a local lock, it can be lost: reentering it and the last [unlock] then fail with `LEASE_NOT_FOUND`.
  * Protect writes with the fencing token of [held].
  */
+@Proxyable
 public class DEngineLock internal constructor(
     private val client: Client,
     private val name: String,

@@ -14,6 +14,8 @@ import dengine.waitUninterruptibly
 import java.time.Duration
 import java.util.Optional
 import java.util.concurrent.CompletableFuture
+import java.util.concurrent.TimeUnit
+import java.util.concurrent.TimeoutException
 
 /**
  * A lock, a permit, a leadership or a kept lease. It is renewed in the background until it is released or lost. Any thread may
@@ -23,7 +25,7 @@ public sealed class Hold(@get:JvmSynthetic internal val held: Held) : AutoClosea
     private val block = BlockingHold(held)
 
     /** Whether the [state] is `HELD`. */
-    public val isHeld: Boolean get() = held.isHeld
+    public open val isHeld: Boolean get() = held.isHeld
 
     /** Whether this is held, released or lost, as far as this process knows. Sends no request. */
     public val state: HoldState get() = held.state
@@ -32,7 +34,7 @@ public sealed class Hold(@get:JvmSynthetic internal val held: Held) : AutoClosea
     public val lossReason: Optional<LossReason> get() = Optional.ofNullable(held.lossReason)
 
     /** Completes once this is lost or released. Each future takes memory until then, so a loop should check [isHeld] instead. */
-    public fun lost(): CompletableFuture<Void?> = block.lost()
+    public open fun lost(): CompletableFuture<Void?> = block.lost()
 
     /**
      * Releases this, and returns once other clients can acquire it. The [timeout] is 5 seconds by default. It fails with
@@ -68,7 +70,36 @@ public class HeldLock internal constructor(private val lock: Lock) : Hold(lock) 
 }
 
 /** The leadership in an election. Releasing it resigns. */
-public class HeldLeadership internal constructor(private val leadership: Leadership) : Hold(leadership) {
+public class HeldLeadership internal constructor(private val leadership: Leadership, private val work: WorkThread? = null) :
+    Hold(leadership) {
+    /** One for all sleeps, because each future takes memory until the leadership ends. */
+    private val ended: CompletableFuture<Void?> by lazy(::lost)
+
+    /** Whether this process leads. In [DEngineClient.lead], it is also false once the work was told to stop. */
+    override val isHeld: Boolean get() = super.isHeld && work?.stopped?.isDone != true
+
+    /** Completes once [isHeld] is false. Each future takes memory until then, so a loop should use [sleep] instead. */
+    override fun lost(): CompletableFuture<Void?> = super.lost().also { lost -> work?.stopped?.thenRun { lost.complete(null) } }
+
+    /**
+     * Sleeps for [duration] between rounds of work, and returns true. It returns false as soon as [isHeld] is false.
+     *
+     * An interrupt also ends it with false, and the thread stays interrupted. But an interrupt by [DEngineClient.lead] is cleared,
+     * so that the work can still send requests while it winds down.
+     */
+    public fun sleep(duration: Duration): Boolean {
+        try {
+            ended.get(TimeUnit.NANOSECONDS.convert(duration), TimeUnit.NANOSECONDS)
+        } catch (_: TimeoutException) {
+            // The whole time has passed.
+        } catch (_: InterruptedException) {
+            Thread.currentThread().interrupt()
+        }
+        if (isHeld) return !Thread.currentThread().isInterrupted
+        work?.acknowledgeStop()
+        return false
+    }
+
     /** The fencing token, which is greater than that of every earlier leader. */
     public val token: FencingToken get() = leadership.token
 

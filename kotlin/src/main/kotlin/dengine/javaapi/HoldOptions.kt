@@ -6,7 +6,7 @@ import dengine.isOutage
 import java.time.Duration
 
 /** The options of a lock or a semaphore. */
-public class LockOptions private constructor(
+public data class LockOptions private constructor(
     private val ttl: Duration?,
     @get:JvmSynthetic internal val permits: Int,
     private val label: String,
@@ -57,7 +57,7 @@ public class LockOptions private constructor(
 }
 
 /** The options of a candidate in an election. */
-public class CampaignOptions private constructor(@get:JvmSynthetic internal val ttl: Duration?) {
+public data class CampaignOptions private constructor(@get:JvmSynthetic internal val ttl: Duration?) {
     /** Builds immutable [CampaignOptions]. */
     public class Builder internal constructor() {
         private var ttl: Duration? = null

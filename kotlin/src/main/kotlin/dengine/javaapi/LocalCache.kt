@@ -6,6 +6,8 @@ import dengine.DEngineException
 import dengine.Event
 import dengine.KeyValue
 import dengine.Keys
+import dengine.SnapshotWatch
+import dengine.internal.Proxyable
 import dengine.internal.patiently
 import dengine.wait
 import kotlinx.coroutines.currentCoroutineContext
@@ -18,8 +20,9 @@ import java.util.concurrent.CompletableFuture
  * A local copy of a range of keys, kept up to date. Reading it sends no request and never waits, even during an outage.
  *
  * An error such as a revoked permission stops the updates until its cause is gone. Meanwhile, [get] and
- * [range] throw that [error] instead of returning stale values.
+ * [range] throw that [error] instead of returning stale values. They also throw until a lazy cache has loaded, and after [close].
  */
+@Proxyable
 public class LocalCache internal constructor(private val cache: Cache) : AutoCloseable {
     /** The key with its value, if it exists. */
     public fun get(key: String): Optional<KeyValue> = Optional.ofNullable(cache[key])
@@ -31,13 +34,16 @@ public class LocalCache internal constructor(private val cache: Cache) : AutoClo
     @JvmOverloads
     public fun range(keys: Keys = Keys.all()): List<KeyValue> = cache.range(keys)
 
-    /** The revision that the cache has reached; 0 once it was closed. */
+    /** Whether the cache has loaded and is still open. Until a lazy cache has loaded, reads throw `UNAVAILABLE`. */
+    public val isLoaded: Boolean get() = cache.isLoaded
+
+    /** The revision that the cache has reached; 0 before it has loaded, and once it was closed. */
     public val revision: Long get() = cache.revision
 
     /** Whether the cache receives changes at the moment. */
     public val state: CacheState get() = cache.state
 
-    /** The error that has ended the cache. It is empty during an outage, and if the cache or its client was closed. */
+    /** Why the cache has ended or has not loaded. It is empty in a later outage, and after the cache or client was closed. */
     public val error: Optional<DEngineException> get() = Optional.ofNullable(cache.error)
 
     /** Waits until the cache includes [revision], such as that of your own write. Fails with `DEADLINE_EXCEEDED` otherwise. */
@@ -46,28 +52,53 @@ public class LocalCache internal constructor(private val cache: Cache) : AutoClo
     /** Completes once the cache includes [revision], or fails with the [error]. */
     public fun waitForAsync(revision: Long): CompletableFuture<Void?> = completion { cache.waitFor(revision) }
 
-    /** Passes the current keys to [listener], and then every change after this returns. It sends no request. */
+    /**
+     * Waits until a lazy cache has loaded, by default without a [timeout]. It fails with an error that needs an operator, such as
+     * a denied permission. The cache then keeps trying.
+     */
+    @JvmOverloads
+    public fun waitLoaded(timeout: Duration? = null): Unit = wait { cache.waitLoaded(timeout.kotlin) }
+
+    /** Like [waitLoaded], with a future. */
+    public fun waitLoadedAsync(): CompletableFuture<Void?> = completion { cache.waitLoaded() }
+
+    /**
+     * Passes the current keys to [listener], and then every change after this returns. It sends no request and never waits: the
+     * listener of a lazy cache gets the keys once they have loaded.
+     */
     public fun addListener(listener: CacheListener): Subscription {
-        val snapshot = wait { cache.watch() }
-        val changes = snapshot.watch
-        // The subscription does not keep the first values in memory once it has delivered them.
-        val events = snapshot.kvs.mapTo(ArrayDeque<Event>()) { Event.Put(it, previous = null) }
-        suspend fun deliver() {
-            while (true) {
-                currentCoroutineContext().ensureActive()
-                listener.onChange(events.removeFirstOrNull() ?: return)
-            }
+        val subscriptions = cache.client.queue.subscriptions
+        if (state != CacheState.ENDED && !isLoaded) {
+            return subscriptions.start(listener) { CacheEvents(patiently { cache.watch() }).use { it.deliverTo(listener) } }
         }
-        return subscribe(listener, changes) {
-            deliver()
-            listener.onInitialized()
-            while (true) {
-                events += patiently { changes.next() }.events
-                deliver()
-            }
+        val events = CacheEvents(wait { cache.watch() })
+        return subscriptions.start(listener, events) { events.deliverTo(listener) }
+    }
+
+    /** Ends the cache and the subscriptions of its listeners. Reads then throw `CLOSED`. */
+    override fun close(): Unit = cache.close()
+}
+
+/** The keys of a cache, and then its changes. It does not keep the first values in memory once it has delivered them. */
+private class CacheEvents(snapshot: SnapshotWatch) : AutoCloseable {
+    private val changes = snapshot.watch
+    private val events = snapshot.kvs.mapTo(ArrayDeque<Event>()) { Event.Put(it, previous = null) }
+
+    suspend fun deliverTo(listener: CacheListener) {
+        deliverPending(listener)
+        listener.onInitialized()
+        while (true) {
+            events += patiently { changes.next() }.events
+            deliverPending(listener)
         }
     }
 
-    /** Ends the cache and the subscriptions of its listeners. The cache is empty from then on. */
-    override fun close(): Unit = cache.close()
+    private suspend fun deliverPending(listener: CacheListener) {
+        while (true) {
+            currentCoroutineContext().ensureActive()
+            listener.onChange(events.removeFirstOrNull() ?: return)
+        }
+    }
+
+    override fun close() = changes.close()
 }

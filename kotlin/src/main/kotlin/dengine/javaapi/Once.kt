@@ -67,7 +67,7 @@ public class HeldRun internal constructor(private val run: JobRun) : Hold(run) {
 }
 
 /** The options of [DEngineClient.once]. */
-public class OnceOptions private constructor(
+public data class OnceOptions private constructor(
     private val ttl: Duration?,
     private val label: String,
     private val overlap: Boolean,

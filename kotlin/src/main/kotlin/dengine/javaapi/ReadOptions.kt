@@ -11,7 +11,7 @@ import dengine.Watch
 import java.time.Duration
 
 /** The options of a get or a count. */
-public class GetOptions private constructor(
+public data class GetOptions private constructor(
     private val consistency: Consistency?,
     private val minRevision: Long,
     private val revision: Long,
@@ -56,7 +56,7 @@ public class GetOptions private constructor(
 }
 
 /** The options of a range read. */
-public class RangeOptions private constructor(
+public data class RangeOptions private constructor(
     private val consistency: Consistency?,
     private val minRevision: Long,
     private val revision: Long,
@@ -107,8 +107,33 @@ public class RangeOptions private constructor(
     }
 }
 
+/** The options of a cache. */
+public data class CacheOptions private constructor(private val lazy: Boolean) {
+    /** Builds immutable [CacheOptions]. */
+    public class Builder internal constructor() {
+        private var lazy: Boolean = false
+
+        /** Whether to return at once, and load in the background: see [LocalCache.isLoaded]. Default: false. */
+        public fun lazy(lazy: Boolean): Builder = apply { this.lazy = lazy }
+
+        /** Returns the options. */
+        public fun build(): CacheOptions = CacheOptions(lazy)
+    }
+
+    @JvmSynthetic
+    internal suspend fun cache(client: Client, keys: Keys, timeout: Duration?): LocalCache =
+        LocalCache(client.cache(keys, lazy, timeout.kotlin))
+
+    /** Creates options. */
+    public companion object {
+        /** Returns a builder with the defaults. */
+        @JvmStatic
+        public fun builder(): Builder = Builder()
+    }
+}
+
 /** The options of a watch. */
-public class WatchOptions private constructor(
+public data class WatchOptions private constructor(
     private val fromRevision: Long,
     private val previous: Boolean,
     private val puts: Boolean,

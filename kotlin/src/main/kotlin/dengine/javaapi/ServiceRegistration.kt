@@ -4,6 +4,7 @@ import dengine.Client
 import dengine.DEngineException
 import dengine.Registration
 import dengine.RegistrationState
+import dengine.internal.Proxyable
 import dengine.isOutage
 import dengine.wait
 import dengine.waitUninterruptibly
@@ -15,6 +16,7 @@ import java.util.concurrent.CompletableFuture
  * Keeps a key present until this or its client is closed, whether or not the application still refers to it. The key comes back
  * after an outage, a pause of this process, a revoked lease or a deletion. See [DEngineClient.register]. It is thread-safe.
  */
+@Proxyable
 public class ServiceRegistration internal constructor(private val registration: Registration) : AutoCloseable {
     /** The state, as far as this process knows. Sends no request. */
     public val state: RegistrationState get() = registration.state
@@ -43,7 +45,7 @@ public class ServiceRegistration internal constructor(private val registration: 
 
     /** Passes the current state to [listener], and then each new one. The subscription ends after `CLOSED`, without an error. */
     public fun addListener(listener: RegistrationListener): Subscription =
-        subscribe(listener) { registration.states.collect { listener.onState(it) } }
+        registration.queue.subscriptions.start(listener) { registration.states.collect { listener.onState(it) } }
 
     /**
      * Ends the registration, and deletes the key unless another client has written it since. It waits for that, also on an
@@ -66,7 +68,7 @@ public class ServiceRegistration internal constructor(private val registration: 
 }
 
 /** The options of [DEngineClient.register]. */
-public class RegisterOptions private constructor(private val ttl: Duration?) {
+public data class RegisterOptions private constructor(private val ttl: Duration?) {
     /** Builds immutable [RegisterOptions]. */
     public class Builder internal constructor() {
         private var ttl: Duration? = null

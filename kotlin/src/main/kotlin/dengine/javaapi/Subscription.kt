@@ -1,5 +1,6 @@
 package dengine.javaapi
 
+import dengine.Client
 import dengine.ElectionObserver
 import dengine.Watch
 import dengine.internal.ownDispatcher
@@ -7,10 +8,19 @@ import dengine.internal.patiently
 import kotlinx.coroutines.CancellationException
 import kotlinx.coroutines.CoroutineScope
 import kotlinx.coroutines.Job
+import kotlinx.coroutines.asContextElement
 import kotlinx.coroutines.isActive
+import kotlinx.coroutines.job
+import kotlinx.coroutines.joinAll
 import kotlinx.coroutines.launch
+import kotlinx.coroutines.withContext
+import kotlinx.coroutines.withTimeoutOrNull
+import java.time.Duration
 import java.util.Optional
 import java.util.concurrent.CompletableFuture
+import java.util.concurrent.ConcurrentHashMap
+import java.util.concurrent.TimeUnit.NANOSECONDS
+import kotlin.time.Duration as KotlinDuration
 
 /** Calls a [Listener] until it is closed, its client is closed, or an error ends it. */
 public interface Subscription : AutoCloseable {
@@ -19,6 +29,15 @@ public interface Subscription : AutoCloseable {
 
     /** Ends the subscription, without waiting for a call of the listener that is in progress. The listener may call this. */
     override fun close()
+
+    /**
+     * Like [close], but waits up to [timeout] for the last call of the listener, such as [CandidateListener.onDeposed]. Returns
+     * whether that call has returned, so a listener that calls this gets false at once. An interrupt does not end the wait.
+     */
+    public fun shutdown(timeout: Duration): Boolean {
+        close()
+        return ended().thenApply { true }.completeOnTimeout(false, NANOSECONDS.convert(timeout), NANOSECONDS).join()
+    }
 }
 
 /** The [Subscription] of a [WatchListener]. */
@@ -27,38 +46,62 @@ public interface WatchSubscription : Subscription {
     public val startRevision: Long
 }
 
+/** The subscription whose listener the current thread is calling. */
+private val current = ThreadLocal<Job?>()
+
 private class Delivery(private val job: Job) : Subscription {
     private val end = CompletableFuture<Void?>().also { end -> job.invokeOnCompletion { end.complete(null) } }
 
     override fun ended(): CompletableFuture<Void?> = end.copy()
 
     override fun close() = job.cancel()
+
+    override fun shutdown(timeout: Duration): Boolean = super.shutdown(if (job === current.get()) Duration.ZERO else timeout)
 }
 
-/** Runs [deliver], which calls [listener], in the background, and closes [source] afterwards. */
-@JvmSynthetic
-internal fun subscribe(listener: Listener, source: AutoCloseable? = null, deliver: suspend () -> Unit): Subscription {
-    val job = CoroutineScope(ownDispatcher()).launch {
-        try {
-            deliver()
-        } catch (error: Throwable) {
-            // A listener that joins a cancelled future also throws a CancellationException.
-            if (isActive || error !is CancellationException) listener.onError(error)
+/** The subscriptions of a client that have not ended. */
+internal class Subscriptions {
+    private val running: MutableSet<Job> = ConcurrentHashMap.newKeySet()
+
+    /** Runs [deliver], which calls [listener], in the background, and closes [source] afterwards. */
+    @JvmSynthetic
+    fun start(listener: Listener, source: AutoCloseable? = null, deliver: suspend () -> Unit): Subscription {
+        val job = CoroutineScope(ownDispatcher()).launch {
+            withContext(current.asContextElement(coroutineContext.job)) {
+                try {
+                    deliver()
+                } catch (error: Throwable) {
+                    // A listener that joins a cancelled future also throws a CancellationException.
+                    if (isActive || error !is CancellationException) listener.onError(error)
+                }
+            }
         }
+        running += job
+        job.invokeOnCompletion {
+            running -= job
+            source?.close()
+        }
+        return Delivery(job)
     }
-    job.invokeOnCompletion { source?.close() }
-    return Delivery(job)
+
+    /** Waits until the subscriptions of a closed client have ended, except for the caller's own. Returns whether all have. */
+    @JvmSynthetic
+    suspend fun endWithin(timeout: KotlinDuration): Boolean {
+        val others = running.toMutableList().apply { remove(current.get()) }
+        withTimeoutOrNull(timeout) { others.joinAll() }
+        return others.all(Job::isCompleted)
+    }
 }
 
 @JvmSynthetic
-internal fun Watch.deliverTo(listener: WatchListener): WatchSubscription {
+internal fun Watch.deliverTo(client: Client, listener: WatchListener): WatchSubscription {
     val start = cursor
-    val subscription = subscribe(listener, this) { while (true) listener.onUpdate(patiently { next() }) }
+    val subscription = client.queue.subscriptions.start(listener, this) { while (true) listener.onUpdate(patiently { next() }) }
     return object : WatchSubscription, Subscription by subscription {
         override val startRevision: Long = start
     }
 }
 
 @JvmSynthetic
-internal fun ElectionObserver.deliverTo(listener: LeaderListener): Subscription =
-    subscribe(listener, this) { while (true) listener.onLeader(Optional.ofNullable(patiently { next() })) }
+internal fun ElectionObserver.deliverTo(client: Client, listener: LeaderListener): Subscription =
+    client.queue.subscriptions.start(listener, this) { while (true) listener.onLeader(Optional.ofNullable(patiently { next() })) }

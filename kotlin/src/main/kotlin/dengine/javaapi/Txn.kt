@@ -13,7 +13,7 @@ import java.time.Duration
  * client.txn(Txn.builder().when(lock.stillHeld()).then(Operation.put("report", "done")).build());
  * ```
  */
-public class Txn private constructor(
+public data class Txn private constructor(
     private val conditions: List<Condition>,
     private val then: List<Operation>,
     private val otherwise: List<Operation>,

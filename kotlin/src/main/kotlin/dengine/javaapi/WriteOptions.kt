@@ -9,7 +9,7 @@ import dengine.PutResponse
 import java.time.Duration
 
 /** The options of a put. */
-public class PutOptions private constructor(
+public data class PutOptions private constructor(
     private val lease: Long,
     private val ttl: Duration?,
     private val returnPrevious: Boolean,
@@ -50,7 +50,7 @@ public class PutOptions private constructor(
 }
 
 /** The options of a deletion. */
-public class DeleteOptions private constructor(private val returnPrevious: Boolean) {
+public data class DeleteOptions private constructor(private val returnPrevious: Boolean) {
     /** Builds immutable [DeleteOptions]. */
     public class Builder internal constructor() {
         private var returnPrevious: Boolean = false
@@ -79,7 +79,11 @@ public class DeleteOptions private constructor(private val returnPrevious: Boole
 }
 
 /** The options of an increment. */
-public class IncrementOptions private constructor(private val min: Long?, private val max: Long?, private val ttl: Duration?) {
+public data class IncrementOptions private constructor(
+    private val min: Long?,
+    private val max: Long?,
+    private val ttl: Duration?,
+) {
     /** Builds immutable [IncrementOptions]. */
     public class Builder internal constructor() {
         private var min: Long? = null

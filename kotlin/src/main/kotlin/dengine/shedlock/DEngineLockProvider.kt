@@ -7,6 +7,7 @@ import dengine.GetResponse
 import dengine.Operation
 import dengine.Outcome
 import dengine.TxnResponse
+import dengine.internal.Proxyable
 import dengine.internal.defaultLogger
 import dengine.javaapi.DEngineClient
 import dengine.javaapi.PutOptions
@@ -34,6 +35,7 @@ import java.util.UUID
  *   clock. All replicas read about the same time when a cron trigger fires, so even one that is a minute late loses.
  * - `shedlock/NAME@started` is deleted by the unlock. If the next winner finds it, that replica logs a warning.
  */
+@Proxyable
 public class DEngineLockProvider(client: DEngineClient) : ExtensibleLockProvider {
     private val client: DEngineClient = client.namespace("shedlock/")
 

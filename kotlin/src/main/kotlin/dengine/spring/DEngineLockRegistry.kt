@@ -1,5 +1,6 @@
 package dengine.spring
 
+import dengine.internal.Proxyable
 import dengine.javaapi.DEngineClient
 import dengine.javaapi.DEngineLock
 import dengine.javaapi.LockOptions
@@ -11,6 +12,7 @@ import org.springframework.integration.support.locks.LockRegistry
  * Locks are renewed in the background, and take memory only while they are held, so there is nothing to renew or expire. To
  * keep registries apart, give each a [DEngineClient.namespace].
  */
+@Proxyable
 public class DEngineLockRegistry @JvmOverloads constructor(
     private val client: DEngineClient,
     private val options: LockOptions = LockOptions.builder().build(),

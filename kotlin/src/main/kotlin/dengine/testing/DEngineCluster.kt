@@ -35,6 +35,9 @@ public class DEngineCluster @JvmOverloads constructor(nodes: Int = 1) : AutoClos
     private val clients = ConcurrentLinkedQueue<AutoCloseable>()
     private val processes = arrayOfNulls<Process>(nodes)
 
+    /** Referenced only so that its standard input stays open. */
+    private var janitor: Process? = null
+
     /** The addresses of its nodes. */
     public val endpoints: List<String> = freeAddresses(nodes)
 
@@ -93,6 +96,17 @@ public class DEngineCluster @JvmOverloads constructor(nodes: Int = 1) : AutoClos
         clients.forEach(AutoCloseable::close)
         processes.indices.forEach(::kill)
         directory.deleteRecursively()
+    }
+
+    /**
+     * Deletes the data after this process has exited and the nodes have ended with it. A shutdown hook would stop the cluster
+     * under the hooks of the application, such as the one that closes Spring's contexts.
+     */
+    internal fun deleteAfterExit() {
+        janitor = ProcessBuilder("sh", "-c", "read _; sleep 1; rm -rf \"$0\"", "$directory")
+            .redirectErrorStream(true)
+            .redirectOutput(ProcessBuilder.Redirect.DISCARD)
+            .start()
     }
 
     private fun options() = ClientOptions().also {

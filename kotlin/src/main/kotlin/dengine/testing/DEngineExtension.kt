@@ -10,6 +10,7 @@ import org.junit.jupiter.api.extension.BeforeEachCallback
 import org.junit.jupiter.api.extension.ExtensionContext
 import org.junit.jupiter.api.extension.ParameterContext
 import org.junit.jupiter.api.extension.ParameterResolver
+import java.util.concurrent.ConcurrentHashMap
 
 /**
  * Runs a [DEngineCluster] for tests with JUnit 5, and removes it afterwards: one for all tests of a class or, as a
@@ -26,17 +27,19 @@ import org.junit.jupiter.api.extension.ParameterResolver
  * }
  * ```
  *
- * For a cluster of three nodes: `@JvmField @RegisterExtension val cluster = DEngineExtension(3)`.
+ * For a cluster of three nodes: `@JvmField @RegisterExtension val cluster = DEngineExtension(3)`. For Spring's tests, use [shared].
  */
 public class DEngineExtension @JvmOverloads constructor(private val nodes: Int = 1) :
     BeforeAllCallback, BeforeEachCallback, AfterEachCallback, AfterAllCallback, ParameterResolver {
+    private var isShared = false
     private var running: DEngineCluster? = null
 
     /** The id of the context that has started the cluster, and stops it. */
     private var owner: String? = null
 
     /** The running cluster. */
-    public val cluster: DEngineCluster get() = checkNotNull(running) { "the cluster runs only during tests" }
+    public val cluster: DEngineCluster
+        get() = if (isShared) sharedCluster(nodes) else checkNotNull(running) { "the cluster runs only during tests" }
 
     override fun beforeAll(context: ExtensionContext): Unit = start(context)
 
@@ -50,16 +53,20 @@ public class DEngineExtension @JvmOverloads constructor(private val nodes: Int =
         parameter.parameter.type in
             setOf(DEngineCluster::class.java, Client::class.java, DEngineClient::class.java, DEngineBlocking::class.java)
 
-    override fun resolveParameter(parameter: ParameterContext, context: ExtensionContext): Any =
-        when (parameter.parameter.type) {
+    override fun resolveParameter(parameter: ParameterContext, context: ExtensionContext): Any {
+        val client: AutoCloseable = when (parameter.parameter.type) {
             Client::class.java -> cluster.client()
             DEngineClient::class.java -> cluster.javaClient()
             DEngineBlocking::class.java -> cluster.blockingClient()
-            else -> cluster
+            else -> return cluster
         }
+        // Otherwise its locks and registrations would remain for all later tests.
+        if (isShared) context.getStore(ExtensionContext.Namespace.create(this)).put(client, ClosedWithTest(client))
+        return client
+    }
 
     private fun start(context: ExtensionContext) {
-        if (running != null) return
+        if (running != null || isShared) return
         running = DEngineCluster(nodes)
         owner = context.uniqueId
     }
@@ -69,4 +76,26 @@ public class DEngineExtension @JvmOverloads constructor(private val nodes: Int =
         running?.close()
         running = null
     }
+
+    /** Creates extensions. */
+    public companion object {
+        /**
+         * An extension whose cluster starts at its first use, and lasts until the JVM exits. All shared extensions with this number
+         * of [nodes] have the same cluster and keys. Spring caches a context between test classes, so its tests need this.
+         */
+        @JvmStatic
+        @JvmOverloads
+        public fun shared(nodes: Int = 1): DEngineExtension = DEngineExtension(nodes).apply { isShared = true }
+    }
+}
+
+private val sharedClusters = ConcurrentHashMap<Int, DEngineCluster>()
+
+private fun sharedCluster(nodes: Int): DEngineCluster =
+    sharedClusters.computeIfAbsent(nodes) { DEngineCluster(nodes).apply { deleteAfterExit() } }
+
+/** JUnit closes an [AutoCloseable] only from version 5.13 on. */
+@Suppress("DEPRECATION")
+private class ClosedWithTest(private val client: AutoCloseable) : ExtensionContext.Store.CloseableResource, AutoCloseable {
+    override fun close() = client.close()
 }

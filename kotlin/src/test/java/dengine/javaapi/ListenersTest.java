@@ -81,6 +81,32 @@ class ListenersTest {
     }
 
     @Test
+    void aResilientListenerGoesOnAfterAnException(DEngineClient client) throws Exception {
+        client.put("limit", "2o");
+        client.cache(Keys.key("limit")).addListener(CacheListener.resilient(
+                event -> calls.add("limit " + Integer.parseInt(((Event.Put) event).getKv().getValue().getText()))));
+        client.put("limit", "20");
+        expect("limit 20");
+    }
+
+    @Test
+    void shutdownReportsAListenerThatStillRuns(DEngineClient client) throws Exception {
+        var proceed = new CompletableFuture<Void>();
+        var subscription = client.watch(Keys.key("busy"), update -> {
+            calls.add("begun");
+            proceed.join();
+            calls.add("ended");
+        });
+        client.put("busy", "");
+        expect("begun");
+        assertFalse(client.shutdown(Duration.ofSeconds(1)));
+        assertFalse(subscription.shutdown(Duration.ofMillis(1)));
+        proceed.complete(null);
+        assertTrue(subscription.shutdown(Duration.ofHours(1)));
+        assertEquals("ended", calls.poll());
+    }
+
+    @Test
     void closingASubscriptionIsNoError(DEngineClient client) throws Exception {
         var subscription = client.watch(Keys.key("quiet"), new Recorder());
         subscription.close();

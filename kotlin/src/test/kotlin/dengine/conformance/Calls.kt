@@ -12,6 +12,7 @@ import io.opentelemetry.api.trace.TraceState
 import io.opentelemetry.extension.kotlin.asContextElement
 import java.io.IOException
 import java.time.Instant
+import java.util.concurrent.atomic.AtomicLong
 import kotlin.time.Duration
 import kotlinx.coroutines.CompletableDeferred
 import kotlinx.coroutines.CoroutineScope
@@ -42,6 +43,23 @@ internal inline fun finish(with: Args, directly: (String?) -> Unit, block: (Runn
     done { if (with.flag("block")) block(Runnable { if (error != null) throw IOException(error) }) else directly(error) }
 } catch (_: IOException) {
     answer()
+}
+
+/** The work of a `lead` command. */
+internal class Terms(private val with: Args) {
+    private val begun = AtomicLong()
+
+    /** Begins a term: [put] writes its number, and [wait] waits until the work is told to stop. */
+    suspend fun work(put: suspend (key: ByteArray, value: ByteArray) -> Unit, wait: suspend () -> Unit) {
+        val term = begun.incrementAndGet()
+        put(with.bytes("key"), "$term".encodeToByteArray())
+        when (with.texts("work").take(term.toInt()).last()) {
+            "wait" -> wait()
+            "fail" -> throw IOException("planned failure")
+        }
+    }
+
+    fun answer(finished: Boolean): JsonObject = answer("terms" to begun.get(), "finished" to finished)
 }
 
 /** The body of a block. It runs the work of commands, and ends only at [leave]. */

@@ -78,7 +78,7 @@ internal class Driver(private val open: (Driver, Args) -> Calls) {
         when (said.text("do")) {
             "hello" -> return buildJsonObject {
                 put("schema", 1)
-                putJsonArray("can") { listOf("cancel", "lease_id", "without_session").forEach { add(JsonPrimitive(it)) } }
+                putJsonArray("can") { listOf("cancel", "lead", "lease_id", "without_session").forEach { add(JsonPrimitive(it)) } }
             }
             "open" -> clients[said.text("client")] = open(this, with)
             "token" -> return token(with)

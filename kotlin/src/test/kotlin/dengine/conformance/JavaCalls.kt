@@ -3,6 +3,7 @@ package dengine.conformance
 import dengine.Event
 import dengine.Update
 import dengine.javaapi.CacheListener
+import dengine.javaapi.CacheOptions
 import dengine.javaapi.CampaignOptions
 import dengine.javaapi.DEngineClient
 import dengine.javaapi.DeleteOptions
@@ -13,6 +14,7 @@ import dengine.javaapi.HeldLock
 import dengine.javaapi.HeldRun
 import dengine.javaapi.Hold
 import dengine.javaapi.IncrementOptions
+import dengine.javaapi.LeaderWork
 import dengine.javaapi.LocalCache
 import dengine.javaapi.LockOptions
 import dengine.javaapi.OnceOptions
@@ -26,10 +28,12 @@ import dengine.javaapi.WatchOptions
 import java.nio.file.Path
 import java.time.Duration
 import java.util.concurrent.CountDownLatch
-import java.util.concurrent.SynchronousQueue
+import java.util.concurrent.LinkedTransferQueue
+import java.util.concurrent.TimeUnit
 import kotlin.concurrent.withLock
 import kotlin.jvm.optionals.getOrNull
 import kotlin.time.toJavaDuration
+import kotlinx.coroutines.CancellationException
 import kotlinx.coroutines.Dispatchers
 import kotlinx.coroutines.runBlocking
 import kotlinx.coroutines.runInterruptible
@@ -48,15 +52,35 @@ internal class JavaCalls(private val driver: Driver, options: Args) : Calls {
         }
     }.build()
 
-    override suspend fun make(operation: String, with: Args, timeout: kotlin.time.Duration?): JsonObject =
-        runInterruptible(Dispatchers.IO) {
+    @Volatile
+    private var isClosing = false
+
+    override suspend fun make(operation: String, with: Args, timeout: kotlin.time.Duration?): JsonObject {
+        if (operation == "lead") return lead(with)
+        return runInterruptible(Dispatchers.IO) {
             val limit = timeout?.toJavaDuration()
             val timed = limit?.let(client::withTimeout) ?: client
             if (with.has("handle")) use(operation, with, limit) else timed.call(operation, with)
         }
+    }
+
+    private suspend fun lead(with: Args): JsonObject {
+        val terms = Terms(with)
+        val work = LeaderWork { leadership ->
+            val options = PutOptions.builder().lease(leadership.lease).build()
+            runBlocking { terms.work({ key, value -> client.put(key, value, options) }) { Thread.sleep(Long.MAX_VALUE) } }
+        }
+        val finished = try {
+            runInterruptible(Dispatchers.IO) { client.lead(with.text("name"), with.text("value"), with.campaignOptions(), work) }
+        } catch (_: CancellationException) {
+            false
+        }
+        return terms.answer(finished)
+    }
 
     private fun DEngineClient.call(operation: String, with: Args): JsonObject = when (operation) {
         "close" -> done {
+            isClosing = true
             val stop: () -> Unit = { with.time("within_ms")?.let(::shutdown) ?: close() }
             val block = if (with.has("inside")) (driver.find(with.number("inside")) as Kept).block else null
             if (block == null) stop() else runBlocking { block.inside { stop() } }
@@ -101,10 +125,10 @@ internal class JavaCalls(private val driver: Driver, options: Args) : Calls {
         "watch" -> {
             val options = WatchOptions.builder().fromRevision(with.number("from_revision")).previous(with.flag("previous"))
             options.puts(!with.flag("no_puts")).deletes(!with.flag("no_deletes"))
-            val updates = Updates()
+            val updates = Updates { isClosing }
             answer("handle" to driver.keep(updates), "revision" to watch(with.keys(), options.build(), updates).startRevision)
         }
-        "cache" -> answer("handle" to driver.keep(cache(with.keys())))
+        "cache" -> answer("handle" to driver.keep(cache(with.keys(), CacheOptions.builder().lazy(with.flag("lazy")).build())))
         "register" -> {
             val options = RegisterOptions.builder()
             with.time("ttl_ms")?.let(options::ttl)
@@ -131,11 +155,7 @@ internal class JavaCalls(private val driver: Driver, options: Args) : Calls {
             val kept = run?.let { if (with.flag("block")) enter { body -> it.execute { body(it) } } else acquire(with) { it } }
             claimed(kept?.let(driver::keep), run?.lease, claim.skipReason.getOrNull(), claim.record)
         }
-        "campaign" -> {
-            val options = CampaignOptions.builder()
-            with.time("ttl_ms")?.let(options::ttl)
-            keep(acquire(with) { campaign(with.text("name"), with.bytes("value"), options.build()) })
-        }
+        "campaign" -> keep(acquire(with) { campaign(with.text("name"), with.bytes("value"), with.campaignOptions()) })
         else -> error("no operation is called $operation")
     }
 
@@ -160,8 +180,11 @@ internal class JavaCalls(private val driver: Driver, options: Args) : Calls {
     private fun use(operation: String, with: Args, timeout: Duration?): JsonObject {
         val resource = driver.find(with.number("handle"))
         if (operation == "next") return update((resource as Updates).next())
-        if (operation == "cached") return answer("kvs" to (resource as LocalCache).range())
-        if (resource is LocalCache) return answer("handle" to driver.keep(Updates().also(resource::addListener)))
+        if (operation == "cached" && resource is LocalCache) {
+            if (with.flag("wait")) resource.waitLoaded(timeout)
+            return answer("kvs" to resource.range(), "loaded" to resource.isLoaded)
+        }
+        if (resource is LocalCache) return answer("handle" to driver.keep(Updates { isClosing }.also(resource::addListener)))
         if (resource is ServiceRegistration) return resource.call(operation, with, timeout)
         val (hold, block) = resource as Kept
         return when (operation) {
@@ -191,20 +214,22 @@ internal class JavaCalls(private val driver: Driver, options: Args) : Calls {
     private data class Kept(val hold: Hold, val block: Block?)
 }
 
-/** Hands each update to one `next` command, and blocks until then, as a slow listener does. */
-private class Updates : WatchListener, CacheListener {
-    private val results = SynchronousQueue<Result<Update>>()
+/** Hands each update to one `next` command, and blocks until then, as a slow listener does. A closing client waits for that. */
+private class Updates(private val isClosing: () -> Boolean) : WatchListener, CacheListener {
+    private val results = LinkedTransferQueue<Result<Update>>()
 
-    override fun onUpdate(update: Update) = results.put(Result.success(update))
+    override fun onUpdate(update: Update) {
+        while (!results.tryTransfer(Result.success(update), 100, TimeUnit.MILLISECONDS)) {
+            if (isClosing()) return results.put(Result.success(update))
+        }
+    }
 
     override fun onChange(event: Event) = onUpdate(Update(event.revision, listOf(event)))
 
-    override fun onError(error: Throwable) {
-        // Every further command gets the error, too.
-        while (true) results.put(Result.failure(error))
-    }
+    override fun onError(error: Throwable) = results.put(Result.failure(error))
 
-    fun next(): Update = results.take().getOrThrow()
+    /** Every further command gets an error, too. */
+    fun next(): Update = results.take().onFailure(::onError).getOrThrow()
 }
 
 private fun Args.time(name: String): Duration? = duration(name)?.toJavaDuration()
@@ -214,5 +239,7 @@ private fun Args.getOptions(): GetOptions {
     consistency()?.let(options::consistency)
     return options.build()
 }
+
+private fun Args.campaignOptions(): CampaignOptions = CampaignOptions.builder().apply { time("ttl_ms")?.let(::ttl) }.build()
 
 private fun Args.deleteOptions(): DeleteOptions = DeleteOptions.builder().returnPrevious(flag("return_previous")).build()

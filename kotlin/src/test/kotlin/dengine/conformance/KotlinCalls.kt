@@ -11,6 +11,8 @@ import dengine.Registration
 import dengine.Skipped
 import dengine.Watch
 import kotlin.time.Duration
+import kotlinx.coroutines.CancellationException
+import kotlinx.coroutines.awaitCancellation
 import kotlinx.coroutines.flow.first
 import kotlinx.coroutines.flow.toList
 import kotlinx.serialization.json.JsonObject
@@ -75,8 +77,12 @@ internal class KotlinCalls(private val driver: Driver, options: Args) : Calls {
             }
             "next" -> update((driver.find(with.number("handle")) as Watch).next(timeout))
             "register" -> answer("handle" to driver.keep(client.register(with.bytes("key"), with.bytes("value"), ttl, timeout)))
-            "cache" -> answer("handle" to driver.keep(client.cache(with.keys(), timeout)))
-            "cached" -> answer("kvs" to (driver.find(with.number("handle")) as Cache).range())
+            "cache" -> answer("handle" to driver.keep(client.cache(with.keys(), with.flag("lazy"), timeout)))
+            "cached" -> (driver.find(with.number("handle")) as Cache).run {
+                if (with.flag("wait")) waitLoaded(timeout)
+                answer("kvs" to range(), "loaded" to isLoaded)
+            }
+            "lead" -> lead(with)
             "watch_cache" -> answer("handle" to driver.keep((driver.find(with.number("handle")) as Cache).watch().watch))
             "once" -> {
                 val (overlap, takeover) = with.flag("overlap") to with.flag("takeover")
@@ -94,6 +100,18 @@ internal class KotlinCalls(private val driver: Driver, options: Args) : Calls {
                 keep(if (with.flag("block")) enter(operation, with, timeout) else acquire(operation, with, timeout))
             else -> use(operation, with, timeout)
         }
+    }
+
+    private suspend fun lead(with: Args): JsonObject {
+        val terms = Terms(with)
+        val result = try {
+            client.election(with.text("name")).keepLeading(with.text("value"), with.duration("ttl_ms")) { leadership ->
+                terms.work({ key, value -> client.put(key, value, leadership.lease) }) { awaitCancellation() }
+            }
+        } catch (_: CancellationException) {
+            null
+        }
+        return terms.answer(finished = result != null)
     }
 
     private suspend fun acquire(operation: String, with: Args, timeout: Duration?): Kept {

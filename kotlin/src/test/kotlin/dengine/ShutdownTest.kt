@@ -1,0 +1,90 @@
+package dengine
+
+import dengine.testing.DEngineCluster
+import dengine.testing.DEngineExtension
+import java.util.concurrent.TimeUnit
+import kotlin.time.Duration.Companion.hours
+import kotlin.time.Duration.Companion.seconds
+import kotlinx.coroutines.CancellationException
+import kotlinx.coroutines.CompletableDeferred
+import kotlinx.coroutines.Dispatchers
+import kotlinx.coroutines.async
+import kotlinx.coroutines.awaitCancellation
+import kotlinx.coroutines.runBlocking
+import org.junit.jupiter.api.Assertions.assertEquals
+import org.junit.jupiter.api.Assertions.assertFalse
+import org.junit.jupiter.api.Assertions.assertNull
+import org.junit.jupiter.api.Assertions.assertTrue
+import org.junit.jupiter.api.Test
+import org.junit.jupiter.api.Timeout
+import org.junit.jupiter.api.assertThrows
+import org.junit.jupiter.api.extension.ExtendWith
+
+/** How blocks end when their client closes or their lock is lost. */
+@ExtendWith(DEngineExtension::class)
+@Timeout(value = 2, unit = TimeUnit.MINUTES, threadMode = Timeout.ThreadMode.SEPARATE_THREAD)
+class ShutdownTest {
+    @Test
+    fun `a block that closing cancels halfway fails with the true reason`(client: Client, other: Client) = runBlocking<Unit> {
+        val begun = CompletableDeferred<Unit>()
+        val block = async(Dispatchers.Default) {
+            assertThrows<DEngineException> {
+                client.withLock("halfway", ttl = 1.hours) {
+                    begun.complete(Unit)
+                    awaitCancellation()
+                }
+            }
+        }
+        begun.await()
+        assertTrue(client.shutdown(1.hours))
+        val message = block.await().message.orEmpty()
+        assertTrue("the client was closed" in message && "another client" !in message, message)
+        other.lockNow("halfway")
+    }
+
+    @Test
+    fun `a block that returns after closing its client succeeds and releases`(client: Client, other: Client) = runBlocking<Unit> {
+        val result = client.withLock("inside", ttl = 1.hours) {
+            client.close()
+            "done"
+        }
+        assertEquals("done", result)
+        other.lock("inside")
+    }
+
+    @Test
+    fun `a loss does not hide behind a cancellation`(cluster: DEngineCluster, client: Client) = runBlocking<Unit> {
+        val lost = assertThrows<DEngineException> {
+            // Nothing suspends, so the work notices the loss before the block does.
+            client.withLock("hidden") { lock ->
+                cluster.blockingClient().revokeLease(lock.lease)
+                while (lock.isHeld) Thread.yield()
+                throw CancellationException()
+            }
+        }
+        assertEquals(ErrorKind.LEASE_NOT_FOUND, lost.kind)
+    }
+
+    @Test
+    fun `a release reports a known loss without waiting for the cluster`() = DEngineCluster().use { cluster ->
+        runBlocking {
+            val lock = cluster.client().lock("known", ttl = 2.seconds)
+            cluster.kill(0)
+            lock.awaitLost()
+            assertEquals(ErrorKind.LEASE_NOT_FOUND, assertThrows<DEngineException> { lock.release(1.hours) }.kind)
+        }
+    }
+
+    @Test
+    fun `a closed cache passes no key off as absent`(client: Client) = runBlocking<Unit> {
+        val cache = client.cache(Keys.all()).also(Cache::close)
+        assertEquals(ErrorKind.CLOSED, assertThrows<DEngineException> { cache["key"] }.kind)
+        assertFalse(cache.isLoaded)
+    }
+
+    @Test
+    fun `a closed client does not lead`(client: Client) = runBlocking<Unit> {
+        client.close()
+        assertNull(client.election("closed").keepLeading { "led" })
+    }
+}
