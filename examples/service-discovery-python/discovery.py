@@ -22,15 +22,15 @@ def register(client: d_engine.Client, key: str, address: str) -> None:
 
 
 def watch(client: d_engine.Client, prefix: str) -> None:
-    """Prints all instances and then every change. At its start, it waits up to a minute for the cluster."""
-    with client.cache(prefix=prefix, timeout=60) as instances, instances.watch() as changes:
+    """Prints all instances and then every change. It waits for a cluster that is down."""
+    with client.cache(prefix=prefix, lazy=True) as instances, instances.watch() as changes:
         for kv in changes.kvs:
-            print(f"+ {kv.key.decode()} {kv.value.decode()}", flush=True)
+            print(f"+ {kv.key.decode()} {kv.text}", flush=True)
         for update in changes:
             for event in update:
                 match event:
                     case d_engine.Put(kv):
-                        print(f"+ {kv.key.decode()} {kv.value.decode()}", flush=True)
+                        print(f"+ {kv.key.decode()} {kv.text}", flush=True)
                     case d_engine.Delete(key):
                         print(f"- {key.decode()}", flush=True)
 

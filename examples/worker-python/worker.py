@@ -8,8 +8,9 @@ not know yet that another one has taken over, is refused there by its fencing to
 """
 
 import os
+import signal
 import sys
-import time
+from functools import partial
 
 import psycopg
 
@@ -17,20 +18,6 @@ import d_engine
 
 TTL = 2
 """Seconds after the death of a worker until another one takes over."""
-
-PAUSE = 1
-"""Seconds until a worker tries again."""
-
-TRANSIENT = (
-    d_engine.Behind,
-    d_engine.DeadlineExceeded,
-    d_engine.LeadershipLost,
-    d_engine.NotLeader,
-    d_engine.ResourceExhausted,
-    d_engine.SessionExpired,
-    d_engine.Unavailable,
-)
-"""The errors of a cluster that is unreachable, overloaded or electing a leader."""
 
 # The timeout is TTL: a worker that is suspended in the middle of a step keeps others waiting no longer than that.
 PREPARE = """
@@ -71,36 +58,24 @@ def work(database: psycopg.Connection, job: str, steps: int, token: d_engine.Fen
     return row is not None
 
 
-def take_turn(client: d_engine.Client, job: str, steps: int) -> bool:
-    """Waits for the lock, and works while it is held; returns false if the job is not done."""
-    with client.lock(f"jobs/{job}", ttl=TTL) as guard:
-        try:
-            # Connect only now: a connection that has been idle for hours may be dead when it is needed.
-            with psycopg.connect(os.environ["DATABASE"], autocommit=True) as database:
-                database.execute(PREPARE)
-                if work(database, job, steps, guard.token):
-                    return True
-            problem = f"PostgreSQL knows a later token than {guard.token}"
-        except psycopg.Error as error:
-            problem = str(error)
-    # The lock was not lost, or the block would have failed.
-    print(f"{os.getpid()} tries again: {problem}", file=sys.stderr)
-    return False
+def take_turn(job: str, steps: int, leadership: d_engine.Leadership) -> None:
+    """Works on the job as the leader. After an exception, `lead` resigns and tries again."""
+    try:
+        # Connect only now: a connection that has been idle for hours may be dead when it is needed.
+        with psycopg.connect(os.environ["DATABASE"], autocommit=True) as database:
+            database.execute(PREPARE)
+            if not work(database, job, steps, leadership.token):
+                raise RuntimeError(f"PostgreSQL knows a later token than {leadership.token}")
+    finally:
+        if not leadership.is_held:
+            print(f"{os.getpid()} was replaced", flush=True)
 
 
 def main(job: str, steps: int) -> None:
     """Takes turns with other workers until the job is done."""
+    signal.signal(signal.SIGTERM, lambda _signal, _frame: sys.exit())
     with d_engine.Client() as client:
-        done = False
-        while not done:
-            try:
-                done = take_turn(client, job, steps)
-            except d_engine.LeaseNotFound:
-                print(f"{os.getpid()} was replaced", flush=True)
-            except TRANSIENT as error:
-                print(f"{os.getpid()} tries again: {error}", file=sys.stderr)
-            if not done:
-                time.sleep(PAUSE)
+        client.election(f"jobs/{job}").lead(str(os.getpid()), partial(take_turn, job, steps), ttl=TTL)
 
 
 if __name__ == "__main__":

@@ -9,9 +9,9 @@ from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
 
 import gevent
-import gevent.thread
-import gevent.util
 from gevent.event import AsyncResult
+from gevent.thread import allocate_lock
+from gevent.util import wrap_errors
 
 from d_engine import _native
 from d_engine._calls import outcome_of_cancelled
@@ -23,7 +23,7 @@ T = TypeVar("T")
 _READABLE = 1
 
 current: Callable[[], object] = gevent.getcurrent
-new_lock: Callable[[], Any] = gevent.thread.allocate_lock
+new_lock: Callable[[], Any] = allocate_lock
 
 
 def can_wait() -> bool:
@@ -49,7 +49,7 @@ class CooperativeCalls:
     def close(self, timeout: Duration | None, inside: tuple[_native.Handle, ...]) -> bool:
         """Closes the client in a real thread, so that the blocks that it waits for can end."""
         # The pool would print the traceback of an error.
-        close = gevent.util.wrap_errors(Exception, self._client.close)
+        close = wrap_errors((Exception,), self._client.close)
         ended: bool | Exception = gevent.get_hub().threadpool.apply(close, (timeout, inside))
         if isinstance(ended, Exception):
             raise ended
@@ -67,7 +67,8 @@ class _Queue:
 
     def call(self, request: _native.Request[T], timeout: Duration | None, late: Callable[[T], None] | None) -> T:
         id = self.native.submit(request, timeout)
-        answer = self._waiting[id] = AsyncResult()
+        answer: Any = AsyncResult()
+        self._waiting[id] = answer
         try:
             self._send()
             given: T | BaseException = answer.get()

@@ -435,7 +435,7 @@ def at_once(answering: Coroutine[Any, Any, Any]) -> Any:
 
 
 def blocking() -> None:
-    driver = Driver(d_engine.Client, ["fork", "lease_id", "without_session"])
+    driver = Driver(d_engine.Client, ["fork", "lead", "lease_id", "without_session"])
     for said in sys.stdin:
         line = json.loads(said)
         match line["do"]:
@@ -458,7 +458,7 @@ def blocking() -> None:
 
 
 async def aio() -> None:
-    driver = Driver(d_engine.aio.Client, ["cancel", "lease_id", "without_session"])
+    driver = Driver(d_engine.aio.Client, ["cancel", "lead", "lease_id", "without_session"])
     calls: dict[int, asyncio.Task[None]] = {}
 
     async def answer(line: Json) -> None:

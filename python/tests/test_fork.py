@@ -114,12 +114,12 @@ def test_cache_of_a_child_passes_no_key_off_as_absent_in_an_outage() -> None:
 def test_forks_work_beside_busy_threads(client: d_engine.Client) -> None:
     cache, done = client.cache(prefix="count"), threading.Event()
 
-    @client.locked("new", ttl=TTL)
+    @client.locked("new", ttl=PATIENCE)
     def new() -> None:
         cache.wait_for(client.increment("count").revision, timeout=PATIENCE)
 
     # This decorator keeps one guard, with a mutex that another thread holds at most forks.
-    @client.lock("kept", ttl=TTL)
+    @client.lock("kept", ttl=PATIENCE)
     def kept() -> None:
         cache.kvs()
 

@@ -1,5 +1,6 @@
 """Leases that are kept alive, and locks: held until they are released or lost."""
 
+import os
 from contextlib import suppress
 from types import TracebackType
 from typing import Literal, Self
@@ -16,6 +17,17 @@ from d_engine.types import Duration, LossReason
 
 _holders: dict[tuple[int, bytes], "Held"] = {}
 """The latest holder of each lock and election, by `lock_id`, to detect deadlocks."""
+
+
+def _forget_parent() -> None:
+    # Without the GIL, each dict has a mutex, which another thread may have held at the fork.
+    global _holders
+    _holders = {}
+
+
+# Windows cannot fork.
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_forget_parent)
 
 
 def forget_lost() -> None:

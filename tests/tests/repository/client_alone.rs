@@ -9,11 +9,11 @@ use super::root;
 /// The crates that a program with the client alone compiles. Add one only if it is worth its time.
 const CLIENT_NEEDS: &str = "
 anyhow arc-swap archery async-trait atomic-waker base64 bitflags bytemuck bytes cfg-if d-engine d-engine-client
-d-engine-common d-engine-proto either equivalent errno fastrand fnv futures-channel futures-core futures-macro
+d-engine-common d-engine-proto either equivalent fastrand fnv futures-channel futures-core futures-macro
 futures-sink futures-task futures-util h2 hashbrown hostname http http-body http-body-util httparse hyper hyper-timeout
 hyper-util imbl imbl-sized-chunks indexmap itertools itoa libc linux-raw-sys lock_api mio once_cell parking_lot
 parking_lot_core percent-encoding pin-project pin-project-internal pin-project-lite proc-macro2 prost prost-derive
-quote rand_core rand_xoshiro resolv-conf rustix rustversion safe_arch scopeguard signal-hook-registry slab smallvec
+quote rand_core rand_xoshiro resolv-conf rustix rustversion safe_arch scopeguard slab smallvec
 socket2 syn sync_wrapper tokio tokio-macros tokio-stream tokio-util tonic tonic-prost tower tower-layer tower-service
 tracing tracing-attributes tracing-core try-lock unicode-ident want wide
 ";
@@ -48,6 +48,16 @@ fn the_client_alone_brings_what_is_listed_and_no_server_code() {
     let listed: BTreeSet<String> = CLIENT_NEEDS.split_whitespace().map(str::to_owned).collect();
     let is = found.iter().map(String::as_str).collect::<Vec<_>>().join(" ");
     assert_eq!(found, listed, "cargo needs something else than what is listed here:\n{is}");
+}
+
+/// With Tokio's `signal` feature, every runtime of a process uses one pipe. A daemon that has closed its parent's
+/// descriptors could then create no client. A build of the whole workspace has the feature, so no other test shows this.
+#[test]
+fn client_libraries_have_no_signal_driver() {
+    let libraries = ["c", "node", "python", "uniffi"].map(|name| format!("--package=d-engine-{name}"));
+    let found = tree(&[&libraries.each_ref().map(String::as_str)[..], &["--edges", "normal"]].concat());
+    let has = |name: &str| found.iter().any(|line| line.split(' ').next() == Some(name));
+    assert!(has("tokio") && !has("signal-hook-registry"), "{found:?}");
 }
 
 /// The embedding guide up to 0.4.0 shows this manifest.

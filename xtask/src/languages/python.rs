@@ -7,10 +7,11 @@ use clap::Subcommand;
 use xshell::cmd;
 
 use super::{LICENCE_FILES, Language, with_server};
+use crate::cargo::{self, Rocksdb};
 use crate::checkout::Checkout;
 use crate::package::Release;
 use crate::process::CmdExt as _;
-use crate::setup::virtual_environment;
+use crate::setup::{install_free_threaded_python, virtual_environment};
 
 #[derive(Subcommand)]
 pub enum Task {
@@ -65,6 +66,33 @@ pub fn test(x: &Checkout) -> Result<()> {
     Language::Python.check_program(x)?;
     let (x, tools) = (x.at("python"), tools(x));
     Ok(cmd!(x, "{tools}/pytest --durations=10").env("PYTHONPATH", x.current_dir()).run()?)
+}
+
+/// The stage `python_free_threaded`: the tests with threads and forks, on a Python without the GIL.
+pub fn test_free_threaded(x: &Checkout) -> Result<()> {
+    if !x.has("micromamba") {
+        println!("python_free_threaded: not run: its Python comes from conda-forge, which needs micromamba");
+        return Ok(());
+    }
+    let programs = install_free_threaded_python(x)?;
+    let built = build_module_for(x, &programs.join("python"));
+    // The other stages expect the module for the stable ABI, at the same path.
+    super::build_test_libraries(x)?;
+    built?;
+    let x = super::for_tests(x).at("python");
+    let tests = ["blocks", "fork", "lead", "threads"].map(|name| format!("tests/test_{name}.py"));
+    Ok(cmd!(x, "{programs}/pytest {tests...}").env("PYTHONPATH", x.current_dir()).run()?)
+}
+
+/// Builds the module for one interpreter, which it names as maturin does. Only PyO3 and the module are compiled.
+fn build_module_for(x: &Checkout, python: &Path) -> Result<()> {
+    let x = cargo::prepare(x, Rocksdb::Prebuilt)?;
+    // With a setting of its own, cargo keeps this build of PyO3 beside the usual one.
+    let apart = "profile.dev.package.pyo3-ffi.debug=1";
+    cmd!(x, "cargo build --locked --workspace --lib --examples --config {apart}").env("PYO3_PYTHON", python).run()?;
+    let program = "import sysconfig; print(sysconfig.get_config_var('EXT_SUFFIX'))";
+    let suffix = cmd!(x, "{python} -c {program}").read()?;
+    x.install(x.debug().join("libd_engine_python.so"), format!("python/d_engine/_native{suffix}"), 0o755)
 }
 
 pub fn lint(x: &Checkout) -> Result<()> {

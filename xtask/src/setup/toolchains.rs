@@ -14,6 +14,7 @@ const NODE_NEEDED: &str = "20";
 const NODE_VERSION: &str = "22";
 const MDBOOK_VERSION: &str = "0.5.2";
 const HELM: &str = "helm.sh/helm/v4/cmd/helm@v4.3.2";
+const FREE_THREADED_PYTHON: &str = "python-freethreading=3.14 pytest";
 const KUBERNETES: &str = "kubernetes-server=1.34 kubernetes-client=1.34 kubernetes-helm=4 coredns";
 
 /// Whether a version, after any prefix such as `v` or `go`, is at least the needed one.
@@ -99,10 +100,19 @@ fn install_from_conda_forge(x: &Checkout, directory: &str, packages: &str) -> Re
 /// Installs all binaries of a Kubernetes cluster, and returns their directory. It stays off the PATH, because other tests
 /// build another version.
 pub fn install_kubernetes(x: &Checkout) -> Result<PathBuf> {
-    let installed = x.tools().join("kubernetes").join(KUBERNETES);
+    install_off_path(x, "kubernetes", KUBERNETES)
+}
+
+/// Installs a Python without the GIL, with pytest, and returns the directory of its programs.
+pub fn install_free_threaded_python(x: &Checkout) -> Result<PathBuf> {
+    install_off_path(x, "python-free-threaded", FREE_THREADED_PYTHON)
+}
+
+fn install_off_path(x: &Checkout, directory: &str, packages: &str) -> Result<PathBuf> {
+    let installed = x.tools().join(directory).join(packages);
     if !installed.exists() {
-        ensure!(x.has("micromamba"), "Kubernetes comes from conda-forge: install micromamba, and run this again");
-        install_from_conda_forge(x, "kubernetes", KUBERNETES)?;
+        ensure!(x.has("micromamba"), "{packages} comes from conda-forge: install micromamba, and run this again");
+        install_from_conda_forge(x, directory, packages)?;
         x.write_file(&installed, "")?;
     }
     Ok(installed.with_file_name("bin"))

@@ -113,6 +113,7 @@ pub const STAGES: &[Stage] = &[
     alone("swift", OnChange(&[COMMON, CLIENT, SWIFT]), swift::test),
     alone("adapters", OnChange(ADAPTERS), adapters::test),
     alone("exhaustive", Rotating(&[COMMON, SERVER, HARNESS, &["tests/tests"]]), rust::test_exhaustively),
+    alone("python_free_threaded", Rotating(&[COMMON, CLIENT, PYTHON]), python::test_free_threaded),
     alone("go_benchmarks", Rotating(&[COMMON, SERVER, GO, &["bench/etcd"]]), go::test_benchmarks),
     alone("released_tests", Rotating(&[COMMON, SERVER, HARNESS, CLIENT, GO, NODE, PYTHON]), |x| {
         released_tests::run(x, &[])
