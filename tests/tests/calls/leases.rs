@@ -9,6 +9,7 @@ use d_engine_tests::judge::lifetime::{Lifetime, Look};
 use d_engine_tests::load::callers::MARGIN;
 use d_engine_tests::load::tenants::{LOOKS_AFTER, Scene};
 use d_engine_tests::seed::seed;
+use d_engine_tests::wait;
 use fastrand::Rng;
 use hdrhistogram::Histogram;
 use tokio::task::JoinSet;
