@@ -35,11 +35,13 @@ public final class Cache: Sendable {
     let handle: UInt64
     private let copy: LocalCopy
 
-    fileprivate init(_ client: Client, _ opened: Opened) {
+    init(_ client: Client, _ opened: Opened) {
         self.client = client
         handle = opened.handle
         copy = client.library.copy(handle)
     }
+
+    var isLoaded: Bool { copy.isLoaded }
 
     /// The key with its value, or `nil` if it does not exist.
     public subscript(key: some DEngineBytes) -> KeyValue? {

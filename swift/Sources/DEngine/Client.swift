@@ -84,8 +84,8 @@ public final class Client: Sendable {
     /// they hold is lost with ``LossReason/clientClosed``. Closures and requests then have up to `patience` to finish.
     /// Other requests fail with ``DEngineError/Kind/closed`` and report their outcome.
     ///
-    /// Locks and leaderships are released. They expire after their TTL instead if their closure is still running, as
-    /// one that calls this is, or if a write was interrupted. The keys of a kept lease expire, too.
+    /// A closure that still returns succeeds. Locks and leaderships are released, at the latest when their closure
+    /// ends. They expire after their TTL instead if a write was interrupted. The keys of a kept lease expire, too.
     ///
     /// A client closes automatically when the last reference to it is released and it holds no lock, leadership, lease
     /// or registration.

@@ -28,7 +28,8 @@ public struct Election: Sendable {
         return Leadership(client, try await client.hold(.campaign, timeout: timeout, claim.write))
     }
 
-    /// Campaigns as ``campaign(_:ttl:timeout:)`` does, runs `body`, and resigns once `body` has ended.
+    /// Leads for one term: campaigns as ``campaign(_:ttl:timeout:)`` does, runs `body`, and resigns once `body` has
+    /// ended. ``keepLeading(_:ttl:isolation:_:)`` campaigns again after a loss.
     ///
     /// - Parameter cancelOnLoss: Whether to cancel `body` when the leadership is lost or the client closes. An error of
     ///   `body` is then replaced with that of the loss.
@@ -75,9 +76,9 @@ public struct ElectionLeader: Sendable, Hashable {
 
 /// A leadership held by this process.
 public final class Leadership: Sendable {
-    fileprivate let held: Held
+    let held: Held
 
-    fileprivate init(_ client: Client, _ opened: Opened) {
+    init(_ client: Client, _ opened: Opened) {
         held = Held(client, opened)
     }
 

@@ -73,17 +73,18 @@ final class Held: Sendable {
         try await end(with: .release, timeout) { $0.handle(handle: handle) }
     }
 
-    /// Sends a request that releases this.
+    /// Sends a request that releases this. If a closed client rejects it, `endWork` releases, without a result.
     func end(with operation: OperationField, _ timeout: Duration?, _ request: (inout Writer) -> Void) async throws {
-        let wasReleased = state == .released
+        let needsRequest = operation == .finish && state != .released
         defer { client.library.endWork(handle) }
         do {
             let _: Done = try await client.call(operation, timeout: timeout, cancellable: false, request)
         } catch let error as DEngineError {
-            if let lossError {
-                throw lossError
+            if let loss = client.library.endWork(handle) {
+                throw lossError ?? loss
             }
-            guard wasReleased && error.kind == .closed else { throw error }
+            guard error.kind == .closed else { throw error }
+            guard !needsRequest else { throw lossError ?? error }
         }
     }
 
@@ -106,10 +107,11 @@ final class Held: Sendable {
         return result
     }
 
-    /// The error of a block whose body has thrown. A cancelled body may throw anything, so the loss says more then.
+    /// The error of a released block whose body has thrown. A body that was told to stop may throw anything, so the
+    /// reason says more. A `CancellationError` would also make a loss look like an orderly shutdown.
     func blockError(after error: any Error, cancelOnLoss: Bool) -> any Error {
-        guard let loss = client.library.endWork(handle), cancelOnLoss else { return error }
-        return loss
+        guard cancelOnLoss || (error is CancellationError && !Task.isCancelled) else { return error }
+        return withExtendedLifetime(self) { client.library.cancellationError(handle) } ?? error
     }
 
     /// Runs the body of a block. Closing the client waits until this is released.

@@ -80,7 +80,7 @@ final class Driver: Sendable {
         let with = line.with
         switch line.do {
         case "hello":
-            return ["schema": 1, "can": ["cancel", "lease_id"]]
+            return ["schema": 1, "can": ["cancel", "lead", "lease_id"]]
         case "open":
             let callTimeout = with.callTimeoutMs ?? 0
             let tls = Client.TLS(

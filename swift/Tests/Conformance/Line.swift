@@ -57,7 +57,8 @@ struct Arguments: Decodable {
     var previous: Bool?
     var noPuts: Bool?
     var noDeletes: Bool?
-    var now, block, overlap, takeover, failed: Bool?
+    var now, block, overlap, takeover, failed, lazy, wait: Bool?
+    var work: [String]?
     var scheduledMs: Double?
     var handle, inside: UInt64?
     var delta, min, max: Int64?

@@ -122,6 +122,8 @@ extension Driver {
             case .won(let run): return ["handle": keep(run), "lease": run.lock.lease, "run": answer(run.record, nil)]
             case .skipped(let reason, let last): return ["handle": 0, "lease": 0, "run": answer(last, reason)]
             }
+        case "lead":
+            return try await lead(with, client)
         case "leader":
             let leader = try await client.election(name).leader(timeout: timeout)
             return [
@@ -161,6 +163,25 @@ extension Driver {
         return [:]
     }
 
+    private func lead(_ with: Arguments, _ client: Client) async throws -> [String: Any] {
+        let (key, value, work) = (with.key?.data ?? Data(), with.value?.data ?? Data(), with.work ?? [])
+        var (terms, finished) = (0, false)
+        do {
+            let result = try await client.election(with.name?.data ?? Data()).keepLeading(value, ttl: with.ttl) {
+                terms += 1
+                try await client.put(key, "\(terms)", lease: $0.lease)
+                switch work.prefix(terms).last {
+                case "wait": try await Task.sleep(for: .seconds(3600))
+                case "fail": throw Unknown(what: "planned failure")
+                default: break
+                }
+                return true
+            }
+            finished = result == true
+        } catch is CancellationError {}
+        return ["terms": terms, "finished": finished]
+    }
+
     /// Makes a call for registrations and caches.
     private func discover(_ line: Line, _ client: Client) async throws -> [String: Any] {
         let (with, timeout) = (line.with, line.timeout)
@@ -178,8 +199,15 @@ extension Driver {
             }
             return ["state": "\(state)", "code": Int(registration.error?.kind.rawValue ?? 0)]
         case ("release", let registration as Registration): try await registration.close(timeout: timeout)
+        case ("cache", _) where with.lazy == true: return ["handle": keep(try await client.lazyCache(with.range))]
         case ("cache", _): return ["handle": keep(try await client.cache(with.range, timeout: timeout))]
-        case ("cached", let cache as Cache): return ["kvs": try cache.tryRange(.prefix("")).map(answer)]
+        case ("cached", let cache as Cache):
+            return ["kvs": try cache.tryRange(.prefix("")).map(answer), "loaded": true]
+        case ("cached", let cache as LazyCache):
+            if with.wait == true {
+                try await cache.waitLoaded(timeout: timeout)
+            }
+            return ["kvs": try cache.tryRange(.prefix("")).map(answer), "loaded": cache.isLoaded]
         case ("watch_cache", let cache as Cache): return ["handle": keep(try await cache.watch().watch)]
         default: throw Unknown(what: "operation \(line.do)")
         }

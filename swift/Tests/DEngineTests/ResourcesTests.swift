@@ -171,8 +171,20 @@ struct ResourcesTests {
             }
         }
         #expect(lost.kind == .leaseNotFound && lost.outcome == .unknown)
-        let closed = try await failure { try await client.withLock("\(UUID())") { _ in await client.close() } }
-        #expect(closed.kind == .leaseNotFound && closed.outcome == .unknown)
+        let hidden = try await failure {
+            try await client.withLock("\(UUID())") { lock -> Int in
+                try await client.revokeLease(lock.lease)
+                await lock.lost()
+                throw CancellationError()
+            }
+        }
+        #expect(hidden.kind == .leaseNotFound)
+    }
+
+    @Test func aBlockThatClosesItsClientSucceedsAndReleases() async throws {
+        let (client, name) = (try Client(callTimeout: .seconds(60)), "\(UUID())")
+        try await client.withLock(name, ttl: .seconds(3600)) { _ in await client.close() }
+        try await Client().lock(name, timeout: .seconds(60)).release(timeout: .seconds(60))
     }
 
     @Test func aLossCancelsABlockOnRequestButNotItsCaller() async throws {
@@ -203,7 +215,7 @@ struct ResourcesTests {
                 try await Task.sleep(for: .seconds(3600))
             }
         }
-        #expect(lost.kind == .leaseNotFound)
+        #expect(lost.kind == .leaseNotFound && lost.message.contains("the client was closed"))
         let next = try await Client(callTimeout: .seconds(60)).once(name, scheduled: now, takeover: true)
         guard case .won(let second) = next else { throw Succeeded(answer: "\(next)") }
         try await second.finish()

@@ -5,7 +5,9 @@
 //! the PATH.
 
 use std::fs;
+use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
+use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Subcommand;
@@ -113,6 +115,7 @@ pub fn test(x: &Checkout) -> Result<()> {
     let tested = &super::for_tests(x);
     build(tested, &[])?;
     check(tested)?;
+    check_leader(tested)?;
     Language::Swift.check_program(tested)?;
     Ok(conformance::command(x, &["--built", "--language", "swift"].map(str::to_owned))?.run()?)
 }
@@ -162,18 +165,50 @@ fn check_example(x: &Checkout, work: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Links the static library, since the tests and the example use the shared one.
+/// The leader of the guide exits with 0 after SIGTERM, and has resigned by then.
+fn check_leader(x: &Checkout) -> Result<()> {
+    let directory = super::shared_temp_dir()?;
+    let blocks = code_blocks(&x.read_file("docs/guides/swift.md")?, "swift");
+    let source = blocks.iter().find(|block| block.contains("SIGTERM")).context("the Swift guide shows no leader")?;
+    // With a TTL that is longer than the test, only a resignation removes the leader's key.
+    x.write_file(directory.path().join("main.swift"), source.replace("ttl: .seconds(10)", "ttl: .seconds(3600)"))?;
+    let program = compile(x, directory.path())?;
+    let server = super::server(x)?;
+    with_server(x, |x| {
+        let keys = || cmd!(x, "{server} kv range --count-only").read();
+        let mut leader = std::process::Command::from(command(x)?.arg(&program)).stdout(Stdio::piped()).spawn()?;
+        let mut output = BufReader::new(leader.stdout.take().context("the leader has no output")?);
+        output.read_line(&mut String::new())?;
+        let (before, id) = (keys(), leader.id().to_string());
+        cmd!(x, "kill -TERM {id}").run()?;
+        let status = leader.wait()?;
+        ensure!(status.success(), "the Swift guide's leader ended with {status} after SIGTERM");
+        let counts = [before?, keys()?];
+        ensure!(counts == ["1", "0"], "the election had {counts:?} candidates before and after SIGTERM");
+        Ok(())
+    })?;
+    println!("the guide's leader resigns at SIGTERM");
+    Ok(())
+}
+
 pub fn run_program(x: &Checkout, work: &Path) -> Result<()> {
     super::write_program(x, "swift", work.join("main.swift"))?;
+    let program = compile(x, work)?;
+    with_server(x, |x| command(x)?.arg(&program).prints("hello"))
+}
+
+/// Compiles `main.swift` in `work`. Links the static library, since the tests and the example use the shared one.
+fn compile(x: &Checkout, work: &Path) -> Result<PathBuf> {
     let (root, package, library) = (&x.root, x.target.join("swift/debug"), library(x));
     let objects = [x.glob(&package, "DEngine.build/*.o")?, x.glob(&package, "DEngineNative.build/*.o")?].concat();
     let compile = cmd!(
         x,
-        "swiftc -I {package}/Modules -Xcc -fmodule-map-file={root}/swift/Sources/CDEngine/module.modulemap
-            -Xcc -I{library}/include {work}/main.swift {objects...} {library}/lib/libd_engine.a -o {work}/greeting"
+        "swiftc -swift-version 6 -I {package}/Modules
+            -Xcc -fmodule-map-file={root}/swift/Sources/CDEngine/module.modulemap
+            -Xcc -I{library}/include {work}/main.swift {objects...} {library}/lib/libd_engine.a -o {work}/program"
     );
     inside(x, compile)?.run()?;
-    with_server(x, |x| command(x)?.arg(work.join("greeting")).prints("hello"))
+    Ok(work.join("program"))
 }
 
 /// Writes the conformance driver. It runs where the compiler is, because Swift's runtime libraries are there.
