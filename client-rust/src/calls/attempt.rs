@@ -278,8 +278,10 @@ impl Shared {
         latency: Duration,
     ) -> Result<(), Failure> {
         let header = header.copied().unwrap_or_default();
-        let answered = self.state.lock().topology.answered(address, &header, latency);
-        answered.map_err(|wrong_cluster| Failure::WrongCluster(wrong_cluster.0))
+        let mut state = self.state.lock();
+        state.topology.answered(address, &header, latency).map_err(|wrong| Failure::WrongCluster(wrong.0))?;
+        state.note_response();
+        Ok(())
     }
 
     /// Waits until the deadline, and requests a refresh of the member list as long as the answer is overdue.

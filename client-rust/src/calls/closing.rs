@@ -118,7 +118,7 @@ impl Shared {
         let (seeds, login) = (self.state.lock().topology.addresses(), self.settings.credentials.login().ok()?);
         let settings = Settings { observers: Observers::default(), sessions: false, ..self.settings.clone() };
         let client = Self::start(seeds, settings, login, &self.network.tasks.runtime);
-        client.has_failed_release.store(self.is_unreachable(), Ordering::Relaxed);
+        client.state.lock().is_unreachable = self.is_unreachable();
         Some(CloseOnDrop(client))
     }
 

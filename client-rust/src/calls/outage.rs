@@ -1,7 +1,6 @@
 //! What a client does differently while its cluster is unavailable: it warns, and it does not delay an exit.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use d_engine_common::without;
@@ -42,6 +41,11 @@ impl State {
     fn knows_leader(&self) -> bool {
         self.topology.leader_is_usable() || self.control.open.as_ref().is_some_and(|member| member.knows_leader)
     }
+
+    /// Records a response. Knowing a leader proves nothing without one: a hung leader stays known for a while.
+    pub(super) fn note_response(&mut self) {
+        self.is_unreachable = self.is_unreachable && !self.knows_leader();
+    }
 }
 
 impl Shared {
@@ -53,7 +57,6 @@ impl Shared {
             let topology = &state.topology;
             // An embedded engine logs its own state.
             if state.knows_leader() || self.settings.in_process.is_some() {
-                self.has_failed_release.store(false, Ordering::Relaxed);
                 *outage = None;
                 return;
             }
@@ -71,9 +74,9 @@ impl Shared {
         self.warn("the client cannot reach a leader, and keeps trying", &cause);
     }
 
-    /// Whether a release has waited for the cluster in vain, and no leader is known since.
+    /// Whether a release has waited for the cluster in vain, and no member has responded with a leader since.
     pub(super) fn is_unreachable(&self) -> bool {
-        self.has_failed_release.load(Ordering::Relaxed) && !self.state.lock().knows_leader() && !without!("one-wait")
+        self.state.lock().is_unreachable && !without!("one-wait")
     }
 
     /// Runs a `release` with its timeout: `budget`, or else the call timeout. An application that exits releases one
@@ -91,7 +94,7 @@ impl Shared {
         }
         let (begun, result) = (Instant::now(), release(timeout).await);
         if begun.elapsed() >= FAILOVER_MAX && result.as_ref().is_err_and(|error| error.kind().is_transient()) {
-            self.has_failed_release.store(true, Ordering::Relaxed);
+            self.state.lock().is_unreachable = true;
         }
         result
     }

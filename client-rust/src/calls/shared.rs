@@ -45,8 +45,6 @@ pub(crate) struct Shared {
     pub(super) has_interrupted: AtomicBool,
     /// Whether a write was in flight when the client was closed. It may still be applied.
     pub(super) has_interrupted_write: AtomicBool,
-    /// See [`is_unreachable`](Self::is_unreachable).
-    pub(super) has_failed_release: AtomicBool,
     pub(crate) dependents: Dependents,
     pub(super) warnings: Mutex<RecentWarnings>,
     pub(crate) renewals: Renewals,
@@ -72,6 +70,8 @@ pub(crate) struct State {
     pub(crate) control: ControlState,
     pub(crate) budget: Budget,
     pub(crate) rng: fastrand::Rng,
+    /// See [`Shared::is_unreachable`].
+    pub(super) is_unreachable: bool,
 }
 
 /// Held by the background task, which normally ends only with the client. If it is dropped earlier, the runtime has
@@ -118,7 +118,6 @@ impl Shared {
             work: RunningWork::default(),
             has_interrupted: AtomicBool::new(false),
             has_interrupted_write: AtomicBool::new(false),
-            has_failed_release: AtomicBool::new(false),
             dependents: Dependents::default(),
             warnings: Mutex::default(),
             renewals: Renewals::new(),
@@ -128,6 +127,7 @@ impl Shared {
                 control: ControlState::default(),
                 budget: Budget::new(Instant::now()),
                 rng: fastrand::Rng::new(),
+                is_unreachable: false,
             }),
             routes,
             changed: Notify::new(),
@@ -212,6 +212,7 @@ impl Shared {
         let news = {
             let mut state = self.state.lock();
             let hint = response.leader.clone().map(Leader::from);
+            state.is_unreachable &= hint.is_none();
             // A node that was removed while it was down knows no leader, and only an old member list.
             if hint.is_some() || !state.topology.has_members() {
                 state.topology.learn(response.members.iter().cloned().map(Member::from));

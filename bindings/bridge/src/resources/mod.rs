@@ -304,10 +304,10 @@ impl Handles {
     /// Forgets a handle, which ends its resource and all waits for it. A lock or a leadership is released in the
     /// background, by the runtime that the caller is in.
     pub(crate) fn forget(&self, handle: u64) {
-        let Some(Entry { resource, gone, usage: _until_released }) = self.entries.lock().remove(&handle) else {
-            return;
-        };
-        if resource.is_claimed() || matches!(resource, Resource::Registration(_)) {
+        let Some(Entry { resource, gone, usage }) = self.entries.lock().remove(&handle) else { return };
+        // A release that has failed is retried anyway. Closing the client would wait for a second one.
+        let is_released = matches!(usage, Usage::Released);
+        if !is_released && (resource.is_claimed() || matches!(resource, Resource::Registration(_))) {
             // Dropping it here might not release it yet: a wait for its loss may refer to it a moment longer.
             release_in_background(resource, Duration::ZERO);
         }
