@@ -55,7 +55,7 @@ class Calls:
         from d_engine import _gevent
 
         self._cooperative = self._cooperative or _gevent.CooperativeCalls(self._client)
-        return self._cooperative if _gevent.can_wait() else self._client
+        return self._cooperative
 
 
 def outcome_of_cancelled(

@@ -3,6 +3,7 @@
 # gevent has no type annotations.
 # pyright: basic
 
+import atexit
 from collections import deque
 from collections.abc import Callable
 from typing import Any, TypeVar
@@ -40,6 +41,8 @@ class CooperativeCalls:
 
     def call(self, request: _native.Request[T], timeout: Duration | None, late: Callable[[T], None] | None) -> T:
         """Makes a call. `gevent.Timeout` and `kill` cancel it, and get its outcome as their `__cause__`."""
+        if not can_wait():
+            return self._client.call(request, timeout, late)
         hub = gevent.get_hub()
         queue = self._queues.get(hub)
         if queue is None or queue.native.is_inherited():
@@ -50,7 +53,12 @@ class CooperativeCalls:
         """Closes the client in a real thread, so that the blocks that it waits for can end."""
         # The pool would print the traceback of an error.
         close = wrap_errors((Exception,), self._client.close)
-        ended: bool | Exception = gevent.get_hub().threadpool.apply(close, (timeout, inside))
+        closing = gevent.get_hub().threadpool.spawn(close, timeout, inside)
+        if not can_wait():
+            # No block could end while the hub waits. If the signal handler exits next, they end during the exit.
+            atexit.register(closing.wait)
+            return False
+        ended: bool | Exception = closing.get()
         if isinstance(ended, Exception):
             raise ended
         return ended

@@ -5,6 +5,8 @@ import textwrap
 import pytest
 from programs import ends_well, python
 
+import d_engine
+
 
 def under_gevent(prefix: str, program: str, patch: str = "patch_all()") -> str:
     """The output of a program whose client is older than the patch, as with `gunicorn --preload`."""
@@ -65,6 +67,22 @@ def test_close_lets_a_sleeping_leader_end(prefix: str) -> None:
         print(client.close(timeout=600), leader.get())
     """
     assert under_gevent(prefix, program) == "True (False, 'request')\n"
+
+
+def test_close_in_a_plain_signal_handler_resigns(client: d_engine.Client, prefix: str) -> None:
+    program = """
+        import signal, sys
+
+        def work(leadership):
+            signal.setitimer(signal.ITIMER_REAL, 0.2)
+            leadership.sleep(600)
+            print("stopped")
+
+        signal.signal(signal.SIGALRM, lambda *_: (client.close(timeout=600), sys.exit()))
+        gevent.spawn(client.election("boss").lead, "me", work, ttl=600)
+        gevent.sleep(600)
+    """
+    assert (under_gevent(prefix, program), client.count()) == ("stopped\n", 0)
 
 
 def test_forked_worker_loads_its_cache_beside_other_greenlets(prefix: str) -> None:

@@ -97,6 +97,28 @@ def test_cancellation_waits_for_the_work_and_resigns(prefix: str, ends: str) -> 
     run(prefix, test)
 
 
+def test_close_does_not_interrupt_the_cleanup_of_cancelled_work(prefix: str) -> None:
+    async def test(client: aio.Client) -> None:
+        working, steps = asyncio.Event(), []
+
+        async def work(leadership: aio.Leadership) -> None:
+            try:
+                working.set()
+                await asyncio.Event().wait()
+            finally:
+                await leadership.lost()
+                steps.append((await client.increment("cleanups")).value)
+
+        leader = asyncio.create_task(client.election("boss").lead("me", work, ttl=TTL))
+        await working.wait()
+        leader.cancel()
+        assert await client.close(timeout=PATIENCE)
+        await asyncio.wait([leader])
+        assert (leader.cancelled(), steps) == (True, [1])
+
+    run(prefix, test)
+
+
 @pytest.mark.parametrize("failure", ["task group", "cancelled task"])
 def test_cancellation_inside_the_work_is_a_failure(prefix: str, failure: str) -> None:
     async def test(client: aio.Client) -> None:

@@ -52,13 +52,17 @@ class AsyncUsage(ABC):
     def _abandon(self) -> None:
         """Releases it in the background, unless a block uses it."""
 
-    @asynccontextmanager
-    async def cancel_on_loss(self) -> AsyncGenerator[None]:
+    def cancel_on_loss(self) -> AbstractAsyncContextManager[None]:
         """Cancels an `async with` block once the resource is lost or its client closes, and raises `LeaseNotFound`.
 
         As with `asyncio.timeout`, the block gets a `CancelledError`, and the code after the block is not cancelled.
         Use it inside the resource's own block: `async with client.lock("job") as guard, guard.cancel_on_loss():`.
         """
+        return self._cancel_on_loss(is_stopping=lambda: False)
+
+    @asynccontextmanager
+    async def _cancel_on_loss(self, is_stopping: Callable[[], bool]) -> AsyncGenerator[None]:
+        """The same, but leaves a block alone that `is_stopping`: a second cancellation would interrupt its cleanup."""
         handle, task = self._opened.handle, asyncio.current_task()
         if task is None:
             raise RuntimeError("`cancel_on_loss` must be used inside a task")
@@ -72,7 +76,7 @@ class AsyncUsage(ABC):
                     break
                 # The application's requests have filled the queue.
                 await asyncio.sleep(0.01)
-            return handle.hold_error() is not None and task.cancel()
+            return handle.hold_error() is not None and not is_stopping() and task.cancel()
 
         earlier, watcher = task.cancelling(), asyncio.create_task(cancel())
         cancelled = None

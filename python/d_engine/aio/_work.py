@@ -21,26 +21,29 @@ async def run_work(work: Callable[["Leadership"], Awaitable[T]], leadership: "Le
 
     It raises `CancelledError` if and only if the caller was cancelled, whatever the work has made of that.
     """
-
-    async def block() -> T:
-        async with leadership, leadership.cancel_on_loss():
-            return await work(leadership)
-
     caller = asyncio.current_task()
     if caller is None:
         raise RuntimeError("`lead` must be used inside a task")
     earlier = caller.cancelling()
+
+    def is_cancelled() -> bool:
+        return caller.cancelling() > earlier
+
+    async def block() -> T:
+        async with leadership, leadership._cancel_on_loss(is_cancelled):  # pyright: ignore[reportPrivateUsage]
+            return await work(leadership)
+
     try:
         # In the caller's task, the work could change the count: before Python 3.13, a failed `TaskGroup` does.
         result = await asyncio.create_task(block())
     except asyncio.CancelledError as cancelled:
-        if caller.cancelling() > earlier:
+        if is_cancelled():
             raise
         raise RuntimeError("the work was cancelled, but not by its caller") from cancelled
     except Exception as error:
-        if caller.cancelling() > earlier:
+        if is_cancelled():
             raise asyncio.CancelledError from error
         raise
-    if caller.cancelling() > earlier:
+    if is_cancelled():
         raise asyncio.CancelledError
     return result
