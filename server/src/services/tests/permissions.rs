@@ -151,7 +151,11 @@ async fn every_caller_gets_the_same_response_and_audit_line_for_every_method_on_
         for (outcome, expected) in decided.filter(|(outcome, _)| !may_differ(outcome)) {
             let (found, wanted) =
                 ((&outcome.verdict, lines(&log, outcome)), (&expected.verdict, lines(&leader_log, expected)));
-            if found != wanted {
+            // A member that catches up announces the new members, and may deny that before it denies the renewal.
+            let is_denied_earlier = outcome.sample.path == CONTROL
+                && found.1.contains("Control/Exchange")
+                && matches!((found.0, wanted.0), (Verdict::Failed(..), Verdict::Failed(..)));
+            if found != wanted && !is_denied_earlier {
                 let (client, sample) = (outcome.client.name, &outcome.sample.name);
                 problems.push(format!("{client}: {sample}\n  {}: {found:?}\n  leader: {wanted:?}", member.name));
             }
