@@ -18,10 +18,12 @@ use crate::access::auth::AuthCommand;
 use crate::access::role::RoleCommand;
 use crate::access::user::UserCommand;
 use crate::bench::BenchArgs;
+use crate::cert::CertCommand;
 use crate::compact::CompactArgs;
 use crate::console::ConsoleArgs;
 use crate::failure::{EXIT_CODES, Failure};
 use crate::import::ImportArgs;
+use crate::init::InitArgs;
 use crate::kubernetes::KubernetesCommand;
 use crate::kv::KvCommand;
 use crate::lease::LeaseCommand;
@@ -65,6 +67,12 @@ pub(crate) enum Command {
     /// Run a server that takes etcd's flags, ETCD_* variables and YAML file
     #[command(long_about = crate::etcd::ABOUT)]
     Etcd(crate::etcd::EtcdArgs),
+    /// Write the certificates and configuration files of a new, secure cluster
+    #[command(long_about = crate::init::ABOUT)]
+    Init(InitArgs),
+    /// Issue certificates for new members and applications, renew them, and show when they expire
+    #[command(subcommand, after_help = EXIT_CODES)]
+    Cert(CertCommand),
     /// Read, write, delete, copy, export and import keys
     #[command(subcommand, after_help = EXIT_CODES)]
     Kv(KvCommand),

@@ -8,8 +8,10 @@
 mod access;
 mod args;
 mod bench;
+mod cert;
 mod change;
 mod check;
+mod cluster_directory;
 mod compact;
 mod completion;
 mod console;
@@ -18,6 +20,7 @@ mod failure;
 mod guarded;
 mod history;
 mod import;
+mod init;
 mod kubernetes;
 mod kv;
 mod lease;
@@ -107,6 +110,8 @@ fn run(command: Command, args: &ClientArgs) -> Result<ExitCode, Failure> {
         Command::Server(server) => exit_server(server::run(&server, args.output), report),
         Command::Etcd(etcd) => exit_server(etcd::run(etcd, args.output), report),
         Command::Kubernetes(command) => exit_server(kubernetes::run(command, args), report),
+        Command::Init(init) => init::run(&init, args.output).map_err(Failure::after_write),
+        Command::Cert(command) => cert::run(command, args.output),
         Command::Completion { shell } => output::bytes(completion::script(shell).as_bytes()),
         Command::Manual(command) => manual::run(&command),
         Command::Kv(command) => block_on(kv::run(command, args)),

@@ -1,6 +1,7 @@
 //! `d-engine member`: who belongs to the cluster, and who leads it.
 
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand, value_parser};
@@ -120,6 +121,23 @@ struct MemberJson {
     application_address: String,
 }
 
+fn new_cluster(data_dir: &Path, args: &ClientArgs) -> Result<(), Failure> {
+    let shown = text::path(data_dir);
+    allow_new_cluster(data_dir).map_err(|error| match error.kind() {
+        io::ErrorKind::InvalidInput => Failure::Usage(format!("{shown} belongs to another node, and {error}")),
+        io::ErrorKind::NotFound => {
+            Failure::io(format!("cannot write to {shown}, which a node creates when it starts"))(error)
+        }
+        _ => Failure::io(format!("cannot write to {shown}"))(error),
+    })?;
+    match args.output {
+        OutputFormat::Json => output::json(&serde_json::json!({ "data_dir": data_dir.to_string_lossy() })),
+        OutputFormat::Table => {
+            output::line("bootstrap allowed: unless it exists, the cluster forms once all members run")
+        }
+    }
+}
+
 pub(crate) async fn run(command: MemberCommand, args: &ClientArgs) -> Result<(), Failure> {
     let client = args.client()?;
     let change = |of: fn(&Client, NodeId) -> ChangeMember, change: &ChangeArgs| {
@@ -127,10 +145,7 @@ pub(crate) async fn run(command: MemberCommand, args: &ClientArgs) -> Result<(),
         if change.force { request.force() } else { request }
     };
     let (request, done) = match &command {
-        MemberCommand::NewCluster { data_dir } => {
-            let refused = Failure::io(format!("cannot write to {}", text::path(data_dir)));
-            return allow_new_cluster(data_dir).map_err(refused);
-        }
+        MemberCommand::NewCluster { data_dir } => return new_cluster(data_dir, args),
         MemberCommand::List => {
             let members = client.members().await?;
             return print(members.header.into(), members.leader.as_ref(), &members.members, args);

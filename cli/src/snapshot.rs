@@ -36,7 +36,7 @@ use tokio::time::Instant;
 use crate::args::{ClientArgs, OutputFormat, path, trimmed, word};
 use crate::block_on;
 use crate::failure::Failure;
-use crate::output;
+use crate::output::{self, quoted};
 use crate::signals::EndSignals;
 use crate::status;
 use crate::table;
@@ -570,7 +570,9 @@ fn make_node(args: RestoreArgs, format: OutputFormat) -> Result<(), Failure> {
             let flags: Vec<_> = flags.iter().map(|flag| quoted(flag)).collect();
             format!("start it, adding your flags for clients and TLS: d-engine etcd {}", flags.join(" "))
         }
-        None => format!("start it: {}", start_command(&node, &members)),
+        None => {
+            format!("start it, with the FILE that has its settings, such as TLS: {}", start_command(&node, &members))
+        }
     };
     let from_etcd = |source| etcd::restore(source, &node, &members, &args.etcd, args.without_users, &hint, format);
     let restored = match (&args.file, &args.from_data_dir) {
@@ -642,22 +644,13 @@ fn make_node(args: RestoreArgs, format: OutputFormat) -> Result<(), Failure> {
 fn start_command(node: &NewNode, members: &Members) -> String {
     let (id, list) = (node.node_id.to_string(), members.list());
     let data = node.data_directory.to_string_lossy();
-    let mut words = vec!["--node-id", &id, "--initial-cluster", &list];
+    let mut words = vec!["--config", "FILE", "--node-id", &id, "--initial-cluster", &list];
     if node.client_address != node.peer_address {
         words.extend(["--advertise-address", &node.client_address]);
     }
     words.extend(["--data-dir", &data]);
     let words: Vec<_> = words.into_iter().map(quoted).collect();
     format!("d-engine server {}", words.join(" "))
-}
-
-/// Quotes a word if a shell would change it.
-fn quoted(word: &str) -> String {
-    let is_plain = |character: char| character.is_alphanumeric() || "/.,:=_-+@%".contains(character);
-    match !word.is_empty() && word.chars().all(is_plain) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
-    }
 }
 
 fn length(file: &Path, archive: &Archive) -> u64 {

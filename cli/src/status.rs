@@ -5,13 +5,15 @@ mod check;
 use std::time::Duration;
 
 use clap::Args;
+use d_engine_cli_common::expiry::Expiry;
 use d_engine_cli_common::members::{self, NoStatus, Node, node_role};
 use d_engine_cli_common::units::{format_age, format_size};
 use d_engine_client::{Client, LogIndex, NodeId, NodeRole, NodeStatus};
-use d_engine_common::text::visible;
+use d_engine_common::text::{self, visible};
 use serde::Serialize;
 
 use crate::args::{ClientArgs, OutputFormat};
+use crate::cert::show::first_expiry;
 use crate::failure::{Failure, endpoint_hint};
 use crate::output;
 use crate::table;
@@ -62,6 +64,7 @@ struct StateJson {
     /// 0: the member does not report levels.
     feature_level: u32,
     supported_feature_level: u32,
+    certificate_expiry: Option<jiff::Timestamp>,
 }
 
 #[derive(Serialize)]
@@ -84,6 +87,7 @@ pub(crate) async fn run(status: StatusArgs, args: &ClientArgs) -> Result<(), Fai
             print_table(&rows)?;
             print_causes(&rows);
             print_warnings(&rows);
+            print_expiries(&rows, args)?;
             for row in &rows {
                 for alarm in row.alarms() {
                     output::line(&visible(&format!("alarm of {}: {alarm}", row.address)))?;
@@ -142,6 +146,22 @@ fn print_warnings(rows: &[Node]) {
             output::message(&visible(&format!("d-engine: warning: {}: {warning}", row.address)));
         }
     }
+}
+
+/// No member knows when the certificate of this command expires.
+fn print_expiries(rows: &[Node], args: &ClientArgs) -> Result<(), Failure> {
+    // A pipe cannot be read a second time.
+    let own = args.tls_cert.as_deref().filter(|path| path.is_file());
+    if let Some((path, expiry)) = own.and_then(|path| Some((path, first_expiry(path).ok()?)))
+        && expiry.is_near()
+    {
+        output::message(&format!("d-engine: warning: the client certificate {} expires at {expiry}", text::path(path)));
+    }
+    let Some((expiry, address)) = rows.iter().filter_map(|row| Some((row.certificate_expiry()?, &row.address))).min()
+    else {
+        return Ok(());
+    };
+    output::line(&format!("earliest expiry of a certificate or its CA: {expiry}, on {address}"))
 }
 
 fn print_table(rows: &[Node]) -> Result<(), Failure> {
@@ -225,6 +245,7 @@ impl From<&Node> for NodeJson {
                 leader_priority: load.and_then(|load| load.leader_priority),
                 feature_level: load.map_or(0, |load| load.feature_level),
                 supported_feature_level: load.map_or(0, |load| load.supported_feature_level),
+                certificate_expiry: row.certificate_expiry().map(Expiry::time),
             }),
         }
     }

@@ -1,7 +1,7 @@
 //! What d-engine's server, client and binaries share and is not protocol: parsing [`text`] that people wrote, redacting
 //! [`secret`]s, the environment [`variables`] of clients, the [`clock`] for leases, connections and DNS ([`net`]),
-//! non-blocking log output (`program_log`), stopping [`exclusive`] work, the size of a [`quorum`], and the guards and
-//! marks of the [`simulation`].
+//! certificates (`tls`), non-blocking log output (`program_log`), stopping [`exclusive`] work, the size of a [`quorum`],
+//! and the guards and marks of the [`simulation`].
 //!
 //! This crate is internal: applications do not depend on it directly. It depends on no other crate of the workspace.
 
@@ -14,4 +14,6 @@ pub mod quorum;
 pub mod secret;
 pub mod simulation;
 pub mod text;
+#[cfg(feature = "tls")]
+pub mod tls;
 pub mod variables;

@@ -6,6 +6,7 @@ pub mod arguments;
 pub mod causes;
 pub mod credentials;
 pub mod encoding;
+pub mod expiry;
 pub mod health;
 pub mod history;
 pub mod kv_file;

@@ -8,6 +8,8 @@ use d_engine_proto::v1::{NodeLoad, StatusRequest};
 use futures_util::future::{join, join_all};
 use futures_util::{StreamExt, stream};
 
+use crate::expiry::Expiry;
+
 /// How long the member list may take before the endpoints are asked whether they belong to a cluster at all.
 const MEMBER_LIST_DELAY: Duration = Duration::from_millis(500);
 
@@ -66,6 +68,12 @@ impl Node {
     fn messages(&self, is_warning: bool) -> Vec<&str> {
         let alarms = self.load.iter().flat_map(|load| &load.alarms);
         alarms.filter(|alarm| alarm.is_warning == is_warning).map(|alarm| alarm.message.as_str()).collect()
+    }
+
+    /// When its certificate or a CA of that expires, whichever is first; `None` if it reports none.
+    #[must_use]
+    pub fn certificate_expiry(&self) -> Option<Expiry> {
+        Some(self.load.as_ref()?.certificate_expiry_unix_s).filter(|seconds| *seconds != 0).map(Expiry::at)
     }
 
     /// How much of its storage quota it uses, in percent; `None` if it reports no quota.

@@ -199,13 +199,17 @@ fn a_restored_node_is_started_by_the_command_that_is_printed() {
     server.text(&["snapshot", "save", &file]);
     let restore = ["restore", &file, "--data-dir", &data, "--node-id", "1", "--advertise-address", "n1.example:9081"];
     let told = server.text(&[&["snapshot"][..], &restore].concat());
-    let command = told.lines().find_map(|line| line.strip_prefix("start it: ")).unwrap();
+    let config = root.path().join("node.toml");
+    std::fs::write(&config, "store.max_bytes = 200000000").unwrap();
+    let command = told.lines().find_map(|line| line.split_once("such as TLS: ")).unwrap().1;
+    let command = command.replace("FILE", config.to_str().unwrap());
     // It only checks the configuration, and starts nothing.
     let mut shell = Command::new("/bin/sh");
     shell.args(["-c", &format!("{command} --check-config")]).env("PATH", Path::new(PROGRAM).parent().unwrap());
     let checked = shell.env_remove("CONFIG_PATH").output().unwrap();
     assert!(checked.status.success(), "{command}: {checked:?}");
     let checked = String::from_utf8(checked.stdout).unwrap();
+    assert!(checked.contains("max_bytes = 200000000"), "{checked}");
     for line in [format!("db_root_dir = \"{data}\""), "advertise_address = \"n1.example:9081\"".to_owned()] {
         assert!(checked.contains(&line), "{line} is missing in:\n{checked}");
     }

@@ -7,6 +7,7 @@ mod basics;
 mod changes;
 mod configuration;
 mod import;
+mod init;
 mod keys;
 mod leases;
 mod locks;

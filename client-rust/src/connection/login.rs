@@ -13,7 +13,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use d_engine_common::{secret, text, variables};
-use d_engine_proto::{DetailedStatus, ErrorCode, WILL_LOG_IN, v1};
+use d_engine_proto::{DetailedStatus, ErrorCode, MUST_LOG_IN, WILL_LOG_IN, v1};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tonic::client::Grpc;
@@ -78,7 +78,7 @@ impl Credentials {
             (Some(user), Some(password)) => (user.clone(), password.clone()),
         };
         password.read()?;
-        let token = parking_lot::Mutex::new(HeaderValue::from_static(WILL_LOG_IN));
+        let token = parking_lot::Mutex::new(no_token(&user));
         Ok(Some(Login { user, password, token, state: Mutex::default() }))
     }
 }
@@ -133,7 +133,7 @@ impl fmt::Debug for Password {
 pub(crate) struct Login {
     user: String,
     password: Password,
-    /// [`WILL_LOG_IN`] before the first login, and while authentication is disabled.
+    /// [`no_token`] before the first login, and while authentication is disabled.
     token: parking_lot::Mutex<HeaderValue>,
     /// Locked during a login: connections that are made meanwhile wait for it.
     state: Mutex<State>,
@@ -177,7 +177,7 @@ impl Login {
         match answer.map_err(|status| (code_of(&status), status)) {
             Ok(token) => Ok(token),
             // Users were switched off in the meantime.
-            Err((Some(ErrorCode::FailedPrecondition), _)) => Ok(HeaderValue::from_static(WILL_LOG_IN)),
+            Err((Some(ErrorCode::FailedPrecondition), _)) => Ok(no_token(&self.user)),
             Err((Some(ErrorCode::Unauthenticated), _)) => {
                 let origin = match &self.password {
                     Password::Text(_) => "its password".to_owned(),
@@ -226,6 +226,11 @@ impl State {
             _ => Ok(()),
         }
     }
+}
+
+/// What a user sends in place of a token.
+fn no_token(user: &str) -> HeaderValue {
+    HeaderValue::from_static(if user == "root" { WILL_LOG_IN } else { MUST_LOG_IN })
 }
 
 fn code_of(status: &tonic::Status) -> Option<ErrorCode> {

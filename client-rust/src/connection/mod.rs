@@ -22,6 +22,8 @@ mod throughput;
 #[cfg(feature = "tls")]
 mod tls;
 mod transport;
+#[cfg(feature = "tls")]
+mod verifier;
 mod watches;
 
 use std::time::Duration;

@@ -45,7 +45,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "Split brain: the nodes form several clusters, each with its own data"
-          description: "Clients that know all the nodes write to different clusters. Most likely a backup was restored on more than one machine. Stop all nodes except the one with the best data, and let the others join it with empty data directories: docs/operating/troubleshooting.md. If the clusters are meant to be separate, give the targets of each cluster their own namespace label: deploy/README.md."
+          description: "Clients that know all the nodes write to different clusters. Most likely a backup was restored on more than one machine. Stop all nodes except the one with the best data, and let the others join it with empty data directories: docs/operating/troubleshooting.md. If the clusters are meant to be separate, give the targets of each cluster their own namespace label: docs/operating/monitoring.md."
       - alert: DEngineLeaderChanges
         expr: max by (namespace) (increase(d_engine_leader_changes_total{job="d-engine"}[15m])) > 6
         labels: { severity: warning }
@@ -81,13 +81,13 @@ groups:
         annotations:
           summary: "Member {{ $labels.member }} lags behind the leader and is not catching up"
           description: "The member is down, partitioned or too slow. While it lags, the cluster tolerates one failure fewer, and a learner is not promoted."
-      # Snapshots and the log need space in addition to the data.
+      # Snapshots and the history need space in addition to the data. The console has the same rule.
       - alert: DEngineDiskSpaceLow
-        expr: d_engine_disk_free_bytes{job="d-engine"} / d_engine_disk_size_bytes{job="d-engine"} < 0.3
+        expr: d_engine_disk_free_bytes{job="d-engine"} / d_engine_disk_size_bytes{job="d-engine"} < 0.3 and d_engine_disk_free_bytes{job="d-engine"} < 5 * 2^30 + 4 * d_engine_store_bytes{job="d-engine"}
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }}: less than 30 % of the disk is free"
+          summary: "{{ $labels.instance }}: less than 30 % of the disk is free, and the node may soon need that space"
           description: "When the disk is nearly full, the cluster compacts its history early and then rejects writes. Enlarge the disk, or remove the files of other applications. Do not delete anything in the data directory."
       - alert: DEngineDiskSpaceExhausted
         expr: d_engine_disk_space_alarm{job="d-engine"} == 1
@@ -148,6 +148,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has corrupt data on disk"
           description: "The node may not start again. Replace it if the other voters are a quorum, and otherwise keep it running: docs/operating/troubleshooting.md."
+      # Covers every alarm, also those of later releases. The alert above reports corruption at once.
+      - alert: DEngineAlarm
+        expr: d_engine_alarm{job="d-engine",name!="corruption"} == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has raised the alarm {{ $labels.name }}"
+          description: "d-engine status and the node's log give the cause and the remedy: docs/operating/monitoring.md."
       - alert: DEngineMemberReplaced
         expr: sum by (namespace) (increase(d_engine_self_replacement_steps_total{job="d-engine",step="replaced"}[1h])) > 0
         labels: { severity: warning }
@@ -193,5 +201,5 @@ groups:
         expr: 0 < d_engine_tls_certificate_expiry_seconds{job="d-engine"} < time() + 14 * 86400
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has a certificate that expires within two weeks"
-          description: "Replace the certificate file; the node reloads it without a restart. If you already have, the log says why the new certificate is not in use. After the certificate expires, no client or peer can connect to the node: docs/operating/tls.md."
+          summary: "{{ $labels.instance }} has a certificate that expires within two weeks, or whose CA does"
+          description: "Run d-engine cert show on its certificate and CA files to see which one expires, and replace that file; the node reloads it without a restart. If you already have, the log says why the new certificate is not in use. After the certificate expires, no client or peer can connect to the node: docs/operating/tls.md."

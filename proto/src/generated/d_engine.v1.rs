@@ -1595,7 +1595,7 @@ pub mod access_client {
         }
         /// Checks a user name and a password, and returns the token that this user's requests carry in the `authorization`
         /// header. A client that has a password but no token yet sends the word `login` as its token, so that it is asked to
-        /// authenticate during a dry run too.
+        /// authenticate during a dry run too. With a member's certificate, it is asked only if it sends `Bearer login`.
         ///
         /// Fails with UNAUTHENTICATED for a wrong user name or password (UNAVAILABLE on a member without a quorum), with
         /// RESOURCE_EXHAUSTED after too many failures from the client's address, and with FAILED_PRECONDITION while
@@ -1656,7 +1656,7 @@ pub mod access_server {
     pub trait Access: std::marker::Send + std::marker::Sync + 'static {
         /// Checks a user name and a password, and returns the token that this user's requests carry in the `authorization`
         /// header. A client that has a password but no token yet sends the word `login` as its token, so that it is asked to
-        /// authenticate during a dry run too.
+        /// authenticate during a dry run too. With a member's certificate, it is asked only if it sends `Bearer login`.
         ///
         /// Fails with UNAUTHENTICATED for a wrong user name or password (UNAVAILABLE on a member without a quorum), with
         /// RESOURCE_EXHAUSTED after too many failures from the client's address, and with FAILED_PRECONDITION while
@@ -2108,6 +2108,10 @@ pub struct NodeLoad {
     /// The highest feature level that this node's version supports.
     #[prost(uint32, tag = "17")]
     pub supported_feature_level: u32,
+    /// When the node's TLS certificate or one of its CAs expires, whichever is first, in seconds since 1970. 0 without TLS,
+    /// and in releases up to 0.7.0.
+    #[prost(uint64, tag = "18")]
+    pub certificate_expiry_unix_s: u64,
 }
 /// A condition that needs an operator's attention.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -114,7 +114,7 @@ fn token_header(headers: &HeaderMap) -> Option<&HeaderValue> {
 
 fn token(header: &HeaderValue) -> &str {
     let token = header.to_str().unwrap_or_default();
-    token.strip_prefix("Bearer ").unwrap_or(token)
+    token.strip_prefix("Bearer ").filter(|_| token != d_engine_proto::MUST_LOG_IN).unwrap_or(token)
 }
 
 #[cfg(test)]

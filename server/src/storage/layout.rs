@@ -6,6 +6,7 @@ pub(crate) mod replacement;
 mod working_copy;
 
 use std::path::Path;
+use std::{fs, io};
 
 pub(crate) use nesting::node_directory;
 pub(crate) use working_copy::WorkingCopy;
@@ -38,6 +39,8 @@ pub(crate) const QUARANTINE_DIRECTORY: &str = "quarantine";
 /// The file by which an operator lets nodes form a new cluster although `cluster.initial_cluster_state` says that
 /// theirs exists. It lies on the volume itself, so a volume that is not mounted cannot have it.
 pub(crate) const NEW_CLUSTER_FILE: &str = "NEW_CLUSTER";
+/// Names the member on which [`NEW_CLUSTER_FILE`] has an effect, unless that is this one. Optional.
+const FOUNDER_FILE: &str = "FOUNDER";
 /// The file that keeps a node with `cluster.auto_node_id` from forming a cluster, after it has learned that it was a
 /// member of one.
 pub(crate) const FORMER_MEMBER_FILE: &str = "FORMER_MEMBER";
@@ -75,13 +78,29 @@ pub(crate) fn has_node_data(data_directory: &Path) -> bool {
 /// Lets the nodes form a new cluster, this once, if this is the data directory of the one with the lowest id.
 ///
 /// # Errors
-/// When the directory does not exist, or cannot be written to.
-pub fn allow_new_cluster(data_directory: &Path) -> std::io::Result<()> {
-    std::fs::File::create(node_directory(data_directory).join(NEW_CLUSTER_FILE)).map(drop)
+/// When the directory does not exist, or cannot be written to. `InvalidInput`, which names the right member, when a node
+/// with another ID has started on it.
+pub fn allow_new_cluster(data_directory: &Path) -> io::Result<()> {
+    let directory = node_directory(data_directory);
+    if let Ok(founder) = fs::read_to_string(directory.join(FOUNDER_FILE)) {
+        let problem = format!("only {} can bootstrap the cluster: run this command on its machine", founder.trim_end());
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, problem));
+    }
+    fs::File::create(directory.join(NEW_CLUSTER_FILE)).map(drop)
+}
+
+/// Records for [`allow_new_cluster`] which other member bootstraps the cluster, if any. The record only improves a message,
+/// so a failure is ignored.
+pub(crate) fn note_founder(directory: &Path, other: Option<String>) {
+    let file = directory.join(FOUNDER_FILE);
+    let _ = match other {
+        Some(founder) => fs::write(file, founder + "\n"),
+        None => fs::remove_file(file),
+    };
 }
 
 /// What was found to be wrong with the state in `data_directory`, if it is marked.
 pub(crate) fn divergence(data_directory: &Path) -> Option<String> {
-    let found = std::fs::read_to_string(node_directory(data_directory).join(DIVERGED_FILE)).ok()?;
+    let found = fs::read_to_string(node_directory(data_directory).join(DIVERGED_FILE)).ok()?;
     Some(found.trim_end().to_owned())
 }

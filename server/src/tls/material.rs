@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine_common::text;
+use d_engine_common::tls::{self, KeyProblem};
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, VerifierBuilderError, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -21,6 +22,7 @@ use x509_cert::der::{DateTime, Decode};
 use x509_cert::time::{Time, Validity};
 
 use super::Rules;
+use super::expiry::Expiry;
 use super::identity::Identity;
 use super::peer_port::PeerRules;
 use super::provider::PROVIDER;
@@ -72,7 +74,10 @@ impl TlsError {
     /// The same error about the certificate with which this node connects to peers.
     fn of_peer_client(self) -> Self {
         let (key, remedy) = match self.key {
-            KEY_FILE => (PEER_CLIENT_KEY_FILE, "name the PEM file with the private key of peer.client_cert_file"),
+            KEY_FILE if self.remedy == MATCHING_KEY => {
+                (PEER_CLIENT_KEY_FILE, "name the PEM file with the private key of peer.client_cert_file")
+            }
+            KEY_FILE => (PEER_CLIENT_KEY_FILE, self.remedy),
             _ => (PEER_CLIENT_CERT_FILE, self.remedy),
         };
         Self { key, remedy, problem: self.problem.replace(CERT_FILE, PEER_CLIENT_CERT_FILE), ..self }
@@ -112,6 +117,13 @@ impl Contents {
                 None => None,
             },
         })
+    }
+
+    fn first_expiry(&self) -> Option<(Expiry, Option<&'static str>)> {
+        let of = |chain| Expiry::of(chain, self.peer_ca.iter().chain(&self.client_ca).map(Vec::as_slice));
+        let peer_client =
+            self.peer_client.as_ref().and_then(|(chain, _)| Some((of(chain)?, Some(PEER_CLIENT_CERT_FILE))));
+        std::iter::once((of(&self.certificate)?, None)).chain(peer_client).min_by_key(|(expiry, _)| expiry.seconds())
     }
 
     /// As [`read`](Self::read), but generates a self-signed certificate that is missing, or is etcd's.
@@ -164,6 +176,8 @@ pub(super) struct Material {
     pub(super) members: Option<Members>,
     /// Of this node's certificate.
     validity: Validity,
+    /// When the first of this port's certificates stops working, and its setting unless it is the server certificate.
+    pub(super) expiry: (Expiry, Option<&'static str>),
     /// What looks like a mistake, but does not keep the files from coming into force.
     pub(super) warning: Option<TlsError>,
 }
@@ -247,7 +261,8 @@ impl Material {
         server.send_tls13_tickets = 0;
         let members = members.map(|(members, _)| members);
         let warning = foreign_list(&verifiers.lists, &contents, rules);
-        Ok(Self { contents, server: Arc::new(server), verifier, members, validity, warning })
+        let expiry = contents.first_expiry().unwrap_or((Expiry { time: validity.not_after, ca: None }, None));
+        Ok(Self { contents, server: Arc::new(server), verifier, members, validity, expiry, warning })
     }
 
     /// Logs what the operator should know about files that come into force.
@@ -256,27 +271,6 @@ impl Material {
         if let Some(warning) = &self.warning {
             tracing::warn!("{warning}");
         }
-    }
-
-    /// When the first of this port's certificates expires, and its setting unless it is the server certificate.
-    pub(super) fn first_expiry(&self) -> (Time, Option<&'static str>) {
-        let pem = self.contents.peer_client.as_ref().map(|(certificate, _)| certificate);
-        let peer_client = pem.and_then(|pem| Certificate::from_der(&CertificateDer::from_pem_slice(pem).ok()?).ok());
-        let server = self.validity.not_after;
-        match peer_client.map(|leaf| leaf.tbs_certificate.validity.not_after) {
-            Some(end) if end.to_unix_duration() < server.to_unix_duration() => (end, Some(PEER_CLIENT_CERT_FILE)),
-            _ => (server, None),
-        }
-    }
-
-    /// That time, for people.
-    pub(super) fn expiry(&self) -> String {
-        self.first_expiry().0.to_string()
-    }
-
-    /// The same in seconds since 1970.
-    pub(super) fn expiry_seconds(&self) -> u64 {
-        self.first_expiry().0.to_unix_duration().as_secs()
     }
 
     /// Refuses a new certificate that is not valid yet: clients would refuse it, so the old one stays in force. If only
@@ -349,7 +343,7 @@ pub(super) fn in_words(error: &CertificateError) -> String {
         CertificateError::NotValidYetContext { time, not_before } => {
             format!("it is not valid before {}{CLOCK_SAYS}{}", date(not_before), date(time))
         }
-        error => error.to_string(),
+        error => tls::describe_certificate(error),
     }
 }
 
@@ -363,19 +357,14 @@ fn certificates(
     path: &Option<PathBuf>,
 ) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let remedy = "name a PEM file that begins with -----BEGIN CERTIFICATE-----";
-    let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    match read {
-        Ok(certificates) if !certificates.is_empty() => Ok(certificates),
-        Ok(_) => Err(wrong(key, path, "the file contains no certificate".to_owned(), remedy)),
-        Err(error) => Err(wrong(key, path, format!("the file is not valid PEM: {error}"), remedy)),
-    }
+    tls::certificates(pem).map_err(|problem| wrong(key, path, problem, remedy))
 }
 
 fn roots(pem: &[u8], key: &'static str, path: &Option<PathBuf>) -> Result<RootCertStore, TlsError> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(pem, key, path)? {
         roots.add(certificate).map_err(|error| {
-            wrong(key, path, format!("the file contains an invalid CA certificate: {error}"), FRESH)
+            wrong(key, path, format!("the file contains an invalid CA certificate: {}", tls::describe(&error)), FRESH)
         })?;
     }
     Ok(roots)
@@ -388,14 +377,14 @@ fn certified_key(
     provider: &CryptoProvider,
 ) -> Result<Arc<CertifiedKey>, TlsError> {
     let chain = certificates(certificate, CERT_FILE, &config.cert_file)?;
-    let no_key = |problem| wrong(KEY_FILE, &config.key_file, problem, MATCHING_KEY);
-    let key = PrivateKeyDer::from_pem_slice(key)
-        .map_err(|error| no_key(format!("the file contains no usable private key: {error}")))?;
-    CertifiedKey::from_der(chain, key, provider).map(Arc::new).map_err(|error| {
-        no_key(match error {
-            rustls::Error::InconsistentKeys(_) => "the key does not match tls.cert_file".to_owned(),
-            error => error.to_string(),
-        })
+    let of_key = |problem: &str, remedy| wrong(KEY_FILE, &config.key_file, problem.to_owned(), remedy);
+    let of_chain = |problem: &str, remedy| wrong(CERT_FILE, &config.cert_file, problem.to_owned(), remedy);
+    tls::certified_key(chain, key, provider).map(Arc::new).map_err(|problem| match problem {
+        KeyProblem::Encrypted => of_key("the private key is encrypted", KeyProblem::DECRYPT),
+        KeyProblem::Unusable(reason) => of_key(&reason, MATCHING_KEY),
+        KeyProblem::Mismatch => of_key("the key does not match tls.cert_file", MATCHING_KEY),
+        KeyProblem::Misordered => of_chain("the certificate chain is in the wrong order", KeyProblem::REORDER),
+        KeyProblem::Certificate(reason) => of_chain(&reason, FRESH),
     })
 }
 
@@ -443,7 +432,7 @@ fn members(
                 let problem = format!("peers would reject it, or the CA that issued it: {}", in_words(error));
                 wrong(CERT_FILE, &config.cert_file, problem, TIMELY)
             }
-            _ => unfit(format!("peers would reject it: {error}")),
+            _ => unfit(format!("peers would reject it: {}", tls::describe(&error))),
         })?;
     if !Identity::of(leaf).is_some_and(|own| own.carries(peer_name)) {
         return Err(unfit(format!("peers would reject it: {peer_name} is not among its names")));

@@ -28,13 +28,14 @@ impl OwnCertificates {
     /// Describes the first certificate that has expired.
     pub(crate) fn expired(&self) -> Option<String> {
         self.0.iter().find_map(|(Port { key, callers, .. }, tls)| {
-            let material = tls.in_force.load();
-            let key = material.first_expiry().1.unwrap_or(*key);
-            (material.expiry_seconds() < UnixTime::now().as_secs()).then(|| {
-                format!(
-                    "the certificate from {key} expired at {}, so {callers} cannot connect: renew it",
-                    material.expiry()
-                )
+            let (expiry, other_key) = &tls.in_force.load().expiry;
+            let (key, time) = (other_key.unwrap_or(key), expiry.time);
+            (expiry.seconds() < UnixTime::now().as_secs()).then(|| match &expiry.ca {
+                None => format!("the certificate from {key} expired at {time}, so {callers} cannot connect: renew it"),
+                Some(ca) => format!(
+                    "the CA `{ca}` of the certificate from {key} expired at {time}, so {callers} that check it cannot \
+                     connect: renew or replace that CA"
+                ),
             })
         })
     }

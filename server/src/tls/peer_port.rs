@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use d_engine_common::net;
+use d_engine_common::tls::describe;
 use futures_util::future::join_all;
 use rustls::RootCertStore;
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
@@ -60,10 +61,10 @@ impl PeerRules {
         provider: &Arc<CryptoProvider>,
     ) -> Result<(), String> {
         let (leaf, intermediates) = chain.split_first().ok_or("there is no certificate")?;
-        let parsed = ParsedCertificate::try_from(leaf).map_err(|error| error.to_string())?;
+        let parsed = ParsedCertificate::try_from(leaf).map_err(|error| describe(&error))?;
         let algorithms = provider.signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, UnixTime::now(), algorithms)
-            .map_err(|error| format!("it is not a server certificate from peer.ca_file: {error}"))?;
+            .map_err(|error| format!("it is not a server certificate from peer.ca_file: {}", describe(&error)))?;
         self.check_names(leaf)
     }
 

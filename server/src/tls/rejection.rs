@@ -87,7 +87,7 @@ fn unsupported(leaf: &TbsCertificate) -> Option<(String, &'static str)> {
 
 fn unverified(leaf: &TbsCertificate, error: &Error) -> (String, &'static str) {
     let issuer = shown(&leaf.issuer);
-    let Error::InvalidCertificate(error) = error else { return (error.to_string(), REISSUE) };
+    let Error::InvalidCertificate(error) = error else { return (d_engine_common::tls::describe(error), REISSUE) };
     match error {
         CertificateError::UnknownIssuer => (
             format!("its issuer {issuer} is not trusted"),

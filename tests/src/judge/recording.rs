@@ -48,7 +48,7 @@ impl Recording {
     }
 
     /// Checks that exactly `alerts` fire after `time` in which only the metrics in `growing` change: they go on growing
-    /// as between the last two scrapes.
+    /// as between the last two scrapes. `DEngineAlarm` may accompany any other alert, because some alarms end with time.
     ///
     /// # Panics
     /// When others fire; the message is that of `promtool`.
@@ -71,6 +71,7 @@ impl Recording {
             .collect();
         let firing: Vec<_> =
             alerts.iter().map(|alert| json!({ "labels": format!("{{alertname=\"{alert}\"}}"), "value": 1 })).collect();
+        let ignored = if alerts.is_empty() || alerts.contains(&"DEngineAlarm") { "" } else { "DEngineAlarm" };
         let test = json!({
             "rule_files": [rules],
             "evaluation_interval": format!("{evaluation_interval}s"),
@@ -78,7 +79,7 @@ impl Recording {
                 "interval": format!("{interval}s"),
                 "input_series": input,
                 "promql_expr_test": [{
-                    "expr": "group by (alertname) (ALERTS{alertstate=\"firing\"})",
+                    "expr": format!("group by (alertname) (ALERTS{{alertstate='firing',alertname!='{ignored}'}})"),
                     "eval_time": format!("{end}s"),
                     "exp_samples": firing,
                 }],

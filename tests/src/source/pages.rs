@@ -15,7 +15,7 @@ pub fn read(path: &str) -> String {
 pub fn documents() -> Vec<(String, String)> {
     let is_page = |path: &str| path.starts_with("docs/") && path.ends_with(".md");
     let files = read_tree(root()).into_iter().map(|file| (file.path, file.text));
-    files.filter(|(path, _)| is_page(path) || ["README.md", "deploy/README.md"].contains(&path.as_str())).collect()
+    files.filter(|(path, _)| is_page(path) || path == "README.md").collect()
 }
 
 /// The fenced blocks of one language.

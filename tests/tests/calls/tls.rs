@@ -2,7 +2,9 @@
 //! refused ones are told, and certificates that are replaced while everything runs.
 
 mod access;
+mod init;
 mod own_certificate;
+mod self_signed;
 mod versions;
 
 use std::net::{IpAddr, SocketAddr};
@@ -70,6 +72,18 @@ impl Pki {
         command.args(arguments).current_dir(self.directory.path()).env("HOSTS", &self.hosts);
         let output = command.envs(environment.iter().copied()).output().unwrap();
         assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+    }
+
+    /// Runs `openssl` in the directory of the certificates.
+    fn openssl(&self, arguments: &str) {
+        self.openssl_with(&[], arguments);
+    }
+
+    fn openssl_with(&self, environment: &[(&str, &str)], arguments: &str) {
+        let mut command = Command::new("openssl");
+        command.args(arguments.split_whitespace()).current_dir(self.path("")).envs(environment.iter().copied());
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{arguments}: {}", String::from_utf8_lossy(&output.stderr));
     }
 
     fn path(&self, file: &str) -> PathBuf {
@@ -612,13 +626,17 @@ async fn files_that_do_not_serve_are_refused_at_start() {
     pki.make_with(&[("PEER_NAME", "")], &["node", "nameless"]);
     pki.make_old(&["node", "old"]);
     std::fs::write(pki.path("empty.pem"), "nothing\n").unwrap();
+    std::fs::write(pki.path("reversed.pem"), [pki.read("peer-ca.pem"), pki.read("n1.pem")].concat()).unwrap();
+    pki.openssl("pkey -in n1.key -aes256 -passout pass:secret -out encrypted.key");
     let good = pki.toml("n1");
     for (extra, words) in [
+        (good.replace("n1.pem", "reversed.pem"), ["tls.cert_file", "reversed.pem", "private key first"]),
+        (good.replace("n1.key", "encrypted.key"), ["tls.key_file", "is encrypted", "openssl pkey"]),
         (good.replace("n1.pem", "absent.pem"), ["tls.cert_file", "absent.pem", "cannot be read"]),
         (good.replace("n1.pem", "empty.pem"), ["tls.cert_file", "empty.pem", "contains no certificate"]),
         (good.replace("n1.key", "n2.key"), ["tls.key_file", "n2.key", "does not match tls.cert_file"]),
         (good.replace("peer-ca.pem", "empty.pem"), ["tls.peer_ca_file", "empty.pem", "contains no certificate"]),
-        (good.replace("peer-ca.pem", "client-ca.pem"), ["tls.cert_file", "peers would reject it", "UnknownIssuer"]),
+        (good.replace("peer-ca.pem", "client-ca.pem"), ["tls.cert_file", "peers would reject it", "unknown issuer"]),
         (pki.toml("nameless"), ["tls.cert_file", "peers would reject it", PEER_NAME]),
         (pki.toml("old"), ["tls.cert_file", "old.pem", "it expired at"]),
     ] {

@@ -114,6 +114,11 @@ fn a_healthy_cluster_does_not_hide_the_trouble_of_another() {
     }
     // A third cluster, none of whose nodes answers.
     series.push(json!({ "series": "up{job=\"d-engine\",namespace=\"down\"}", "values": format!("0+0x{times}") }));
+    // A fourth one, whose disk is mostly full, but has ample room for its store.
+    for (metric, value) in [("disk_free", 250e9), ("disk_size", 1000e9), ("store", 1e9)] {
+        let name = format!("d_engine_{metric}_bytes{{job=\"d-engine\",namespace=\"roomy\"}}");
+        series.push(json!({ "series": name, "values": format!("{value}+0x{times}") }));
+    }
     let alerts = [
         ("DEngineBackupOld", "troubled"),
         ("DEngineDiskSpaceExhausted", "troubled"),
@@ -423,7 +428,8 @@ async fn alerts_report_missing_backups_comparisons_and_certificate_renewals() {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/tls/make-certificates");
     let make = || {
         let mut make = Command::new(&script);
-        let made = make.args(["node", "n1"]).current_dir(&directory).env("DAYS", "10").output().unwrap();
+        make.args(["node", "n1"]).current_dir(&directory).envs([("DAYS", "10"), ("HOSTS", "localhost")]);
+        let made = make.output().unwrap();
         assert!(made.status.success(), "{made:?}");
     };
     make();
@@ -437,6 +443,12 @@ async fn alerts_report_missing_backups_comparisons_and_certificate_renewals() {
     recording.scrape(&cluster).await;
     let alerts = ["DEngineBackupOld", "DEngineStatesNotCompared", "DEngineCertificateExpires"];
     recording.fires(&rules(), DAYS, &[], &alerts);
+
+    // The certificate lacks the node's address, which raises an alarm.
+    let mut recording = Recording::every(OFTEN);
+    cluster.node(1).until_metric("d_engine_alarm{name=\"certificate_name\"}", |raised| raised == 1.0).await;
+    recording.scrape(&cluster).await;
+    recording.fires(&rules(), A_WHILE, &[], &["DEngineAlarm", "DEngineCertificateExpires"]);
 
     // A new certificate comes into force. Then the file is replaced by one without any, and stays like that.
     let mut recording = Recording::every(SELDOM);

@@ -1,4 +1,4 @@
-//! A Prometheus that is set up as `deploy/README.md` says takes the metrics and the rules, and answers every query of
+//! A Prometheus that is set up as `docs/operating/monitoring.md` says takes the metrics and the rules, and answers every query of
 //! the dashboard.
 
 use std::net::SocketAddr;
@@ -9,7 +9,7 @@ use d_engine_tests::cluster::{Cluster, http};
 use d_engine_tests::wait;
 use serde_json::{Value, json};
 
-const MANUAL: &str = include_str!("../../../deploy/README.md");
+const MANUAL: &str = include_str!("../../../docs/operating/monitoring.md");
 const DASHBOARD: &str = include_str!("../../../deploy/monitoring/dashboard.json");
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -35,7 +35,10 @@ async fn every_panel_of_the_dashboard_has_something_to_show() {
     let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();
     let panels = dashboard["panels"].as_array().unwrap();
     for target in panels.iter().flat_map(|panel| panel["targets"].as_array().unwrap()) {
-        let query = target["expr"].as_str().unwrap().replace("$job", "d-engine").replace("$__rate_interval", "1m");
+        let query = target["expr"].as_str().unwrap();
+        let selects_one_cluster = query.matches("job=\"$job\",namespace=\"$namespace\"").count();
+        assert_eq!(selects_one_cluster, query.matches("d_engine_").count(), "{query} adds up clusters");
+        let query = query.replace("$job", "d-engine").replace("$namespace", "").replace("$__rate_interval", "1m");
         // A panel may leave out what does not happen; the query without this condition must have an answer.
         let query = query.trim_end_matches(" > 0").to_owned();
         wait::until(&format!("an answer to {query}"), wait::PATIENCE, || {

@@ -62,11 +62,19 @@ fn every_flag_of_the_server_exists() {
 
 #[test]
 fn the_user_of_the_unit_is_one_that_the_guide_creates() {
-    let (unit, guide) = (read("deploy/systemd/d-engine.service"), read("deploy/README.md"));
+    let (unit, guide) = (read("deploy/systemd/d-engine.service"), read("docs/operating/systemd.md"));
     let user = unit.lines().find_map(|line| line.strip_prefix("User=")).expect("the unit names its user");
     let file = words(&guide, "deploy/systemd/sysusers.d/", |c| c.is_ascii_alphanumeric() || c == '-' || c == '.');
     let created = read(file.first().expect("the guide installs the file for systemd-sysusers"));
     assert!(created.lines().any(|line| line.starts_with(&format!("u {user} "))), "{created}");
+}
+
+#[test]
+fn cargo_install_is_shown_with_the_allocator_settings_of_the_checkout() {
+    const VARIABLE: &str = "JEMALLOC_SYS_WITH_MALLOC_CONF";
+    let config = read(".cargo/config.toml");
+    let value = config.lines().find_map(|line| line.strip_prefix(VARIABLE)).unwrap().trim_matches([' ', '=', '"']);
+    assert!(read("docs/getting-started/installation.md").contains(&format!("{VARIABLE}={value} cargo install")));
 }
 
 /// The manual names every option of the agent and the proxy, and the unit uses only existing ones.

@@ -54,6 +54,15 @@ fn the_sessions_of_the_guides_are_true() {
     }
 }
 
+#[test]
+fn a_secure_cluster_is_deployed_as_documented_without_root() {
+    let directory = tempfile::tempdir().unwrap();
+    // The session's user may be root, but none of its commands gets root's capabilities.
+    let unprivileged = "setpriv --bounding-set=-all true 2>/dev/null && \
+                        alias d-engine='setpriv --bounding-set=-all d-engine --timeout 30s'";
+    is_true_after(unprivileged, "docs/operating/deploying.md", directory.path());
+}
+
 /// The guide's own commands, with the configurations of the example.
 #[test]
 fn the_session_of_growing_from_one_node_to_three_is_true() {

@@ -31,7 +31,7 @@ const START_CLUSTER: &str =
 pub enum Task {
     /// Builds the native library for PROFILE and TARGET into kotlin/lib, which becomes part of the jar. Maven runs this
     Build,
-    /// Signs the jars of a release with your default GPG key, and bundles them for Maven Central. Uploads nothing
+    /// Signs the client's jar with your default GPG key, and bundles it for Maven Central. Uploads nothing
     Bundle {
         /// The directory that `make packages` has filled
         packages: PathBuf,

@@ -1,4 +1,4 @@
-//! Prepares the jars for Maven Central. They are signed as they are, so that users get the files that were tested.
+//! Prepares the jars for Maven repositories. They are signed as they are, so that users get the files that were tested.
 
 use std::path::Path;
 
@@ -12,8 +12,6 @@ use crate::languages::kotlin;
 /// The elements that Central requires of a POM, and that both jars take from kotlin/pom.xml.
 const SHARED: [&str; 6] = ["groupId", "version", "url", "licenses", "developers", "scm"];
 
-const SERVER: &str = "The d-engine server binary, for tests in Kotlin and Java";
-
 /// Returns the group and the POM of `d-engine-server`.
 pub fn server_pom(client_pom: &str) -> Result<(String, String)> {
     let client = Document::parse(client_pom)?;
@@ -25,7 +23,7 @@ pub fn server_pom(client_pom: &str) -> Result<(String, String)> {
   <modelVersion>4.0.0</modelVersion>
   <artifactId>d-engine-server</artifactId>
   <name>d-engine-server</name>
-  <description>{SERVER}</description>
+  <description>The d-engine server binary, for tests in Kotlin and Java</description>
   {shared}
 </project>
 "#
@@ -33,32 +31,27 @@ pub fn server_pom(client_pom: &str) -> Result<(String, String)> {
     Ok((group.to_owned(), pom))
 }
 
-/// Writes the archive that Central accepts: both jars with their POMs, sources, documentation, signatures and checksums.
+/// Writes the archive that Central accepts: the client's jar with its POM, sources, documentation, signatures and checksums.
+/// The server's jar stays out, because its four binaries exceed what Central lets a project publish in a month for free.
 pub fn bundle(x: &Checkout, packages: &Path, to: &Path) -> Result<()> {
     let (version, directory) = (x.version()?, tempfile::tempdir()?);
     let (work, repository) = (x.at(directory.path()), directory.path().join("repository"));
-    // Central requires these two even of a jar without classes, and accepts placeholders.
-    work.write_file("README.md", format!("{SERVER}. The POM names the repository with its sources.\n"))?;
-    for kind in ["sources", "javadoc"] {
-        cmd!(work, "jar --create --file d-engine-server-{version}-{kind}.jar README.md").run()?;
-    }
-    for (artifact, attachments) in [("d-engine", packages), ("d-engine-server", directory.path())] {
-        let jar = packages.join(format!("{artifact}-{version}.jar"));
-        ensure!(jar.exists(), "{} is missing: `make packages` builds it", jar.display());
-        cmd!(work, "jar --extract --file {jar} META-INF/maven").run()?;
-        let pom = work.find("META-INF/maven", &format!("*/{artifact}/pom.xml"))?;
-        check_pom(&work.read_file(&pom)?).with_context(|| format!("Maven Central would reject {}", jar.display()))?;
-        let options = [
-            "gpg:sign-and-deploy-file".to_owned(),
-            format!("-Dfile={}", jar.display()),
-            format!("-DpomFile={}", pom.display()),
-            format!("-Dsources={}/{artifact}-{version}-sources.jar", attachments.display()),
-            format!("-Djavadoc={}/{artifact}-{version}-javadoc.jar", attachments.display()),
-            format!("-Dgpg.ascDirectory={}", work.path("signatures").display()),
-            format!("-Durl=file://{}", repository.display()),
-        ];
-        kotlin::maven(x, &options.each_ref().map(String::as_str))?;
-    }
+    let file = |suffix: &str| format!("{}/d-engine-{version}{suffix}.jar", packages.display());
+    let jar = file("");
+    ensure!(Path::new(&jar).exists(), "{jar} is missing: `make packages` builds it");
+    cmd!(work, "jar --extract --file {jar} META-INF/maven").run()?;
+    let pom = work.find("META-INF/maven", "*/d-engine/pom.xml")?;
+    check_pom(&work.read_file(&pom)?).with_context(|| format!("Maven Central would reject {jar}"))?;
+    let options = [
+        "gpg:sign-and-deploy-file".to_owned(),
+        format!("-Dfile={jar}"),
+        format!("-DpomFile={}", pom.display()),
+        format!("-Dsources={}", file("-sources")),
+        format!("-Djavadoc={}", file("-javadoc")),
+        format!("-Dgpg.ascDirectory={}", work.path("signatures").display()),
+        format!("-Durl=file://{}", repository.display()),
+    ];
+    kotlin::maven(x, &options.each_ref().map(String::as_str))?;
     // Central maintains the list of versions itself.
     cmd!(x, "find {repository} -name maven-metadata.* -delete").run()?;
     Ok(cmd!(x, "jar --create --no-manifest --file {to} -C {repository} .").run()?)

@@ -68,7 +68,9 @@ pub fn linux_processors(packages: &Path, version: &str) -> Vec<&'static str> {
 fn check_files(x: &Checkout, name: &str, processor: &str, root: &Path, prefix: &str) -> Result<()> {
     let installed = root.join(prefix);
     let documents = ["LICENSE", "LICENSES-linked", "sbom.cdx.json"].map(|file| format!("share/doc/{name}/{file}"));
-    for file in documents.map(|file| installed.join(file)) {
+    let monitoring = ["alerts.yaml", "dashboard.json"].map(|file| format!("share/{name}/{file}"));
+    let expected = documents.into_iter().chain(monitoring.into_iter().filter(|_| name == "d-engine"));
+    for file in expected.map(|file| installed.join(file)) {
         ensure!(file.metadata().is_ok_and(|it| it.len() > 0), "{} is missing or empty", file.display());
     }
     let unit = installed.join(format!("lib/systemd/system/{name}.service"));

@@ -110,13 +110,16 @@ pub fn build(x: &Checkout, to: &Path, targets: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Adds the documentation and the units to `root`, a prefix in which the binary is installed, and packs that.
+/// Adds the documentation, the alerts and the units to `root`, a prefix in which the binary is installed, and packs that.
 pub fn pack(x: &Checkout, binary: &Binary, target: &str, root: &Path, to: &Path) -> Result<()> {
     let Binary { name, summary, units, .. } = *binary;
     let (version, architecture) = (x.version()?, platform::architecture(target));
     let documentation = root.join("share/doc").join(name);
     for page in x.glob("docs", "**/*.md")? {
         x.install(&page, documentation.join(page.strip_prefix(x.path("docs"))?), 0o644)?;
+    }
+    if name == "d-engine" {
+        x.at("deploy/monitoring").install_into(&["alerts.yaml", "dashboard.json"], root.join("share/d-engine"))?;
     }
     let archive = |system: &str| {
         cmd!(x, "tar --create --gzip --owner=0 --group=0 --sort=name --directory={root}")

@@ -21,7 +21,7 @@ pub const STEPS: &[Step] = &[
 pub const DIAGNOSIS: &str = "tail console.log; ssh -F tests/ssh_config guest journalctl --lines 60";
 
 const PACKAGES: Section = Section("docs/getting-started/installation.md", "Packages that you build yourself");
-const SETUP: Section = Section("deploy/README.md", "systemd");
+const SETUP: Section = Section("docs/operating/systemd.md", "Setting up a node by hand");
 const TLS: Section = Section("docs/operating/tls.md", "Configuring a node");
 const AUDIT: Section = Section("docs/operating/audit-log.md", "Enabling it");
 const RESTART: Section = Section("docs/operating/upgrading.md", "Rolling restart");

@@ -14,9 +14,11 @@ use crate::clock;
 use crate::page::{count, counted, sentence};
 
 /// A disk is short of space if less than this share is free, and also less than the member may soon need: this many
-/// bytes, or twice its data, for a snapshot and the log. The share alone would warn of a large disk with ample room.
+/// bytes, and this many times its store, for a snapshot and the history. The share alone would warn of a large disk with
+/// ample room. The alert `DEngineDiskSpaceLow` has the same rule.
 const DISK_FREE_PERCENT_MIN: u64 = 30;
 const DISK_FREE_BYTES_MIN: u64 = 5 << 30;
+const DISK_FREE_STORES_MIN: u64 = 4;
 const STORE_FULL_PERCENT: u64 = 80;
 
 /// How bad something is. It has a colour, a sign and words.
@@ -154,7 +156,12 @@ fn row(seen: &Seen) -> Markup {
                 }
             }
             td data-name="Version" { @if let Some(status) = status { (status.version) } }
-            td data-name="Uptime" { @if let Some(status) = status { (format_age(status.uptime)) } }
+            td data-name="Uptime" {
+                @if let Some(status) = status { (format_age(status.uptime)) }
+                @if let Some(expiry) = seen.node.certificate_expiry() {
+                    small title=(expiry.time()) { "certificate expiry " (expiry.relative()) }
+                }
+            }
         }
     }
 }
@@ -191,9 +198,11 @@ fn problems(seen: &Seen) -> Vec<(Health, String)> {
     }
     problems.extend(seen.node.alarms().iter().map(|alarm| (Health::Bad, format!("alarm: {alarm}"))));
     problems.extend(seen.node.warnings().iter().map(|warning| (Health::Attention, format!("warning: {warning}"))));
+    if let Some(expiry) = seen.node.certificate_expiry().filter(|expiry| expiry.is_near()) {
+        problems.push((Health::Attention, format!("renew its certificate or CA: the expiry is {expiry}")));
+    }
     if let Some(load) = &seen.node.load {
-        let data_bytes = seen.node.status.as_ref().map_or(0, |status| status.disk_bytes);
-        if is_disk_low(load.disk_free_bytes, load.disk_size_bytes, data_bytes) {
+        if is_disk_low(load.disk_free_bytes, load.disk_size_bytes, load.store_bytes) {
             problems.push((Health::Attention, format!("low disk space: {} free", format_size(load.disk_free_bytes))));
         }
         if let Some(full) = seen.node.quota_percent().filter(|full| *full >= STORE_FULL_PERCENT) {
@@ -203,10 +212,10 @@ fn problems(seen: &Seen) -> Vec<(Health, String)> {
     problems
 }
 
-fn is_disk_low(free_bytes: u64, size_bytes: u64, data_bytes: u64) -> bool {
+fn is_disk_low(free_bytes: u64, size_bytes: u64, store_bytes: u64) -> bool {
     let free_percent = free_bytes.saturating_mul(100).checked_div(size_bytes);
     free_percent.is_some_and(|percent| percent < DISK_FREE_PERCENT_MIN)
-        && free_bytes < DISK_FREE_BYTES_MIN.max(data_bytes.saturating_mul(2))
+        && free_bytes < DISK_FREE_BYTES_MIN.saturating_add(store_bytes.saturating_mul(DISK_FREE_STORES_MIN))
 }
 
 /// Who has led since the console began to look.
@@ -244,6 +253,33 @@ mod tests {
         for shown in [state(&picture), table(&picture)].map(Markup::into_string) {
             assert!(shown.contains("quota exceeded") && !shown.contains("healthy"), "{shown}");
         }
+    }
+
+    #[test]
+    fn the_expiry_of_a_certificate_is_shown_and_needs_attention_once_it_is_near() {
+        use d_engine_proto::v1;
+        let shown = |days: u64| {
+            let certificate_expiry_unix_s = jiff::Timestamp::now().as_second().unsigned_abs() + days * 86_400;
+            let load = Some(Box::new(v1::NodeLoad { certificate_expiry_unix_s, ..Default::default() }));
+            let status = Ok(v1::StatusResponse { ready: true, ..Default::default() }.into());
+            let node = Node { id: None, address: String::new(), status, load };
+            row(&Seen { node, member: None, lag: 0, silent_since: None }).into_string()
+        };
+        assert!(shown(90).contains("in 90 days") && !shown(90).contains("renew"), "{}", shown(90));
+        assert!(shown(3).contains("renew its certificate"), "{}", shown(3));
+    }
+
+    #[test]
+    fn the_alert_for_a_low_disk_has_the_same_rule() {
+        let rules = include_str!("../../../../deploy/monitoring/alerts.yaml").replace("{job=\"d-engine\"}", "");
+        let rule = format!(
+            "d_engine_disk_free_bytes / d_engine_disk_size_bytes < {} and d_engine_disk_free_bytes < {} * 2^30 + {} * \
+             d_engine_store_bytes",
+            DISK_FREE_PERCENT_MIN as f64 / 100.0,
+            DISK_FREE_BYTES_MIN >> 30,
+            DISK_FREE_STORES_MIN
+        );
+        assert!(rules.contains(&rule), "{rule}");
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use d_engine_proto::WILL_LOG_IN;
+use d_engine_proto::{MUST_LOG_IN, WILL_LOG_IN};
 use ring::digest::{SHA256, digest};
 
 use super::jwt::{Issuer, Rejection, Verified, is_jwt};
@@ -42,7 +42,8 @@ enum Claim {
 
 impl Caller {
     /// `None`: the caller may do everything, as a member may. Of a token and a certificate, the token counts, even if it
-    /// is wrong.
+    /// is wrong. Only `root` need not get one with a member's certificate: the Helm chart passes both, and must be able to
+    /// reset an outdated password.
     pub(crate) fn new(
         file: Option<Permissions>,
         connection: Option<&Connection>,
@@ -50,18 +51,20 @@ impl Caller {
         issuer: Option<&Issuer>,
     ) -> Option<Arc<Self>> {
         let identity = connection.and_then(|connection| connection.identity.as_ref());
+        let is_member = identity.is_some_and(|identity| identity.is_member);
         let claim = match (token, identity) {
-            (Some(WILL_LOG_IN), identity) if identity.is_none_or(|identity| !identity.is_member) => Claim::WillLogIn,
-            (Some(WILL_LOG_IN), _) => return None,
+            (None | Some(WILL_LOG_IN), _) if is_member => return None,
+            (Some(WILL_LOG_IN | MUST_LOG_IN), _) => Claim::WillLogIn,
             (Some(token), _) if is_jwt(token) => {
                 Claim::Jwt(issuer.map_or(Err(Rejection::NotConfigured), |issuer| issuer.verify(token)))
             }
             (Some(token), _) => Claim::Token(Token::parse(token)),
-            (None, Some(identity)) if identity.is_member => return None,
             (None, Some(identity)) => Claim::Certificate(Arc::clone(identity)),
             (None, None) => Claim::Nobody,
         };
         let address = connection.and_then(|connection| connection.address);
+        // The file lets a member do everything, which would override the user's roles.
+        let file = file.filter(|_| !is_member);
         Some(Arc::new(Self { file, claim, certificate: identity.cloned(), address }))
     }
 

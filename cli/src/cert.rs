@@ -1,0 +1,125 @@
+//! `d-engine cert`: issues, renews and shows certificates.
+
+pub(crate) mod show;
+
+use std::path::PathBuf;
+
+use clap::Subcommand;
+use d_engine_common::text;
+
+use crate::args::{OutputFormat, path};
+use crate::cluster_directory::{ADMIN, ClusterDirectory, DirectoryArgs, Host, IssueArgs, Step, member_name};
+use crate::failure::Failure;
+
+/// The limit of a common name in X.509.
+const NAME_BYTES_MAX: usize = 64;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum CertCommand {
+    /// Write the certificate and configuration of a new member, and print how to add it
+    Member {
+        /// Host name or IP address of the member; the default port is 9081
+        #[arg(value_name = "HOST[:PORT]")]
+        host: Host,
+        #[command(flatten)]
+        issue: IssueArgs,
+    },
+    /// Write the certificate of an application, and print how to grant it access
+    Client {
+        /// Name of the application, which is also its user name
+        #[arg(value_parser = name)]
+        name: String,
+        #[command(flatten)]
+        issue: IssueArgs,
+    },
+    /// Replace the certificate of a member or a client; its private key stays
+    Renew {
+        /// Name of its directory, such as n1 or admin
+        #[arg(value_parser = name)]
+        name: String,
+        #[command(flatten)]
+        issue: IssueArgs,
+    },
+    /// Show what certificates contain, and when they expire
+    Show {
+        /// Files in PEM or DER format [default: all certificates in --dir]
+        #[arg(value_name = "FILE", value_parser = path())]
+        files: Vec<PathBuf>,
+        #[command(flatten)]
+        directory: DirectoryArgs,
+    },
+}
+
+/// Parses what becomes a directory, a common name, a user, a role and a word in commands.
+fn name(typed: &str) -> Result<String, String> {
+    let name = text::trim(typed).trim_end_matches('/');
+    let is_valid = name.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && name.chars().all(|character| character.is_ascii_alphanumeric() || "-._@".contains(character))
+        && name.len() <= NAME_BYTES_MAX;
+    let rule =
+        || format!("a name has up to {NAME_BYTES_MAX} letters, digits and `-._@`, and begins with a letter or digit");
+    if is_valid { Ok(name.to_owned()) } else { Err(rule()) }
+}
+
+pub(crate) fn run(command: CertCommand, format: OutputFormat) -> Result<(), Failure> {
+    match command {
+        CertCommand::Member { host, issue } => add_member(host, &issue, format),
+        CertCommand::Client { name, issue } => add_client(&name, &issue, format),
+        CertCommand::Renew { name, issue } => renew(&name, &issue, format),
+        CertCommand::Show { files, directory } if files.is_empty() => {
+            show::run(&ClusterDirectory::at(&directory)?.certificates()?, format)
+        }
+        CertCommand::Show { files, .. } => show::run(&files, format),
+    }
+}
+
+fn add_member(host: Host, issue: &IssueArgs, format: OutputFormat) -> Result<(), Failure> {
+    let directory = ClusterDirectory::at(&issue.directory)?;
+    let (members, id) = directory.add_member(host, issue.valid_for)?;
+    let (host, name) = (members.host(id), member_name(id));
+    let steps = [
+        Step::new("1. Start the member:", [directory.start_command(&members, id)]),
+        Step::new(
+            "2. Add it, as the administrator:",
+            [directory.load_command(ADMIN), format!("d-engine member add {host}")],
+        ),
+        Step::new(format!("3. Add {} to the targets of Prometheus.", host.monitoring()), []),
+        Step::new(
+            format!("4. Copy its line in initial_cluster from {name}/node.toml to the other members' files."),
+            [],
+        ),
+    ];
+    Step::print(&format!("wrote {}", directory.word(&format!("{name}/"))), &steps, format)
+}
+
+fn add_client(name: &str, issue: &IssueArgs, format: OutputFormat) -> Result<(), Failure> {
+    let directory = ClusterDirectory::at(&issue.directory)?;
+    directory.add_client(name, issue.valid_for)?;
+    let enable = ["d-engine user add root --no-password --role root", "d-engine auth enable"].map(str::to_owned);
+    let grant = [
+        format!("d-engine role add {name}"),
+        format!("d-engine role grant-permission {name} readwrite {name}/ --prefix"),
+        format!("d-engine user add {name} --no-password --role {name}"),
+    ];
+    let steps = [
+        Step::new("1. For the cluster's first application only, enable authentication, as the administrator:", enable),
+        Step::new(format!("2. Grant it the keys, locks and leases under {name}/, as the administrator:"), grant),
+        Step::new(
+            "3. Run the application with these variables. If you move its directory, correct their paths:",
+            [directory.load_command(name)],
+        ),
+    ];
+    Step::print(&format!("wrote {}", directory.word(&format!("{name}/"))), &steps, format)
+}
+
+fn renew(name: &str, issue: &IssueArgs, format: OutputFormat) -> Result<(), Failure> {
+    let directory = ClusterDirectory::at(&issue.directory)?;
+    let copy = directory.copy_command(name);
+    let file = directory.renew(name, issue.valid_for)?;
+    let expiry = show::first_expiry(&file)?;
+    let step = match copy? {
+        Some(command) => Step::new("Copy it to the member, which loads it without a restart:", [command]),
+        None => Step::new("Replace any copies of that file. Members and clients load it without a restart.", []),
+    };
+    Step::print(&format!("renewed {} until {expiry}", text::path(&file)), &[step], format)
+}

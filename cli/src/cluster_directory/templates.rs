@@ -1,0 +1,92 @@
+//! The content of the files that are not certificates or keys.
+
+use d_engine_common::variables;
+
+use super::authority::{PEER_NAME, Role};
+use super::hosts::{Host, Members};
+use super::{ACCESS, ADMIN, CERTIFICATE, KEY, NewFile};
+use crate::output::quoted;
+
+/// The configuration of the member `id`, whose other files are in `home`.
+pub(super) fn configuration(members: &Members, id: u32, quota: u64, home: &str, data: &str) -> String {
+    let own = members.host(id);
+    // Debian resolves a machine's own name to a loopback address, which no other host could reach.
+    let everywhere = if members.hosts().any(Host::is_ipv6) { "::" } else { "0.0.0.0" };
+    let listen = if members.share_a_machine() { own.clone() } else { Host { name: everywhere.to_owned(), ..*own } };
+    let monitoring = listen.monitoring();
+    let list = members.ids().map(|id| format!("    {{ id = {id}, address = \"{}\" }},\n", members.host(id)));
+    let (list, data) = (list.collect::<String>(), toml::Value::from(data));
+    let [certificate, key, peer_ca, client_ca, access] =
+        [CERTIFICATE, KEY, &Role::Member.ca_file(), &Role::Client.ca_file(), ACCESS]
+            .map(|file| toml::Value::from(format!("{home}/{file}")));
+    format!(
+        r#"# Member {id}, written by d-engine. docs/reference/configuration.md explains all keys.
+[cluster]
+node_id = {id}
+listen_address = "{listen}"
+initial_cluster = [
+{list}]
+# Nodes without data wait for `d-engine member new-cluster`, so an unmounted volume never becomes a new cluster.
+initial_cluster_state = "existing"
+self_replacement = true
+db_root_dir = {data}
+
+[store]
+# The storage quota. A node needs three times as much memory, plus 400 MiB.
+max_bytes = {quota}
+
+[tls]
+cert_file = {certificate}
+key_file = {key}
+peer_ca_file = {peer_ca}
+peer_name = "{PEER_NAME}"
+client_ca_file = {client_ca}
+client_auth = "required"
+access_file = {access}
+
+[monitoring]
+# Plain HTTP, with no keys or values. Keep this port off public networks.
+listen_address = "{monitoring}"
+"#
+    )
+}
+
+pub(super) fn access() -> String {
+    format!(
+        "# Permissions by the name in a client's certificate: docs/operating/tls.md.\n\
+         # Any other client needs a user with a role.\n\
+         [{ADMIN}]\nadmin = true\n"
+    )
+}
+
+/// The variables of a client whose files are in `home`. systemd can read them too, because it skips a line without `=`.
+pub(super) fn environment(members: &Members, home: &str) -> String {
+    let values = [
+        (variables::ENDPOINTS, members.hosts().map(Host::to_string).collect::<Vec<_>>().join(",")),
+        (variables::TLS_CA, format!("{home}/{}", Role::Member.ca_file())),
+        (variables::TLS_CERT, format!("{home}/{CERTIFICATE}")),
+        (variables::TLS_KEY, format!("{home}/{KEY}")),
+    ];
+    let assignments: String = values.iter().map(|(name, value)| format!("{name}={}\n", quoted(value))).collect();
+    format!("{assignments}export {}\n", values.map(|(name, _)| name).join(" "))
+}
+
+pub(super) fn monitoring(members: &Members) -> Vec<NewFile> {
+    let targets: String = members.hosts().map(|host| format!("          - \"{}\"\n", host.monitoring())).collect();
+    let prometheus = format!(
+        "global:
+  scrape_interval: 15s
+rule_files: [alerts.yaml]
+scrape_configs:
+  - job_name: d-engine
+    static_configs:
+      - targets:
+{targets}"
+    );
+    // Through a symbolic link, because a published crate has only the files in its own directory.
+    vec![
+        ("prometheus.yml".to_owned(), prometheus),
+        ("alerts.yaml".to_owned(), include_str!("../../monitoring/alerts.yaml").to_owned()),
+        ("dashboard.json".to_owned(), include_str!("../../monitoring/dashboard.json").to_owned()),
+    ]
+}

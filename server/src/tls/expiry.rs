@@ -1,0 +1,120 @@
+//! When a certificate stops working: at its own expiry, or at that of a CA on its path to a root.
+
+use d_engine_common::text;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use x509_cert::Certificate;
+use x509_cert::der::{Decode, Encode};
+use x509_cert::time::Time;
+
+use super::provider::PROVIDER;
+
+/// The end of a certificate's use.
+#[derive(Clone, Debug)]
+pub(super) struct Expiry {
+    pub(super) time: Time,
+    /// The subject of the CA that expires then; `None` if the certificate itself does.
+    pub(super) ca: Option<String>,
+}
+
+impl Expiry {
+    /// The expiry of the first certificate in `chain`. Its issuers may be in `chain` or in `ca_files`, all in PEM. Other
+    /// certificates there do not count, such as the old CA during a rotation.
+    pub(super) fn of<'a>(chain: &'a [u8], ca_files: impl IntoIterator<Item = &'a [u8]>) -> Option<Self> {
+        let pems = std::iter::once(chain).chain(ca_files).flat_map(|pem| CertificateDer::pem_slice_iter(pem).flatten());
+        let mut certificates = pems.map(|der| Certificate::from_der(&der).ok());
+        let leaf = certificates.next()??;
+        Some(Self::of_best_path(&leaf, &mut certificates.flatten().collect()))
+    }
+
+    /// In seconds since 1970.
+    pub(super) fn seconds(&self) -> u64 {
+        self.time.to_unix_duration().as_secs()
+    }
+
+    /// A CA that was renewed or cross-signed has several certificates, of which a verifier needs only one. Each of the
+    /// `unused` ones is followed once, so a cycle ends.
+    fn of_best_path(certificate: &Certificate, unused: &mut Vec<Certificate>) -> Self {
+        let own = Self { time: certificate.tbs_certificate.validity.not_after, ca: None };
+        if has_issued(certificate, certificate) {
+            return own;
+        }
+        let issuers: Vec<_> = unused.extract_if(.., |issuer| has_issued(issuer, certificate)).collect();
+        let paths = issuers.iter().map(|issuer| {
+            let path = Self::of_best_path(issuer, &mut unused.clone());
+            Self { ca: path.ca.or_else(|| Some(text::visible(&issuer.tbs_certificate.subject.to_string()))), ..path }
+        });
+        paths.max_by_key(Self::seconds).filter(|path| path.seconds() < own.seconds()).unwrap_or(own)
+    }
+}
+
+/// Checks the signature too, because a new CA often has the name of the old one.
+fn has_issued(issuer: &Certificate, certificate: &Certificate) -> bool {
+    let key = issuer.tbs_certificate.subject_public_key_info.subject_public_key.raw_bytes();
+    let is_signed = |message: Vec<u8>| {
+        let mut algorithms = PROVIDER.signature_verification_algorithms.all.iter();
+        algorithms.any(|algorithm| algorithm.verify_signature(key, &message, certificate.signature.raw_bytes()).is_ok())
+    };
+    issuer.tbs_certificate.subject == certificate.tbs_certificate.issuer
+        && certificate.tbs_certificate.to_der().is_ok_and(is_signed)
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, DnType, Issuer, KeyPair, date_time_ymd};
+
+    use super::*;
+
+    /// A name with its key.
+    struct Subject(&'static str, KeyPair);
+
+    impl Subject {
+        fn new(name: &'static str) -> Self {
+            Self(name, KeyPair::generate().unwrap())
+        }
+
+        fn parameters(&self) -> CertificateParams {
+            let mut parameters = CertificateParams::default();
+            parameters.distinguished_name.push(DnType::CommonName, self.0);
+            parameters
+        }
+
+        fn issued_by(&self, issuer: &Self, until: i32) -> String {
+            let mut parameters = self.parameters();
+            parameters.not_after = date_time_ymd(until, 1, 1);
+            parameters.signed_by(&self.1, &Issuer::new(issuer.parameters(), &issuer.1)).unwrap().pem()
+        }
+    }
+
+    fn expiry(chain: &[&str], ca_file: &[&str]) -> (u16, Option<String>) {
+        let found = Expiry::of(chain.concat().as_bytes(), [ca_file.concat().as_bytes()]).unwrap();
+        (found.time.to_date_time().year(), found.ca)
+    }
+
+    #[test]
+    fn the_earliest_expiry_on_the_path_counts() {
+        let [root, middle, node] = ["root", "middle", "node"].map(Subject::new);
+        let leaf = node.issued_by(&middle, 2040);
+        let with = |middle_until, root_until| {
+            expiry(&[&leaf, &middle.issued_by(&root, middle_until)], &[&root.issued_by(&root, root_until)])
+        };
+        assert_eq!(with(2045, 2046), (2040, None));
+        assert_eq!(with(2035, 2046), (2035, Some("CN=middle".to_owned())));
+        assert_eq!(with(2035, 2030), (2030, Some("CN=root".to_owned())));
+    }
+
+    #[test]
+    fn a_ca_that_is_not_needed_does_not_count() {
+        let [old, new, node] = ["root", "root", "node"].map(Subject::new);
+        let bundle = [&*old.issued_by(&old, 2030), &*new.issued_by(&new, 2046), &*new.issued_by(&new, 2031)];
+        assert_eq!(expiry(&[&node.issued_by(&new, 2040)], &bundle), (2040, None));
+        assert_eq!(expiry(&[&node.issued_by(&old, 2040)], &bundle).0, 2030);
+    }
+
+    #[test]
+    fn cas_that_have_signed_each_other_are_no_endless_path() {
+        let [one, other, node] = ["one", "other", "node"].map(Subject::new);
+        let cycle = [&*one.issued_by(&other, 2035), &*other.issued_by(&one, 2036)];
+        assert_eq!(expiry(&[&node.issued_by(&one, 2040)], &cycle).0, 2035);
+    }
+}
