@@ -81,7 +81,7 @@ fn bad_input_writes_nothing() {
     for (arguments, cause) in [
         ("init a b", "1, 3 or 5"),
         ("init a b a", "two members would use a:9081"),
-        ("init a b c;d", "is not HOST or HOST:PORT"),
+        ("init a b c$d", "is not HOST or HOST:PORT"),
         ("init a b 0.0.0.0", "not the address of one host"),
         ("init a --valid-for 0s", "--valid-for"),
         ("cert client billing", "has no CAs"),

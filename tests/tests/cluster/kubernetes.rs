@@ -100,7 +100,7 @@ fn the_image_is_that_of_this_version() {
         assert_eq!(container["image"], format!("d-engine:{}", env!("CARGO_PKG_VERSION")));
     }
     let built = format!("--tag d-engine:{} PACKAGES", env!("CARGO_PKG_VERSION"));
-    for file in ["../container/Containerfile", "../README.md"] {
+    for file in ["../container/Containerfile", "../../docs/operating/containers.md"] {
         assert!(read(file).contains(&built), "{file}: the command that builds it");
     }
     assert!(!read("kustomization.yaml").contains("newTag"), "it has one place");

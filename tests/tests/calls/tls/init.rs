@@ -77,20 +77,20 @@ async fn only_the_administrator_reaches_the_data_until_an_application_is_granted
     deployment.succeeds("admin", "kv put secret 1");
 
     let trusting = TlsOptions::new().ca_file(deployment.path("admin/peer-ca.pem"));
-    for tls in [TlsOptions::new(), trusting] {
-        let stranger = Client::builder().endpoints(&deployment.addresses).tls(tls);
+    for stranger in [Client::builder(), Client::builder().tls(trusting)] {
+        let stranger = stranger.endpoints(&deployment.addresses);
         stranger.call_timeout(Duration::from_secs(1)).build().unwrap().get("secret").await.unwrap_err();
     }
     let steps = deployment.succeeds("", "cert client billing");
     for denied in ["kv get secret", "kv put billing/rate 1", "user add root --no-password --role root"] {
-        deployment.fails("billing", denied, "permission");
+        deployment.fails("billing", denied, "Permission is denied");
     }
 
     deployment.follow(&steps);
     for granted in ["kv put billing/rate 1 --ttl 60s", "lock billing/nightly -- true", "lease grant 60s"] {
         deployment.succeeds("billing", granted);
     }
-    deployment.fails("billing", "kv get secret", "permission");
+    deployment.fails("billing", "kv get secret", "Permission is denied");
     deployment.succeeds("admin", "kv get secret");
     // As the backup unit does.
     deployment.succeeds("n2", "snapshot save backup.snapshot");
@@ -117,6 +117,6 @@ async fn a_password_takes_precedence_over_a_members_certificate_except_for_root(
         deployment.succeeds("n1", &format!("{as_root} {setup}"));
     }
     deployment.succeeds("n1", "--user reader --password-file right kv get shared/key");
-    deployment.fails("n1", "--user reader --password-file right kv put shared/key 2", "permission");
+    deployment.fails("n1", "--user reader --password-file right kv put shared/key 2", "Permission is denied");
     deployment.fails("n1", "--user reader --password-file wrong kv get shared/key", "password");
 }
