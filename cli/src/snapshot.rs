@@ -13,9 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum, value_parser};
-use d_engine_cli_common::members::ask_one;
+use d_engine_cli_common::members::{Node, ask_one};
 use d_engine_cli_common::units::{self, format_age, format_size};
-use d_engine_client::{Client, Snapshot};
+use d_engine_client::{Client, NodeRole, Snapshot};
 use d_engine_common::text::{self, parse_duration};
 use d_engine_proto::v1::ArchiveManifest;
 use d_engine_server::backup::{
@@ -425,9 +425,14 @@ async fn begin(client: &Client, args: &ClientArgs) -> Result<Snapshot, Failure> 
             }
             if let Some(alarm) = node.corruption() {
                 output::message(&text::visible(&format!("d-engine: warning: {endpoint}: {alarm}")));
-                if let Some(snapshot) = begin_at_intact_member(client, args).await? {
+                if let Some(snapshot) = begin_at_intact_member(client, args, |_| true).await? {
                     return Ok(snapshot);
                 }
+            } else if would_pause_the_cluster(&node)
+                && let Ok(Some(snapshot)) =
+                    begin_at_intact_member(client, args, |it| !would_pause_the_cluster(it)).await
+            {
+                return Ok(snapshot);
             }
             match client.snapshot(endpoint).await {
                 // A node that is down or busy is passed over. One that fails without an alarm is not: no operator would
@@ -447,10 +452,21 @@ async fn begin(client: &Client, args: &ClientArgs) -> Result<Snapshot, Failure> 
     }
 }
 
-/// Begins a backup of any member that is ready and knows of no corruption.
-async fn begin_at_intact_member(client: &Client, args: &ClientArgs) -> Result<Option<Snapshot>, Failure> {
+/// While the leader saves an application's state machine, the commands of all members may wait.
+fn would_pause_the_cluster(node: &Node) -> bool {
+    node.load.as_ref().is_some_and(|load| load.backup_may_pause_writes)
+        && node.status.as_ref().is_ok_and(|status| status.role == NodeRole::Leader)
+}
+
+/// Begins a backup of any suitable member that is ready and knows of no corruption.
+async fn begin_at_intact_member(
+    client: &Client,
+    args: &ClientArgs,
+    is_suitable: fn(&Node) -> bool,
+) -> Result<Option<Snapshot>, Failure> {
     for node in status::survey(args).await? {
         if node.corruption().is_none()
+            && is_suitable(&node)
             && node.status.is_ok_and(|status| status.ready)
             && let Ok(snapshot) = client.snapshot(&node.address).await
         {

@@ -2112,6 +2112,9 @@ pub struct NodeLoad {
     /// and in releases up to 0.7.0.
     #[prost(uint64, tag = "18")]
     pub certificate_expiry_unix_s: u64,
+    /// Whether the node runs an application's state machine, whose commands may wait while a backup is saved.
+    #[prost(bool, tag = "19")]
+    pub backup_may_pause_writes: bool,
 }
 /// A condition that needs an operator's attention.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5783,6 +5786,11 @@ pub struct HelloResponse {
     /// Whether the responding node has fast links to a quorum without the sender. Releases up to 0.6.0 never set it.
     #[prost(bool, tag = "38")]
     pub has_fast_quorum: bool,
+    /// The version of the responding node's `Machine`; unset: it has none, or is of a release up to 0.7.0.
+    #[prost(uint32, optional, tag = "41")]
+    pub machine_version: ::core::option::Option<u32>,
+    #[prost(enumeration = "SnapshotPhase", tag = "42")]
+    pub snapshot_phase: i32,
 }
 /// One run of a member.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6058,6 +6066,38 @@ pub struct ForwardResponse {
     /// The call's.
     #[prost(uint64, tag = "2")]
     pub number: u64,
+}
+/// What a member does about its next snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum SnapshotPhase {
+    /// None is due, or the member is of a release up to 0.7.0.
+    Unspecified = 0,
+    /// It waits for its turn.
+    Due = 1,
+    Building = 2,
+}
+impl SnapshotPhase {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "SNAPSHOT_PHASE_UNSPECIFIED",
+            Self::Due => "SNAPSHOT_PHASE_DUE",
+            Self::Building => "SNAPSHOT_PHASE_BUILDING",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SNAPSHOT_PHASE_UNSPECIFIED" => Some(Self::Unspecified),
+            "SNAPSHOT_PHASE_DUE" => Some(Self::Due),
+            "SNAPSHOT_PHASE_BUILDING" => Some(Self::Building),
+            _ => None,
+        }
+    }
 }
 /// Generated client implementations.
 pub mod peer_client {

@@ -26,6 +26,7 @@
 //! handle                 the facade
 //! disk_space             more of the facade: what it takes to keep the disks from filling
 //! state_check            more of the facade: the consistency check of an application's state machine
+//! joining                more of the facade: whether a new member has the cluster's data
 //! roles                  more of the facade: which members are reported as voters
 //! cluster_time           more of the facade: the median of the voters' wall clocks
 //! inspection             more of the facade, only in the simulation: what its invariants look at
@@ -42,6 +43,7 @@ mod handle;
 mod inspection;
 #[doc(hidden)]
 pub mod instruction_guard;
+mod joining;
 mod log;
 mod membership;
 mod offline;

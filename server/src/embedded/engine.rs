@@ -28,9 +28,10 @@ const WORKER_THREADS: usize = 2;
 
 /// A node that runs inside this process. Clones share the same node.
 ///
-/// Call [`stop`](Self::stop) before the process exits: it transfers leadership and flushes all data, so that the next
-/// start has nothing to replay. If the last clone is dropped without `stop`, the engine logs a warning and shuts down
-/// in the background; a later start on the same directory in the same process waits for that shutdown.
+/// Call [`stop`](Self::stop) before the process exits: it transfers leadership and flushes all data, so that the
+/// key-value store has nothing to replay. A [`Replica`](super::Replica) always replays the log after its last snapshot.
+/// If the last clone is dropped without `stop`, the engine logs a warning and shuts down in the background;
+/// a later start on the same directory in the same process waits for that shutdown.
 ///
 /// The engine is bound to the tokio runtime that started it. Once that runtime is dropped, every request fails with a
 /// stopped error and the data directory is released. With [`RaftNodeConfig::worker_threads`], the engine runs on threads of
@@ -193,7 +194,7 @@ impl EmbeddedEngine {
         Self::launch(config, None, Some(state_machine.into())).await
     }
 
-    async fn launch(
+    pub(super) async fn launch(
         config: RaftNodeConfig,
         storage: Option<StorageHandle>,
         state_machine: Option<StateMachineHandle>,
@@ -289,8 +290,8 @@ impl EmbeddedEngine {
                 self.inner.stopped.cancelled().await;
                 return None;
             }
-            if let Ok(engine) = self.inner.client.engine() {
-                engine.until_joined().await;
+            if let Ok(consensus) = self.consensus() {
+                consensus.until_joined().await;
             }
             *leader.wait_for(Option::is_some).await.ok()?
         };
@@ -370,6 +371,14 @@ impl EmbeddedEngine {
     /// # Errors
     /// [`LocalClientError::Stopped`] or [`LocalClientError::Failed`], if the engine ends before `work` has begun.
     pub async fn while_leader<F: Future>(&self, work: F) -> Result<Option<F::Output>, LocalClientError> {
+        self.while_leader_in(|_| work).await
+    }
+
+    /// As [`while_leader`](Self::while_leader). `work` gets the term.
+    pub(super) async fn while_leader_in<F: Future>(
+        &self,
+        work: impl FnOnce(u64) -> F,
+    ) -> Result<Option<F::Output>, LocalClientError> {
         exclusive::checkpoint().await;
         let mut changes = self.leader_change_notifier();
         let leadership = loop {
@@ -383,7 +392,7 @@ impl EmbeddedEngine {
             consensus.lease_may_have_changed(false).await;
         };
         let (client, term) = (self.client(), leadership.term);
-        let mut work = pin!(exclusive::scope(move || client.leads_in(term), work));
+        let mut work = pin!(exclusive::scope(move || client.leads_in(term), work(term)));
         let checked = poll_fn(|context| match self.inner.client.leads_in(term) {
             true => work.as_mut().poll(context).map(Some),
             false => Poll::Ready(None),

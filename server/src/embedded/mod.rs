@@ -23,6 +23,7 @@ mod error;
 mod leader;
 mod life;
 mod replica;
+mod replica_leader;
 mod runtime;
 mod watch;
 
@@ -33,4 +34,5 @@ pub use endpoint::InProcessEndpoint;
 pub use engine::EmbeddedEngine;
 pub use error::{EmbeddedError, LocalClientError};
 pub use replica::Replica;
+pub use replica_leader::Leader;
 pub use watch::{EventReceiver, SnapshotWatch, WatchReceiver, WatchRequest};

@@ -1,22 +1,27 @@
 //! An embedded node that replicates a [`Machine`], with typed commands and reads.
 
+use std::convert::Infallible;
+use std::fmt;
+use std::future::pending;
 use std::sync::Arc;
-use std::{fmt, io};
 
-use bytes::Bytes;
 use d_engine_proto::ErrorCode;
 use d_engine_proto::v1::{Consistency, Outcome};
+use futures_util::{FutureExt, Stream, stream};
 use tokio::task::JoinSet;
 
-use super::{EmbeddedEngine, EmbeddedError, LocalClientError};
+use super::{EmbeddedEngine, EmbeddedError, Leader, LocalClientError};
 use crate::config::RaftNodeConfig;
-use crate::engine::{EngineError, ReadPolicy, Submitter};
+use crate::engine::{Deadline, Duties, EngineError, ReadPolicy, Submission, Submitter};
+use crate::limits::FORWARD_RETRY_PAUSE;
 use crate::node::{NodeError, Restore};
 use crate::state_machine::Machine;
 use crate::state_machine::typed::{Adapter, codec};
 use crate::work::deliver;
 
 /// A node in this process that replicates a [`Machine`]. Commands and reads work on every member. Clones share the node.
+///
+/// Only [`start`](Self::start) and [`restore`](Self::restore) need a Tokio runtime. Any executor can run the other methods.
 ///
 /// ```
 /// use d_engine_server::config::RaftNodeConfig;
@@ -63,17 +68,45 @@ impl<M: Machine> Replica<M> {
     /// # Errors
     /// [`EmbeddedError::Config`] if the configuration is invalid; [`EmbeddedError::Node`] if the node cannot start.
     pub async fn start(config: RaftNodeConfig, machine: M) -> Result<Self, EmbeddedError> {
-        let reads = &config.raft.read_consistency;
+        Self::start_by(config, machine, EmbeddedEngine::start_machine).await
+    }
+
+    /// Starts a node on the caller's runtime, with its log on a simulated disk.
+    ///
+    /// # Errors
+    /// As [`start`](Self::start).
+    #[cfg(simulation)]
+    pub async fn start_simulated(
+        config: RaftNodeConfig,
+        log: crate::node::StorageHandle,
+        machine: M,
+    ) -> Result<Self, EmbeddedError> {
+        Self::start_by(config, machine, |config, adapter| {
+            EmbeddedEngine::launch(config, Some(log), Some(adapter.into()))
+        })
+        .await
+    }
+
+    async fn start_by<F: Future<Output = Result<EmbeddedEngine, EmbeddedError>>>(
+        config: RaftNodeConfig,
+        machine: M,
+        start: impl FnOnce(RaftNodeConfig, Arc<Adapter<M>>) -> F,
+    ) -> Result<Self, EmbeddedError> {
+        let (reads, timeout) = (&config.raft.read_consistency, config.network.call_timeout);
         let policy =
             ReadPolicy { default: reads.default_policy.into(), allow_client_override: reads.allow_client_override };
         let adapter = Arc::new(Adapter::new(machine));
-        let engine = EmbeddedEngine::start_machine(config, adapter.clone()).await?;
+        let engine = start(config, adapter.clone()).await?;
         let Ok(consensus) = engine.consensus() else {
             return Err(engine.stop().await.err().unwrap_or(EmbeddedError::Stopped));
         };
         engine.client().reject_untyped_requests();
-        let (submitter, client) = (Arc::new(Submitter::new(consensus, policy)), Arc::downgrade(&engine.client()));
+        let (submitter, client) =
+            (Arc::new(Submitter::new(consensus.clone(), policy)), Arc::downgrade(&engine.client()));
         submitter.serve_forwarded::<M>(move || Some(client.upgrade()?.door().ok()?.consensus().clone()));
+        let duties =
+            Duties { consensus: consensus.clone(), adapter: adapter.clone(), submitter: submitter.clone(), timeout };
+        engine.runtime().spawn(consensus.poison().guard("the machine's timers", duties.run()));
         Ok(Self { engine, adapter, submitter })
     }
 
@@ -93,11 +126,29 @@ impl<M: Machine> Replica<M> {
     ///
     /// # Errors
     /// [`LocalClientError::outcome`] tells whether the command was applied. Calling `execute` again makes a new command,
-    /// which is safe only after [`Outcome::NotApplied`].
+    /// which is safe only after [`Outcome::NotApplied`]. A command whose [version](Machine::required_version) some member
+    /// lacks fails with the code `Unsupported`, and is not applied.
     pub async fn execute(&self, command: M::Command) -> Result<M::Response, LocalClientError> {
-        let encoded = Self::encode(command);
-        let response = deliver(self.submit(encoded).await).await?;
-        codec::read(&response[..]).map_err(|error| {
+        self.execute_in(None, command).await
+    }
+
+    pub(super) async fn execute_in(
+        &self,
+        term: Option<u64>,
+        command: M::Command,
+    ) -> Result<M::Response, LocalClientError> {
+        let submission = Submission::of::<M>(&command).map(|submission| Submission { term, ..submission });
+        let adapter = self.adapter.clone();
+        drop(command);
+        // All commands share the session and the connection that this one may open.
+        let submitted = self.on_node(move |submitter, deadline| async move {
+            let reply = submitter.submit(submission?, deadline).await?;
+            // The command has succeeded even if this node never applies it.
+            let _ = submitter.wait(adapter.until_applied(reply.index), deadline).await;
+            Ok(reply.response)
+        });
+        let response = deliver(submitted.await).await?;
+        codec::read_response(&response[..]).map_err(|error| {
             let message = match response.is_empty() {
                 true => "the command was applied, but its response cannot be encoded: see the log".to_owned(),
                 false => format!("the command was applied, but its response cannot be decoded: {error}"),
@@ -106,31 +157,15 @@ impl<M: Machine> Replica<M> {
         })
     }
 
-    /// Also decodes the command: one that cannot be decoded would stop every member.
-    fn encode(command: M::Command) -> io::Result<Bytes> {
-        let encoded = codec::encode(&command)?;
-        codec::read_strictly::<M::Command>(&encoded[..])?;
-        Ok(encoded.into())
-    }
-
-    async fn submit(&self, command: io::Result<Bytes>) -> Result<Bytes, LocalClientError> {
-        let client = self.engine.client();
-        let (door, deadline) = (client.door()?, client.deadline());
-        let command = command.map_err(|error| {
-            let message = format!("the command cannot be encoded and decoded again: {error}");
-            LocalClientError::Engine(EngineError::of(ErrorCode::InvalidArgument, Outcome::NotApplied, message))
-        })?;
-        let (submitter, adapter) = (self.submitter.clone(), self.adapter.clone());
-        let submitted = async move {
-            let reply = submitter.submit(command, deadline).await?;
-            // The command has succeeded even if this node never applies it.
-            let _ = submitter.wait(adapter.until_applied(reply.index), deadline).await;
-            Ok(reply.response)
-        };
-        // On the node's threads, because all commands share the session and the connection that this one may open.
-        // Dropping the set ends the task.
-        let mut task = JoinSet::new();
-        task.spawn_on(submitted, self.engine.runtime());
+    /// Runs a request on the node's threads, which have the timers that the caller's may lack. Dropping the future ends it.
+    async fn on_node<T: Send + 'static, F: Future<Output = Result<T, EngineError>> + Send>(
+        &self,
+        request: impl FnOnce(Arc<Submitter>, Deadline) -> F + Send + 'static,
+    ) -> Result<T, LocalClientError> {
+        let (client, submitter) = (self.engine.client(), self.submitter.clone());
+        let (door, mut task) = (client.door()?, JoinSet::new());
+        let timing = client.clone();
+        task.spawn_on(async move { request(submitter, timing.deadline()).await }, self.engine.runtime());
         let result = task.join_next().await.and_then(Result::ok).unwrap_or(Err(EngineError::Stopped));
         result.map_err(|error| client.explain(error, &door))
     }
@@ -145,8 +180,8 @@ impl<M: Machine> Replica<M> {
         self.read_with(Consistency::Unspecified, read).await
     }
 
-    /// Like [`read`](Self::read), with the given consistency. An eventual read needs no quorum. A follower serves a lease
-    /// read as a linearizable one.
+    /// Like [`read`](Self::read), with the given consistency. An eventual read needs no quorum, but a new member
+    /// serves it only once it has the cluster's data. A follower serves a lease read as a linearizable one.
     ///
     /// # Errors
     /// As [`read`](Self::read).
@@ -156,13 +191,79 @@ impl<M: Machine> Replica<M> {
         read: impl FnOnce(&M) -> T,
     ) -> Result<T, LocalClientError> {
         let result = async {
-            let client = self.engine.client();
-            let (door, deadline) = (client.door()?, client.deadline());
-            let explain = |error| client.explain(error, &door);
-            self.submitter.confirm_read(consistency, deadline).await.map_err(explain)?;
-            self.submitter.wait(self.adapter.read(read), deadline).await.map_err(explain)
+            self.confirm_read(consistency).await?;
+            let timeout = self.on_node(|submitter, deadline| async move { submitter.wait(pending(), deadline).await });
+            tokio::select! {
+                biased;
+                found = self.adapter.read(read) => Ok(found),
+                failed = timeout => failed.map(|never: Infallible| match never {}),
+            }
         };
         deliver(result.await).await
+    }
+
+    async fn confirm_read(&self, consistency: Consistency) -> Result<(), LocalClientError> {
+        if self.engine.client().door().is_ok() && self.submitter.is_readable(consistency) {
+            return Ok(());
+        }
+        self.on_node(move |submitter, deadline| async move { submitter.confirm_read(consistency, deadline).await })
+            .await
+    }
+
+    /// Waits until `condition` returns something for this node's state, and returns that. It has no timeout.
+    ///
+    /// The first state is as current as that of a [`read`](Self::read). Then `condition` is called after each change, on
+    /// the caller's thread. It misses a state that has already changed again by then, or that a snapshot has skipped.
+    ///
+    /// # Errors
+    /// If the node stops or fails.
+    pub async fn wait_for<T>(&self, condition: impl FnMut(&M) -> Option<T>) -> Result<T, LocalClientError> {
+        deliver(self.follow(true, condition).await).await
+    }
+
+    /// Returns a stream of what `view` returns for this node's state: first the current value, and then each one that
+    /// differs from the one before. Like [`wait_for`](Self::wait_for), it may skip values, but always arrives at the
+    /// latest. It buffers nothing, and ends when the node stops or fails.
+    pub fn changes<T, V>(&self, view: V) -> impl Stream<Item = T> + Unpin + use<M, T, V>
+    where
+        T: Clone + PartialEq,
+        V: FnMut(&M) -> T,
+    {
+        Box::pin(stream::unfold(
+            (self.clone(), view, None),
+            |(replica, mut view, last): (Self, V, Option<T>)| async move {
+                let is_first = last.is_none();
+                let changed = |machine: &M| Some(view(machine)).filter(|value| last.as_ref() != Some(value));
+                let value = deliver(replica.follow(is_first, changed).await).await.ok()?;
+                Some((value.clone(), (replica, view, Some(value))))
+            },
+        ))
+    }
+
+    async fn follow<T>(&self, catches_up: bool, condition: impl FnMut(&M) -> Option<T>) -> Result<T, LocalClientError> {
+        let found = async {
+            while catches_up && self.confirm_read(Consistency::Unspecified).await.is_err() {
+                self.on_node(|_, _| async { tokio::time::sleep(FORWARD_RETRY_PAUSE).map(Ok).await }).await?;
+            }
+            Ok(self.adapter.wait_for(condition).await)
+        };
+        tokio::select! {
+            biased;
+            _ = self.engine.ended() => Err(self.engine.client().door().err().unwrap_or(LocalClientError::Stopped)),
+            found = found => found,
+        }
+    }
+
+    /// Like [`EmbeddedEngine::while_leader`], but `work` gets a [`Leader`], whose commands are applied in this term or
+    /// never. A command from [`execute`](Self::execute) may still be applied after those of the next leader.
+    ///
+    /// # Errors
+    /// If the node stops or fails before `work` has begun.
+    pub async fn while_leader<F: Future>(
+        &self,
+        work: impl FnOnce(Leader<M>) -> F,
+    ) -> Result<Option<F::Output>, LocalClientError> {
+        self.engine.while_leader_in(|term| work(Leader { replica: self.clone(), term })).await
     }
 
     /// Returns the node, to [stop](EmbeddedEngine::stop) it, to learn of its [failure](EmbeddedEngine::ended), or to follow

@@ -46,6 +46,23 @@ pub(super) fn unavailable(consensus: &Consensus, reason: impl Into<String>) -> E
     EngineError::Unavailable { node: consensus.node_id(), reason: reason.into() }
 }
 
+pub(super) fn without_data(consensus: &Consensus) -> EngineError {
+    unavailable(consensus, "it has no data yet, or is still receiving it: send the request to another member")
+}
+
+/// Returns once an application's state machine may be read, even by an eventual read.
+pub(super) async fn until_joined(consensus: &Consensus, deadline: Deadline) -> Result<(), EngineError> {
+    if consensus.has_joined() {
+        return Ok(());
+    }
+    let mut failure = consensus.failure();
+    tokio::select! {
+        biased;
+        joined = tokio::time::timeout_at(deadline, consensus.until_joined()) => joined.map_err(|_| without_data(consensus)),
+        _ = failure.wait_for(Option::is_some) => Err(unavailable(consensus, "it is shutting down")),
+    }
+}
+
 pub(super) fn explain_propose(consensus: &Consensus, error: ProposeError) -> EngineError {
     match error {
         ProposeError::NotLeader => not_leading(consensus),

@@ -62,6 +62,7 @@ impl CustomEngine {
     ) -> Result<Bytes, EngineError> {
         let policy = self.read_policy.choose(consistency)?;
         read_barrier(&self.consensus, policy, deadline).await?;
+        availability::until_joined(&self.consensus, deadline).await?;
         self.state_machine.query(query).map_err(|error| EngineError::Storage(Arc::new(error)))
     }
 

@@ -19,10 +19,10 @@ mod error;
 mod etcd;
 mod headroom;
 mod lease;
+mod machine;
 mod operation;
 mod pipeline;
 mod read;
-mod submitter;
 #[cfg(test)]
 mod tests;
 mod write;
@@ -47,10 +47,10 @@ pub(crate) use auth::jwt::Issuer;
 pub use custom::CustomEngine;
 pub use error::EngineError;
 pub(crate) use lease::streams::KeepAliveApi;
+pub(crate) use machine::{Duties, Submission, Submitter};
 pub(crate) use operation::{OPERATIONS, decode, encode};
 pub(crate) use pipeline::{Answered, ENVELOPE_BYTES, Message, Pipeline};
 pub(crate) use read::responses::{Cost, Permit, Responses, SMALL_RESPONSE_BYTES_MAX};
-pub(crate) use submitter::Submitter;
 
 use crate::consensus::{Consensus, LeaderInfo, Poison, StartError};
 use crate::limits::RANGES_AT_ONCE_MAX;
@@ -69,7 +69,6 @@ use lease::expiry::Expirer;
 use lease::holders::Holders;
 use lease::keeper::LeaseKeeper;
 use lease::renewals::Renewals;
-use read::joining::Joined;
 use write::pacing::Pacing;
 
 /// When a call must have its answer.
@@ -144,7 +143,6 @@ struct Inner {
     watches: Option<Hub>,
     config: EngineConfig,
     tuning: Tuning,
-    joined: Joined,
     /// The store is full once it has this many bytes; 0: there is no limit.
     store_bytes_max: AtomicU64,
     expirer: Expirer,
@@ -239,7 +237,6 @@ impl Engine {
                 watches,
                 config,
                 tuning,
-                joined: Joined::default(),
                 store_bytes_max: AtomicU64::new(0),
                 expirer,
                 lease_keeper,

@@ -14,7 +14,7 @@ use parking_lot::RwLock;
 
 use super::NodeError;
 use crate::consensus::StartError;
-use crate::state_machine::{AppliedState, CommittedEntry, StateDigest, StateMachine};
+use crate::state_machine::{AppliedState, CommittedEntry, MachineVersions, StateDigest, StateMachine};
 use crate::storage::{Durability, LogPosition, LogRecord, StorageEngine, StorageError, StorageOperation, StorageState};
 
 /// Stands for a part of the node until that is taken back. It has the only reference, unless the application has one.
@@ -141,6 +141,10 @@ impl StateMachine for Lent<dyn StateMachine> {
 
     fn applied(&self) -> AppliedState {
         self.ask("StateMachine::applied", |machine| machine.applied())
+    }
+
+    fn machine_versions(&self) -> MachineVersions {
+        self.ask("StateMachine::machine_versions", |machine| machine.machine_versions())
     }
 
     fn durable(&self) -> Option<LogPosition> {

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::{AppliedState, CommittedEntry, EntryContent, StateDigest, StateMachine, StoreTime};
+use super::{AppliedState, CommittedEntry, EntryContent, MachineVersions, StateDigest, StateMachine, StoreTime};
 use crate::storage::{LogPosition, StorageError};
 
 /// A state machine whose methods fail with [`StorageError::BrokenContract`] at its first mistake.
@@ -59,6 +59,10 @@ impl StateMachine for Checked {
             expected.store_time = found.store_time;
         }
         check_applied("StateMachine::apply", &found, &expected).map(|()| answers)
+    }
+
+    fn machine_versions(&self) -> MachineVersions {
+        self.machine.machine_versions()
     }
 
     fn may_block(&self, entry: &CommittedEntry) -> bool {

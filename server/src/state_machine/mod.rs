@@ -13,18 +13,21 @@ pub(crate) use checked::{Checked, check_applied, check_opened};
 /// The key-value store, by the name of where it keeps its history.
 pub use kv::KvStateMachine as RocksDBStateMachine;
 pub(crate) use name::{KEY_VALUE, are_compatible, is_custom};
-pub use typed::{Context, Machine};
+#[doc(hidden)]
+pub use typed::MachineVersions;
+pub use typed::{Context, Machine, codec};
 
 use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use crate::storage::{LogPosition, StorageError};
 
-/// Time as the cluster counts it: for how long it has had a leader since it was formed. It never jumps, and stands
-/// still while there is no leader. Wall clocks play no part.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+/// Time as the cluster counts it: for how long it has had a leader since it was formed. It never runs ahead, and stands
+/// still while there is no leader. A new leader continues from the time of the last log entry. Wall clocks play no part.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct StoreTime(pub Duration);
 
 impl StoreTime {
@@ -200,5 +203,11 @@ pub trait StateMachine: Send + Sync + 'static {
     /// a blocking thread, and the next `apply` waits for it.
     fn state_digest(&self) -> Option<StateDigest> {
         None
+    }
+
+    /// Only a [`Machine`] has versions.
+    #[doc(hidden)]
+    fn machine_versions(&self) -> MachineVersions {
+        MachineVersions::default()
     }
 }

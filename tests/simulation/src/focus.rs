@@ -34,6 +34,7 @@ pub(crate) enum Variant {
     Liveness,
     Stability,
     Delays,
+    TypedMachine,
 }
 
 impl Variant {

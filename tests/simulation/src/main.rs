@@ -6,6 +6,7 @@
 //! scenarios                   scripted runs
 //! liveness  progress          a round whose faults never end, and what it demands
 //! stability                   a round of short pauses, which must cause no election
+//! typed                       a run of an application's own state machine, with an upgrade
 //! generator  actions  focus   what happens in a round, and when
 //! workload  oracle            clients that share keys and leases, and what they may be told
 //! recovery  restore           how a round ends
@@ -54,6 +55,7 @@ mod seed;
 mod settings;
 mod stability;
 mod trace;
+mod typed;
 mod workload;
 
 use arguments::{Arguments, Task};

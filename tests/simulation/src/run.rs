@@ -20,7 +20,7 @@ use crate::process::Process;
 use crate::restore::OldClient;
 use crate::scenarios::Scenario;
 use crate::settings::{Joining, Settings, one_in, time_between};
-use crate::{clock, host, liveness, network, oracle, recovery, restore, stability, trace};
+use crate::{clock, host, liveness, network, oracle, recovery, restore, stability, trace, typed};
 
 /// An episode gives up after a minute without progress, so faults must end well before.
 const ROUND_MAX: Duration = Duration::from_secs(30);
@@ -60,6 +60,9 @@ pub(crate) fn simulate(
     host::install();
     network::install();
     oracle::install();
+    if scenario.is_none() && Variant::TypedMachine.is_drawn(10) {
+        return typed::simulate(duration, place).map(|()| Seen::default());
+    }
     let settings = scenario.map_or_else(Settings::draw, |scenario| scenario.settings);
     trace::say(&format!("{settings:?}"));
     // Every process refers to it, until this binary exits.

@@ -27,6 +27,8 @@ use std::time::Instant;
 
 use d_engine_common::{reached, without};
 use d_engine_proto::LogIndex;
+use d_engine_proto::v1::SnapshotPhase;
+use futures_util::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -116,6 +118,7 @@ struct Reclaim {
 pub(crate) struct Compactor {
     orders: mpsc::Sender<Order>,
     snapshots: Arc<Snapshots>,
+    phase: watch::Receiver<SnapshotPhase>,
     /// `None` once it was waited for.
     task: Mutex<Option<JoinHandle<()>>>,
 }
@@ -133,6 +136,10 @@ impl Compactor {
             Ok(_) | Err(SnapshotError::Empty) => Ok(()),
             Err(error) => Err(error),
         }
+    }
+
+    pub(crate) fn phase(&self) -> SnapshotPhase {
+        *self.phase.borrow()
     }
 
     /// Payload bytes applied since the start.
@@ -169,6 +176,8 @@ pub(crate) struct Compaction {
     /// A peer that matches less than this index gets a snapshot instead of the log.
     pub(crate) snapshot_below: Arc<AtomicU64>,
     pub(crate) metrics: Arc<Metrics>,
+    /// Whether the other members let this one build a snapshot now. `None`: they take no turns.
+    pub(crate) is_own_turn: Option<Box<dyn Fn() -> BoxFuture<'static, bool> + Send + Sync>>,
 }
 
 /// The position of a snapshot: its last entry, the bytes applied by then, and when it was made.
@@ -204,12 +213,18 @@ impl Compaction {
     pub(crate) fn start(self, poison: &Poison) -> Compactor {
         let (orders, ordered) = mpsc::channel(1);
         let snapshots = Arc::clone(&self.snapshots);
-        let task = tokio::spawn(poison.guard("log compaction", self.run(ordered, poison.failure())));
-        Compactor { orders, snapshots, task: Mutex::new(Some(task)) }
+        let (publish, phase) = watch::channel(SnapshotPhase::Unspecified);
+        let task = tokio::spawn(poison.guard("log compaction", self.run(ordered, publish, poison.failure())));
+        Compactor { orders, snapshots, phase, task: Mutex::new(Some(task)) }
     }
 
     /// `failure` is that of the node, or its regular end.
-    async fn run(self, mut orders: mpsc::Receiver<Order>, mut failure: watch::Receiver<Option<StartError>>) {
+    async fn run(
+        self,
+        mut orders: mpsc::Receiver<Order>,
+        phase: watch::Sender<SnapshotPhase>,
+        mut failure: watch::Receiver<Option<StartError>>,
+    ) {
         let mut ticks = tokio::time::interval(SNAPSHOT_CHECK_PERIOD);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut last, mut purging) = (Mark::default(), Purging::default());
@@ -231,7 +246,8 @@ impl Compaction {
             let may_be_due = order.is_none() && Moment::now() >= not_before;
             let is_due = may_be_due
                 && (self.is_due(last, is_needed).await || (!is_needed && self.is_stale(&mut reviewed).await));
-            if order.is_none() && !is_due {
+            phase.send_replace(if is_due { SnapshotPhase::Due } else { SnapshotPhase::Unspecified });
+            if order.is_none() && (!is_due || self.waits_for_turn(last).await) {
                 self.sweep().await;
                 continue;
             }
@@ -245,7 +261,9 @@ impl Compaction {
                 continue;
             }
             let bytes = self.snapshots.applied_bytes();
+            phase.send_replace(SnapshotPhase::Building);
             let built = self.build().await;
+            phase.send_replace(SnapshotPhase::Unspecified);
             match &built {
                 Ok(snapshot) => {
                     let now = Mark { index: snapshot.position().index.get(), bytes, at: Moment::now() };
@@ -269,6 +287,15 @@ impl Compaction {
                 // The caller may be gone.
                 let _ = order.done.send(built.map(|snapshot| snapshot.position().index));
             }
+        }
+    }
+
+    /// Only a snapshot that is due by the policy waits, and only until it is overdue.
+    async fn waits_for_turn(&self, last: Mark) -> bool {
+        let may_wait = self.policy.is_reached(last, self.applied_mark(), 1) && !self.is_overdue(last);
+        match &self.is_own_turn {
+            Some(is_own_turn) if may_wait => !is_own_turn().await,
+            _ => false,
         }
     }
 

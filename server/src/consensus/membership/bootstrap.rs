@@ -117,8 +117,6 @@ impl Bootstrap {
             initial_cluster: self.initial_cluster.clone(),
             client_address: self.client_address.clone(),
             application_address: self.application_address.clone(),
-            candidacy: None,
-            has_fast_quorum: false,
             known_incarnation: effective.membership().get_node(&route.from).map_or(0, |member| member.incarnation),
             membership: committed.log_id().as_ref().map(log_id_to_wire),
             is_member: committed.membership().get_node(&route.from).is_some_and(of_sender),
@@ -168,7 +166,8 @@ impl Bootstrap {
                 })
                 .map_or_else(String::new, |member| member.peer_address.clone()),
             former_incarnations: self.former_incarnations.clone(),
-            connected: Vec::new(),
+            // The service for the peers fills in the rest.
+            ..Default::default()
         }
     }
 

@@ -92,6 +92,7 @@ impl MembershipTask {
     /// A node that is no member may be added if it has no data, or this cluster's: a leader that was adding it may have
     /// been lost before that was committed.
     pub(super) fn check_fitness(&self, address: &str, hello: &v1::HelloResponse) -> Result<(), ChangeError> {
+        let agreed = self.state_machine.machine_versions().agreed;
         let reason = match self.bootstrap.local.cluster_id() {
             _ if hello.protocol_version != d_engine_proto::PEER_PROTOCOL_VERSION => {
                 format!(
@@ -107,6 +108,10 @@ impl MembershipTask {
             _ if reported_level(hello) < self.forwarding.level().number() => {
                 "it runs an older version that cannot apply this cluster's log: upgrade it first".to_owned()
             }
+            _ if hello.machine_version < agreed => format!(
+                "the cluster has agreed on version {} of the machine, and the node runs an older release: upgrade it first",
+                agreed.unwrap_or_default()
+            ),
             Some(ours) if hello.cluster_id == 0 || hello.cluster_id == ours => return Ok(()),
             _ => format!(
                 "its data belongs to cluster {:016x}: move its data directory aside, and list a member of this cluster \

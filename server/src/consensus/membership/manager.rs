@@ -41,6 +41,7 @@ use crate::consensus::requests::Forwarding;
 use crate::consensus::types::{Member, server_state};
 use crate::limits::MEMBER_CHANGES_WAITING_MAX;
 use crate::metrics::{ChangeOutcome, Metrics};
+use crate::state_machine::StateMachine;
 
 /// How often a leader looks for something to do by itself. After a failure it waits five times as long.
 const ROUND: Duration = Duration::from_millis(200);
@@ -84,6 +85,7 @@ pub(crate) struct MembershipTask {
     pub(crate) set_back: Arc<SetBack>,
     pub(crate) transfer: Transfer,
     pub(crate) forwarding: Arc<Forwarding>,
+    pub(crate) state_machine: Arc<dyn StateMachine>,
     pub(crate) metrics: Arc<Metrics>,
 }
 

@@ -23,6 +23,7 @@ mod repeated_warning;
 mod replication_monitor;
 mod silent_leader;
 mod snapshot_sender;
+mod snapshot_turns;
 mod standing;
 mod state_hash;
 mod timeouts;

@@ -292,6 +292,20 @@ impl Peers {
         answer
     }
 
+    /// Says hello to a member. Fails if another node responds.
+    pub(crate) async fn hello_to_member(
+        &self,
+        id: u32,
+        member: &Member,
+        timeout: Duration,
+    ) -> Result<v1::HelloResponse, String> {
+        let address = self.address_of(id, member);
+        let hello = tokio::time::timeout(timeout, self.hello(id, &address, Vec::new(), None)).await;
+        let hello = hello.map_err(|_| "the request timed out")??;
+        let is_member = (hello.node_id, hello.incarnation) == (id, member.incarnation);
+        if is_member { Ok(hello) } else { Err("another node responds at its address".to_owned()) }
+    }
+
     /// Whether a hello that was meant for node `to` was answered by another node, or by one of another cluster.
     pub(super) fn is_stranger(&self, to: u32, hello: &v1::HelloResponse) -> bool {
         let is_of_another_cluster = self.local.cluster_id().is_some_and(|own| ![0, own].contains(&hello.cluster_id));

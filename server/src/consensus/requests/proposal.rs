@@ -19,10 +19,12 @@ pub(crate) struct EntryNeeds {
     pub(crate) level: FeatureLevel,
     /// That the command is the first one of its entry, so that the whole answer budget is free.
     pub(crate) first_place: bool,
+    /// The only term that the entry may have.
+    pub(crate) term: Option<u64>,
 }
 
 impl EntryNeeds {
-    pub(crate) const NOTHING: Self = Self { level: FeatureLevel::Base, first_place: false };
+    pub(crate) const NOTHING: Self = Self { level: FeatureLevel::Base, first_place: false, term: None };
 }
 
 /// What pending commands take of the node.

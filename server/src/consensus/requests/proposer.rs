@@ -241,6 +241,13 @@ impl Batcher {
         // A real thread can be preempted anywhere, and a simulated one only where it yields.
         #[cfg(simulation)]
         tokio::task::yield_now().await;
+        // Below, openraft appends the entry only in the term of the stamp.
+        let term = stamp.map(|stamp| stamp.term);
+        let is_outdated = |proposal: &mut Proposal| proposal.needs.term.is_some() && proposal.needs.term != term;
+        proposals.extract_if(.., is_outdated).for_each(|proposal| proposal.fail(&ProposeError::NotLeader));
+        if proposals.is_empty() {
+            return;
+        }
         let store_time = stamp.map_or_else(StoreTime::default, |stamp| stamp.store_time);
         let mut commands = Vec::with_capacity(proposals.iter().map(|proposal| proposal.commands.len()).sum());
         for proposal in &proposals {

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use d_engine_proto::{Epoch, ErrorCode, LogIndex, Revision, v1};
+use d_engine_proto::{Epoch, ErrorCode, Revision, v1};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
@@ -21,6 +21,9 @@ use crate::limits::CHECK_TIMEOUT;
 use crate::metrics::Metrics;
 use crate::state_machine::StateMachine;
 use crate::tls::OwnCertificates;
+
+/// How long a backup waits for what the leader has committed.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Its methods do what those of [`Engine`](crate::engine::Engine) with the same names do.
 pub(crate) struct CustomAdmin {
@@ -92,7 +95,8 @@ impl CustomAdmin {
         let report = move || {
             let Self { consensus, config, metrics, started, .. } = &*admin;
             let alarms = alarms::raised(CUSTOM_CONDITIONS, &*admin);
-            let load = v1::NodeLoad { alarms, ..metrics.load(&consensus.figures(), &[], &[]) };
+            let load =
+                v1::NodeLoad { alarms, backup_may_pause_writes: true, ..metrics.load(&consensus.figures(), &[], &[]) };
             let status = status::status(consensus, config, *started, problem(consensus), load);
             v1::StatusResponse { header: admin.header(), ..status }
         };
@@ -119,7 +123,9 @@ impl CustomAdmin {
     }
 
     pub(crate) async fn backup(&self) -> Result<PieceStream, EngineError> {
-        if self.consensus.progress().applied == LogIndex(0) {
+        // The CLI prefers a follower, which should have the leader's latest writes. A backup needs no quorum, though.
+        let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, self.consensus.confirm_read()).await;
+        if !self.consensus.has_joined() {
             return Err(unavailable(&self.consensus, "it has no data to back up yet"));
         }
         let machine = self.state_machine.clone();

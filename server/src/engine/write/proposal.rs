@@ -17,7 +17,11 @@ impl Engine {
     /// proposed once more, as the first one of an entry: that one has the whole budget.
     pub(super) async fn commit(&self, flow: Flow, write: &Admitted, deadline: Deadline) -> Result<Bytes, EngineError> {
         let propose = |first_place| {
-            self.consensus().propose_with(flow, write.encoded.clone(), EntryNeeds { level: write.level, first_place })
+            self.consensus().propose_with(
+                flow,
+                write.encoded.clone(),
+                EntryNeeds { level: write.level, first_place, term: None },
+            )
         };
         #[cfg(fault_points)]
         crate::faults::reached(crate::faults::BEFORE_PROPOSE, write.method).await?;
@@ -57,7 +61,7 @@ impl Engine {
             (ticket, write.encoded)
         });
         let commands: VecDeque<_> = encoded.collect();
-        self.consensus().propose_all_in(self.flow(), commands, EntryNeeds { level, first_place: false }, gathering);
+        self.consensus().propose_all_in(self.flow(), commands, EntryNeeds { level, ..EntryNeeds::NOTHING }, gathering);
     }
 
     /// Proposes renewals of leases, which do not queue behind other writes.

@@ -222,7 +222,7 @@ async fn a_member_that_started_empty_shows_its_application_no_keys_until_it_has_
     assert!(engine.problem().is_some());
 
     drop(holds);
-    within(engine.until_joined()).await;
+    within(engine.consensus().until_joined()).await;
     assert_eq!(errors().await, [None; 5]);
 }
 

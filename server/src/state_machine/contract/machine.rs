@@ -8,12 +8,16 @@ use crate::state_machine::{Context, Machine};
 
 /// Two hash maps with two keys have the same order half of the time, so one copy would prove little.
 const COPIES: usize = 24;
+/// A timer that is still due after so many of its commands never ends.
+const TIMERS_MAX: usize = 1000;
 
 /// Applies the commands, one second of store time apart, to several machines from `new`, and checks after each that:
 ///
 /// - all have the same state, response and digest;
 /// - the command and the response survive their encoding;
 /// - a snapshot restores the state, both into a new machine and over an older state.
+///
+/// The commands run at the machine's own version. Whenever a timer is due, its command is checked too.
 ///
 /// # Errors
 /// The first rule that is broken.
@@ -26,11 +30,20 @@ where
     let mut members = Members { unencoded: new(), first: new(), copies, restarted: new(), lagging: new() };
     same_state("every new machine must have the same state", &members.first, &members.unencoded)?;
     members.restore(new()).map_err(|violation| violation.at("before the first command"))?;
-    let mut context = Context::default();
+    let mut context = Context { version: M::VERSION, term: 1, ..Context::default() };
     for (index, command) in commands.into_iter().enumerate() {
         context.time = context.time.after_ms(STEP_MS);
-        let checked = members.apply(command, &context).and_then(|()| members.restore(new()));
-        checked.map_err(|violation| violation.at(&format!("commands[{index}]")))?;
+        context.index += 1;
+        let check =
+            |members: &mut Members<M>, command| members.apply(command, &context).and_then(|()| members.restore(new()));
+        check(&mut members, command).map_err(|violation| violation.at(&format!("commands[{index}]")))?;
+        let due = |members: &Members<M>| members.first.next_timer().filter(|(due, _)| *due <= context.time);
+        for _ in 0..TIMERS_MAX {
+            let Some((_, command)) = due(&members) else { break };
+            check(&mut members, command)
+                .map_err(|violation| violation.at(&format!("a timer after commands[{index}]")))?;
+        }
+        equal("the command of a timer must clear the timer", &None, &due(&members).map(|(due, _)| due))?;
     }
     Ok(())
 }
@@ -53,8 +66,10 @@ where
     M::Response: PartialEq + Debug,
 {
     fn apply(&mut self, command: M::Command, context: &Context) -> Result<(), Violation> {
+        let version = M::required_version(&command);
+        equal("a command must not require more than the machine's VERSION", &version.min(M::VERSION), &version)?;
         let encoded = succeeds("encoding the command", codec::encode(&command))?;
-        let decoded = || succeeds("decoding the command", codec::read_strictly::<M::Command>(&encoded[..]));
+        let decoded = || succeeds("decoding the command", codec::read::<M::Command>(&encoded[..]));
         let response = self.first.apply(decoded()?, context);
         let agrees = |rule: &str, machine: &mut M, command| {
             equal(rule, &response, &machine.apply(command, context))?;
@@ -66,7 +81,7 @@ where
         agrees("a command must survive its encoding", &mut self.unencoded, command)?;
         agrees("a restored machine must behave like the original", &mut self.restarted, decoded()?)?;
         let sent = succeeds("encoding the response", codec::encode(&response))?;
-        let received = succeeds("decoding the response", codec::read(&sent[..]))?;
+        let received = succeeds("decoding the response", codec::read_response(&sent[..]))?;
         equal("a response must survive its encoding", &response, &received)
     }
 

@@ -1,29 +1,34 @@
-//! Makes a [`StateMachine`] of a [`Machine`], by keeping its position, membership and sessions.
+//! Makes a [`StateMachine`] of a [`Machine`], by keeping its position, membership, version and sessions.
 //!
 //! It has no files. A node that starts restores its latest snapshot and replays the log.
 
 use std::fs::{self, File};
-use std::io::{self, BufReader};
+use std::io::{self, BufReader, BufWriter, Write};
 use std::path::Path;
 
 use bytes::Bytes;
+use d_engine_common::without;
 use d_engine_proto::v1;
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
 use tokio::sync::watch;
 
 use super::format::{self, Action, ENGINE_FILE, MACHINE_FILE, Reply, SESSION_TTL_MS, Saved};
-use super::{Context, Machine, codec};
+use super::{Context, Machine, MachineVersions, codec};
 use crate::state_machine::kv::{KvError, SessionTable};
 use crate::state_machine::{AppliedState, CommittedEntry, EntryContent, StateDigest, StateMachine, StoreTime, name};
 use crate::storage::{LogPosition, StorageError, io_error};
 
+const FILE_BUFFER_BYTES: usize = 256 << 10;
+
 pub(crate) struct Adapter<M> {
-    /// Locked first, and for all of `apply`, `save` and `restore`. So `apply` waits for a snapshot here, and not at
+    /// Locked first, and for all of `apply`, `restore`, and a `save` without a copy. So `apply` waits for a snapshot here, and not at
     /// `machine`, where it would keep readers out.
     sessions: Mutex<Sessions>,
     /// `None` after a change has failed or panicked: a half-changed state is never read or saved.
     machine: RwLock<Option<M>>,
+    /// The agreed version. It has a lock of its own, because a hello must not wait for the application.
+    version: Mutex<Option<u32>>,
     /// Sent after `machine` is unlocked, which wakes the readers.
     applied: watch::Sender<AppliedState>,
 }
@@ -37,19 +42,31 @@ struct Sessions {
 impl<M: Machine> Adapter<M> {
     pub(crate) fn new(machine: M) -> Self {
         const { assert!(!name::is_reserved(M::NAME), "Machine::NAME must not be empty, \"custom\" or \"d-engine-kv\"") };
-        Self { sessions: Mutex::default(), machine: RwLock::new(Some(machine)), applied: watch::Sender::default() }
+        let (machine, applied) = (RwLock::new(Some(machine)), watch::Sender::default());
+        Self { sessions: Mutex::default(), machine, version: Mutex::default(), applied }
     }
 
     /// Reads the state between two entries, without blocking the thread. Never returns once a change has failed.
     pub(crate) async fn read<T>(&self, read: impl FnOnce(&M) -> T) -> T {
+        let mut read = Some(read);
+        self.wait_for(move |machine| read.take().map(|read| read(machine))).await
+    }
+
+    /// Reads the state now and after later entries, until `condition` returns something.
+    pub(crate) async fn wait_for<T>(&self, mut condition: impl FnMut(&M) -> Option<T>) -> T {
         // An async lock would be handed to a waiting task, and hold up `apply` while that task's runtime is blocked.
-        let mut applied = self.applied.subscribe();
+        let mut applied = self.subscribe();
         loop {
-            if let Some(Some(machine)) = self.machine.try_read().as_deref() {
-                return read(machine);
+            if let Some(found) = self.machine.try_read().and_then(|machine| condition(machine.as_ref()?)) {
+                return found;
             }
             let _ = applied.changed().await;
         }
+    }
+
+    /// Changes with every entry and every snapshot.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<AppliedState> {
+        self.applied.subscribe()
     }
 
     pub(crate) async fn until_applied(&self, index: u64) {
@@ -68,14 +85,28 @@ impl<M: Machine> Adapter<M> {
     fn apply_commands(
         &self,
         sessions: &mut Sessions,
-        index: u64,
-        context: &Context,
+        position: LogPosition,
+        time: StoreTime,
         commands: &[Bytes],
     ) -> Result<Vec<Bytes>, StorageError> {
+        let (term, index, version) = (position.term.get(), position.index.get(), self.version.lock().unwrap_or(0));
+        let mut context = Context { time, version, term, index };
         let actions = commands.iter().map(format::decode_request::<M>).collect::<io::Result<Vec<_>>>();
         let actions = actions.map_err(|error| undecodable::<M>(&format!("a command in log entry {index}"), &error))?;
         let replies: Vec<_> = self.change(|machine| {
-            Ok(actions.into_iter().map(|action| sessions.apply(machine, action, context)).collect())
+            let apply = |action| match action {
+                Action::OpenSession => sessions.open(time),
+                Action::Agree(version) => {
+                    if version > context.version {
+                        tracing::info!(version, index, "the cluster has agreed on a new version of the machine");
+                        context.version = version;
+                    }
+                    *self.version.lock() = Some(context.version);
+                    Ok(Reply::default())
+                }
+                Action::Apply { call, hash, command } => sessions.apply(machine, call, hash, command, &context),
+            };
+            Ok(actions.into_iter().map(apply).collect())
         })?;
         sessions.table.end_entry();
         let failed =
@@ -88,17 +119,20 @@ impl<M: Machine> Adapter<M> {
 }
 
 impl Sessions {
+    fn open(&mut self, time: StoreTime) -> Result<Reply, KvError> {
+        self.last_id += 1;
+        self.table.open(self.last_id, SESSION_TTL_MS, time)?;
+        Ok(Reply { session: self.last_id, ..Reply::default() })
+    }
+
     fn apply<M: Machine>(
         &mut self,
         machine: &mut M,
-        action: Action<M::Command>,
+        call: v1::SessionCall,
+        hash: u64,
+        command: M::Command,
         context: &Context,
     ) -> Result<Reply, KvError> {
-        let Action::Apply { call, hash, command } = action else {
-            self.last_id += 1;
-            self.table.open(self.last_id, SESSION_TTL_MS, context.time)?;
-            return Ok(Reply { session: self.last_id, ..Reply::default() });
-        };
         let response = self.table.apply_once(call, hash, context.time, || {
             let encoded = codec::encode(&machine.apply(command, context));
             // The state is sound, so only the caller gets an error.
@@ -130,8 +164,7 @@ impl<M: Machine> StateMachine for Adapter<M> {
             EntryContent::Membership(membership) => applied.membership = Some((entry.position, membership.clone())),
             EntryContent::Commands { store_time, commands } => {
                 applied.store_time = *store_time;
-                let context = Context { time: *store_time };
-                replies = self.apply_commands(&mut sessions, entry.position.index.get(), &context, commands)?;
+                replies = self.apply_commands(&mut sessions, entry.position, *store_time, commands)?;
             }
         }
         self.applied.send_replace(applied);
@@ -162,17 +195,28 @@ impl<M: Machine> StateMachine for Adapter<M> {
             membership_position: membership_position.map(Into::into),
             membership: membership.unwrap_or_default(),
             last_session: sessions.last_id,
-            sessions: sessions.table.records().collect(),
+            sessions: sessions.table.records().filter(|_| !without!("snapshot-sessions")).collect(),
+            version: *self.version.lock(),
         };
-        // Into memory first, so that commands do not wait for the disk.
-        let mut state = Vec::new();
-        let written = self.machine.read().as_ref().ok_or_else(StorageError::stopped)?.save(&mut state);
-        written.map_err(|error| failure::<M>(format!("Machine::save failed: {error}")))?;
-        drop(sessions);
-        for (file, content) in [(ENGINE_FILE, &format::encode(&saved)[..]), (MACHINE_FILE, &state[..])] {
-            let path = directory.join(file);
-            fs::write(&path, content).map_err(|error| io_error("write", &path, &error))?;
+        let (engine_file, machine_file) = (directory.join(ENGINE_FILE), directory.join(MACHINE_FILE));
+        let not_saved = |error| failure::<M>(format!("Machine::save failed: {error}"));
+        let not_written = |error| io_error("write", &machine_file, &error);
+        let locked = self.machine.read();
+        let machine = locked.as_ref().ok_or_else(StorageError::stopped)?;
+        if let Some(copy) = machine.clone_for_snapshot() {
+            drop((locked, sessions));
+            let mut file =
+                BufWriter::with_capacity(FILE_BUFFER_BYTES, File::create(&machine_file).map_err(not_written)?);
+            copy.save(&mut file).map_err(not_saved)?;
+            file.flush().map_err(not_written)?;
+        } else {
+            // Into memory first, so that commands do not wait for the disk.
+            let mut state = Vec::new();
+            machine.save(&mut state).map_err(not_saved)?;
+            drop((locked, sessions));
+            fs::write(&machine_file, state).map_err(not_written)?;
         }
+        fs::write(&engine_file, saved.to_bytes()).map_err(|error| io_error("write", &engine_file, &error))?;
         Ok(applied)
     }
 
@@ -185,12 +229,14 @@ impl<M: Machine> StateMachine for Adapter<M> {
             read => read.map_err(|error| io_error("read", &engine_file, &error))?,
         };
         let saved: Saved = format::decode(&encoded.into()).map_err(invalid)?;
+        format::check_version::<M>(saved.version).map_err(invalid)?;
         let table = SessionTable::restore(saved.sessions).map_err(io::Error::other).map_err(invalid)?;
         let state = File::open(&machine_file).map_err(|error| io_error("read", &machine_file, &error))?;
 
         let mut sessions = self.sessions.lock();
         self.change(|machine| machine.restore(&mut BufReader::new(state)).map_err(invalid))?;
         *sessions = Sessions { table, last_id: saved.last_session };
+        *self.version.lock() = saved.version;
         self.applied.send_replace(AppliedState {
             position: saved.position.map(Into::into),
             store_time: StoreTime::from_nanos(saved.store_time_ns),
@@ -200,7 +246,13 @@ impl<M: Machine> StateMachine for Adapter<M> {
     }
 
     fn state_digest(&self) -> Option<StateDigest> {
-        self.machine.read().as_ref()?.digest()
+        let digest = self.machine.read().as_ref()?.digest()?;
+        // A new field changes the hash even while it is empty. Version 0 changes nothing, for the members of 0.7.0.
+        Some(StateDigest { version: digest.version ^ M::VERSION.reverse_bits(), ..digest })
+    }
+
+    fn machine_versions(&self) -> MachineVersions {
+        MachineVersions { supported: Some(M::VERSION), agreed: *self.version.lock() }
     }
 }
 

@@ -1,18 +1,39 @@
-//! Encodes the application's values as MessagePack.
+//! The default encoding of a [`Machine`](super::Machine)'s values, for your own `save` and `restore`.
 //!
-//! Fields and variants are stored by name, so that types can evolve. Unlike JSON, it keeps every float exactly and takes
-//! any map key. Types such as `IpAddr` use their text form, the only one that serde reads inside tagged enums.
+//! It is MessagePack. Fields and variants are stored by name, so that types can evolve. Unlike JSON, it keeps every float
+//! exactly and takes any map key. Types such as `IpAddr` use their text form, the only one that serde reads inside tagged
+//! enums.
 
 use std::io::{self, Read, Write};
 
+use d_engine_proto::limits::REQUEST_BYTES_MAX;
+use rmp_serde::config::BytesMode;
 use rmp_serde::{Deserializer, Serializer};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::strict;
 
-pub(crate) fn write(value: &impl Serialize, output: impl Write) -> io::Result<()> {
-    value.serialize(&mut Serializer::new(output).with_struct_map().with_human_readable()).map_err(io::Error::other)
+/// Encodes a value, as the default [`Machine::save`](super::Machine::save) does.
+///
+/// # Errors
+/// If the value's `Serialize` or the output fails.
+pub fn write(value: &impl Serialize, output: impl Write) -> io::Result<()> {
+    write_with(value, output, BytesMode::Normal)
+}
+
+/// Decodes a value, as the default [`Machine::restore`](super::Machine::restore) does.
+///
+/// # Errors
+/// If the input fails or is no such value, or has an unknown field: a node that ignored one would diverge from those that
+/// know it.
+pub fn read<T: DeserializeOwned>(input: impl Read) -> io::Result<T> {
+    strict::deserialize(&mut Deserializer::new(input).with_human_readable()).map_err(io::Error::other)
+}
+
+fn write_with(value: &impl Serialize, output: impl Write, bytes: BytesMode) -> io::Result<()> {
+    let mut serializer = Serializer::new(output).with_struct_map().with_human_readable().with_bytes(bytes);
+    value.serialize(&mut serializer).map_err(io::Error::other)
 }
 
 pub(crate) fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
@@ -20,12 +41,23 @@ pub(crate) fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
     write(value, &mut encoded).map(|()| encoded)
 }
 
-/// Decodes a response, to which a newer leader may have added fields.
-pub(crate) fn read<T: DeserializeOwned>(input: impl Read) -> io::Result<T> {
-    T::deserialize(&mut Deserializer::new(input).with_human_readable()).map_err(io::Error::other)
+/// Also decodes the command, because one that cannot be decoded would stop every member.
+pub(crate) fn encode_command<C: Serialize + DeserializeOwned>(command: &C) -> io::Result<Vec<u8>> {
+    let encoded = encode(command)?;
+    // A `Vec<u8>` takes up to two bytes for each of its own. The compact form is only a fallback, because some types, such
+    // as tagged enums, do not read it.
+    if encoded.len() as u64 > REQUEST_BYTES_MAX {
+        let mut compact = Vec::new();
+        write_with(command, &mut compact, BytesMode::ForceIterables)?;
+        let is_same = |decoded: C| encode(&decoded).is_ok_and(|again| again.len() == encoded.len());
+        if compact.len() as u64 <= REQUEST_BYTES_MAX && read(&compact[..]).is_ok_and(is_same) {
+            return Ok(compact);
+        }
+    }
+    read::<C>(&encoded[..]).map(drop).map(|()| encoded)
 }
 
-/// Decodes a command or a snapshot. A node that ignored an unknown field would diverge from those that know it.
-pub(crate) fn read_strictly<T: DeserializeOwned>(input: impl Read) -> io::Result<T> {
-    strict::deserialize(&mut Deserializer::new(input).with_human_readable()).map_err(io::Error::other)
+/// Ignores unknown fields, which a newer leader may have added.
+pub(crate) fn read_response<T: DeserializeOwned>(input: impl Read) -> io::Result<T> {
+    T::deserialize(&mut Deserializer::new(input).with_human_readable()).map_err(io::Error::other)
 }

@@ -2,13 +2,14 @@
 //! `tests/recording.rs` has the bytes.
 //!
 //! ```text
-//! a command, in the log and when forwarded     MAGIC  VERSION  Request
+//! a command, in the log and when forwarded     MAGIC  format  Request
 //! its result, when forwarded                   Reply
-//! a snapshot's file `engine`                   MAGIC  VERSION  Saved
+//! a snapshot's file `engine`                   MAGIC  format  Saved
 //! a snapshot's file `machine`                  what Machine::save wrote
 //! ```
 //!
-//! Protobuf skips unknown fields, so a new field that affects the state needs a new version.
+//! Protobuf skips unknown fields, so a new field that affects the state needs a new format. Format 2 adds the machine's
+//! version. Whatever lacks that is written in format 1, so a rollback to 0.7.0 stays possible.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,7 +23,7 @@ use crate::storage::LogPosition;
 
 /// Begins neither text nor MessagePack, which the log of another state machine is likely to contain.
 const MAGIC: u8 = 0xc1;
-const VERSION: u8 = 1;
+const FORMAT_MAX: u8 = 2;
 
 pub(super) const ENGINE_FILE: &str = "engine";
 pub(super) const MACHINE_FILE: &str = "machine";
@@ -32,11 +33,24 @@ pub(super) const SESSION_TTL_MS: u64 = 3_600_000;
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Request {
-    /// `None`: opens a session, and has no command.
+    /// `None`: the request has no command. Without a version, it opens a session.
     #[prost(message, optional, tag = "1")]
     pub(crate) call: Option<v1::SessionCall>,
     #[prost(bytes = "bytes", tag = "2")]
     pub(crate) command: Bytes,
+    /// In the log, a version that all members support. When forwarded, the lowest one that the sender needs.
+    #[prost(uint32, optional, tag = "3")]
+    pub(crate) version: Option<u32>,
+}
+
+impl Request {
+    pub(crate) fn agreement(version: u32) -> Self {
+        Self { version: Some(version), ..Self::default() }
+    }
+
+    pub(crate) fn to_bytes(&self) -> Bytes {
+        encode(self, self.version)
+    }
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -75,6 +89,15 @@ pub(super) struct Saved {
     /// Encoded [`v1::StoredSession`]s. The hash of a command is its CRC-32C.
     #[prost(btree_map = "uint64, bytes", tag = "6")]
     pub(super) sessions: BTreeMap<u64, Vec<u8>>,
+    /// The agreed version.
+    #[prost(uint32, optional, tag = "7")]
+    pub(super) version: Option<u32>,
+}
+
+impl Saved {
+    pub(super) fn to_bytes(&self) -> Bytes {
+        encode(self, self.version)
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -97,18 +120,18 @@ impl From<Position> for LogPosition {
     }
 }
 
-pub(crate) fn encode(message: &impl Message) -> Bytes {
+fn encode(message: &impl Message, version: Option<u32>) -> Bytes {
     let mut encoded = Vec::with_capacity(2 + message.encoded_len());
-    encoded.extend([MAGIC, VERSION]);
+    encoded.extend([MAGIC, if version.is_some() { 2 } else { 1 }]);
     message.encode_raw(&mut encoded);
     encoded.into()
 }
 
 pub(super) fn decode<T: Message + Default>(encoded: &Bytes) -> io::Result<T> {
     match encoded[..] {
-        [MAGIC, VERSION, ..] => Ok(T::decode(encoded.slice(2..))?),
-        [MAGIC, version, ..] => {
-            Err(io::Error::other(format!("it has format {version}, but this d-engine only reads format {VERSION}")))
+        [MAGIC, 1..=FORMAT_MAX, ..] => Ok(T::decode(encoded.slice(2..))?),
+        [MAGIC, format, ..] => {
+            Err(io::Error::other(format!("it has format {format}, but this d-engine only reads up to {FORMAT_MAX}")))
         }
         _ => Err(io::Error::other("it was not written by a Replica")),
     }
@@ -117,11 +140,18 @@ pub(super) fn decode<T: Message + Default>(encoded: &Bytes) -> io::Result<T> {
 /// A decoded [`Request`].
 pub(crate) enum Action<C> {
     OpenSession,
+    Agree(u32),
     Apply { call: v1::SessionCall, hash: u64, command: C },
 }
 
 pub(crate) fn decode_request<M: Machine>(encoded: &Bytes) -> io::Result<Action<M::Command>> {
-    let Request { call, command } = decode(encoded)?;
-    let Some(call) = call else { return Ok(Action::OpenSession) };
-    Ok(Action::Apply { call, hash: crc32c::crc32c(&command).into(), command: codec::read_strictly(&command[..])? })
+    let Request { call, command, version } = decode(encoded)?;
+    check_version::<M>(version)?;
+    let Some(call) = call else { return Ok(version.map_or(Action::OpenSession, Action::Agree)) };
+    Ok(Action::Apply { call, hash: crc32c::crc32c(&command).into(), command: codec::read(&command[..])? })
+}
+
+pub(super) fn check_version<M: Machine>(needed: Option<u32>) -> io::Result<()> {
+    let Some(needed) = needed.filter(|needed| *needed > M::VERSION) else { return Ok(()) };
+    Err(io::Error::other(format!("it needs version {needed} of the machine, but this node has version {}", M::VERSION)))
 }

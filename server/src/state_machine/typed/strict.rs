@@ -175,7 +175,7 @@ mod tests {
     }
 
     fn decode<T: DeserializeOwned>(value: &impl Serialize) -> Result<T, String> {
-        codec::read_strictly(&codec::encode(value).unwrap()[..]).map_err(|error| error.to_string())
+        codec::read(&codec::encode(value).unwrap()[..]).map_err(|error| error.to_string())
     }
 
     fn keyed<K: Ord>(key: K) -> BTreeMap<K, u8> {

@@ -19,6 +19,8 @@ mod portable;
 mod released_machine;
 mod released_programs;
 mod replica;
+mod replica_control;
+mod scheduler;
 mod send;
 mod staleness;
 mod stopping;

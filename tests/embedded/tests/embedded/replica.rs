@@ -58,7 +58,7 @@ impl Machine for Older {
     fn apply(&mut self, _: OlderCommand, _: &Context) {}
 }
 
-fn config(fleet: &Fleet, id: u32) -> RaftNodeConfig {
+pub(super) fn config(fleet: &Fleet, id: u32) -> RaftNodeConfig {
     RaftNodeConfig::default().with_override_config(fleet.config(id)).unwrap()
 }
 
@@ -66,7 +66,7 @@ async fn start(fleet: &Fleet, id: u32) -> Replica<Counter> {
     Replica::start(config(fleet, id), Counter::default()).await.unwrap()
 }
 
-async fn make_leader(engine: &EmbeddedEngine, others: &[&EmbeddedEngine]) {
+pub(super) async fn make_leader(engine: &EmbeddedEngine, others: &[&EmbeddedEngine]) {
     let transfers = wait::until("the chosen leader", PATIENCE, || async {
         for other in others {
             let _ = other.consensus().unwrap().transfer_leadership(Some(NodeId(engine.node_id()))).await;
@@ -80,7 +80,7 @@ async fn make_leader(engine: &EmbeddedEngine, others: &[&EmbeddedEngine]) {
     }
 }
 
-async fn stop<const N: usize>(engines: [&EmbeddedEngine; N]) {
+pub(super) async fn stop<const N: usize>(engines: [&EmbeddedEngine; N]) {
     for engine in engines {
         engine.stop().await.unwrap();
     }

@@ -13,7 +13,7 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::format::{self, Reply, Request, SESSION_TTL_MS};
+use super::format::{Reply, Request, SESSION_TTL_MS};
 use super::{Adapter, Context, Machine, codec};
 use crate::state_machine::{CommittedEntry, EntryContent, StateMachine, StoreTime, contract};
 use crate::storage::{LogPosition, StorageError};
@@ -31,6 +31,7 @@ enum Command {
 
 impl Machine for Counter {
     const NAME: &'static str = "counter";
+    const VERSION: u32 = 3;
     type Command = Command;
     type Response = u64;
 
@@ -42,12 +43,12 @@ impl Machine for Counter {
 }
 
 fn open() -> Bytes {
-    format::encode(&Request::default())
+    Request::default().to_bytes()
 }
 
 fn request(sequence: u64, acknowledged_through: u64, command: &impl Serialize) -> Bytes {
     let call = Some(v1::SessionCall { session: 1, sequence, acknowledged_through });
-    format::encode(&Request { call, command: codec::encode(command).unwrap().into() })
+    Request { call, command: codec::encode(command).unwrap().into(), version: None }.to_bytes()
 }
 
 fn add(sequence: u64, acknowledged_through: u64) -> Bytes {
@@ -92,7 +93,8 @@ fn undecodable_command_fails_its_whole_entry() {
     for (command, reason) in [
         (request(2, 0, &json!({"Double": {}})), "unknown variant `Double`"),
         (request(2, 0, &json!({"Add": {"amount": 1, "fee": 2}})), "unknown field `fee`"),
-        (Bytes::from_static(b"\xc1\x02"), "format 2"),
+        (Request::agreement(4).to_bytes(), "needs version 4 of the machine, but this node has version 3"),
+        (Bytes::from_static(b"\xc1\x03"), "format 3"),
         (Bytes::new(), "not written by a Replica"),
     ] {
         let adapter = Adapter::new(Counter::default());
@@ -119,7 +121,7 @@ fn newer_version_reads_an_older_snapshot_and_an_older_version_rejects_new_fields
         limit: u64,
         total: u64,
     }
-    let newer: Newer = codec::read_strictly(&codec::encode(&Counter { total: 5 }).unwrap()[..]).unwrap();
+    let newer: Newer = codec::read(&codec::encode(&Counter { total: 5 }).unwrap()[..]).unwrap();
     assert_eq!((newer.limit, newer.total), (0, 5));
     let error = Counter::default().restore(&mut &codec::encode(&newer).unwrap()[..]).unwrap_err();
     assert_eq!(error.to_string(), "unknown field `limit`");
@@ -138,5 +140,5 @@ fn values_that_json_would_change_or_reject_are_kept() {
         BTreeMap::from([((1_u8, 2_u8), ())]),
         Tagged::Host { address: [127, 0, 0, 1].into() },
     );
-    assert_eq!(value, codec::read_strictly(&codec::encode(&value).unwrap()[..]).unwrap());
+    assert_eq!(value, codec::read(&codec::encode(&value).unwrap()[..]).unwrap());
 }

@@ -1,4 +1,4 @@
-//! The bytes of format 1. Never edit them: applications have them in logs and backups. A new format gets its own.
+//! The bytes of formats 1 and 2. Never edit them: applications have them in logs and backups. A new format gets its own.
 
 use super::*;
 
@@ -40,4 +40,19 @@ fn recorded_snapshot_is_restored_with_its_sessions() {
     assert_eq!(apply(&adapter, 1, &[ADD.into()]).unwrap().response[..], [100]);
     assert_eq!(total(&adapter), Some(100), "the retry is not applied");
     assert_eq!(apply(&adapter, 1, &[OPEN.into()]).unwrap().session, 2);
+}
+
+#[test]
+fn an_agreed_version_is_written_in_format_2_and_restored() {
+    const AGREE: &[u8] = b"\xc1\x02\x18\x02";
+    const ENGINE: &[u8] = b"\xc1\x02\x0a\x04\x08\x07\x10\x01\x38\x02";
+    assert_eq!(Request::agreement(2).to_bytes(), AGREE);
+    let (directory, adapter) = (tempfile::tempdir().unwrap(), Adapter::new(Counter::default()));
+    // A former leader's entry may have a lower version.
+    apply(&adapter, 0, &[AGREE.into(), Request::agreement(1).to_bytes()]).unwrap();
+    adapter.save(directory.path()).unwrap();
+    assert_eq!(Bytes::from(std::fs::read(directory.path().join("engine")).unwrap()), Bytes::from(ENGINE));
+    let restored = Adapter::new(Counter::default());
+    restored.restore(directory.path()).unwrap();
+    assert_eq!(restored.machine_versions().agreed, Some(2));
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use d_engine_common::without;
 use d_engine_proto::ErrorCode;
 use d_engine_proto::v1::{self, Consistency, Outcome};
 use futures_util::FutureExt;
@@ -16,17 +17,37 @@ use prost::Message;
 use tokio::sync::Semaphore;
 use tokio::time::timeout_at;
 
-use super::read::read_barrier;
-use super::write::forwarding::{explain_forward, is_temporary, pause_before_retry};
-use super::{Deadline, EngineError, ReadPolicy, TURN, availability, check_size, deadline_exceeded, write};
+use super::{propose, version};
 use crate::consensus::{Consensus, FeatureLevel, ForwardHandler, Role};
+use crate::engine::read::read_barrier;
+use crate::engine::write::forwarding::{explain_forward, is_temporary, pause_before_retry};
+use crate::engine::{Deadline, EngineError, ReadPolicy, TURN, availability, check_size, deadline_exceeded};
 use crate::limits::FORWARD_RETRY_PAUSE;
-use crate::state_machine::Machine;
-use crate::state_machine::typed::format::{self, Reply, Request};
+use crate::state_machine::typed::format::{self, Action, Reply, Request};
+use crate::state_machine::{Machine, MachineVersions, codec};
 
 /// Commands of one node that are in flight. Further ones wait, which keeps them within the session's window.
 const IN_FLIGHT_MAX: usize = 1024;
 const _: () = assert!(IN_FLIGHT_MAX as u64 <= d_engine_proto::limits::SESSION_WINDOW_CALLS);
+
+/// An encoded command, and what it needs.
+pub(crate) struct Submission {
+    pub(crate) command: Bytes,
+    /// Its [`Machine::required_version`].
+    pub(crate) version: u32,
+    /// The only term in which it may be applied. Such a command is never forwarded.
+    pub(crate) term: Option<u64>,
+}
+
+impl Submission {
+    pub(crate) fn of<M: Machine>(command: &M::Command) -> Result<Self, EngineError> {
+        let encoded = codec::encode_command(command).map_err(|error| {
+            let message = format!("the command cannot be encoded and decoded again: {error}");
+            EngineError::of(ErrorCode::InvalidArgument, Outcome::NotApplied, message)
+        })?;
+        Ok(Self { command: encoded.into(), version: M::required_version(command), term: None })
+    }
+}
 
 pub(crate) struct Submitter {
     consensus: Consensus,
@@ -51,11 +72,19 @@ impl Submitter {
                 let stopping = || EngineError::Unavailable { node, reason: "it is shutting down".to_owned() };
                 let consensus = consensus.ok_or_else(stopping)?;
                 // In the log, the command would stop this node, and every other one of its version.
-                format::decode_request::<M>(&request).map(drop).map_err(|error| {
+                let needed = format::decode_request::<M>(&request).map(|action| match action {
+                    Action::Agree(needed) => Some(needed),
+                    Action::OpenSession | Action::Apply { .. } => None,
+                });
+                let needed = needed.map_err(|error| {
                     let message = format!("the leader, node {node}, cannot decode the command: {error}; upgrade it");
                     EngineError::of(ErrorCode::Unsupported, Outcome::NotApplied, message)
                 })?;
-                propose(&consensus, request, Deadline::now() + timeout).await
+                let deadline = Deadline::now() + timeout;
+                match needed {
+                    Some(needed) => version::agree(&consensus, needed, deadline).await,
+                    None => propose(&consensus, request, None, deadline).await,
+                }
             };
             let failed = |error: EngineError| Reply::failed(error.detail(), error.to_string()).encode_to_vec().into();
             proposed.map(move |reply| reply.unwrap_or_else(failed)).boxed()
@@ -63,16 +92,16 @@ impl Submitter {
         self.consensus.serve_forwarded(handler, || FeatureLevel::Base);
     }
 
-    /// Has an encoded command applied at most once. The outcome of an error covers all attempts.
-    pub(crate) async fn submit(&self, command: Bytes, deadline: Deadline) -> Result<Reply, EngineError> {
-        check_size(command.len())?;
+    /// Has a command applied at most once. The outcome of an error covers all attempts.
+    pub(crate) async fn submit(&self, submission: Submission, deadline: Deadline) -> Result<Reply, EngineError> {
+        check_size(submission.command.len())?;
         let _permit = timeout_at(deadline, self.in_flight.acquire()).await.map_err(|_| deadline_exceeded(TURN))?;
         // Set once an attempt may have been applied. Until then, each attempt takes a new number: an old one would keep
         // the responses to later commands in the cache, whose being full may be why the attempt was rejected.
         let mut in_doubt: Option<Sequence> = None;
         let mut pause = FORWARD_RETRY_PAUSE;
         loop {
-            let error = match self.attempt(&command, &mut in_doubt, deadline).await {
+            let error = match self.attempt(&submission, &mut in_doubt, deadline).await {
                 Ok(reply) => return Ok(reply),
                 Err(error) => error,
             };
@@ -90,16 +119,27 @@ impl Submitter {
 
     async fn attempt(
         &self,
-        command: &Bytes,
+        Submission { command, version, term }: &Submission,
         in_doubt: &mut Option<Sequence>,
         deadline: Deadline,
     ) -> Result<Reply, EngineError> {
-        let was_in_doubt = in_doubt.is_some();
+        let (was_in_doubt, term) = (in_doubt.is_some(), term.filter(|_| !without!("decision-term")));
+        if let Some(term) = term
+            && (self.consensus.term().get() != term || self.consensus.role() != Role::Leader)
+        {
+            let message = format!("the command was decided in term {term}, in which this node no longer leads");
+            return Err(EngineError::of(ErrorCode::FailedPrecondition, Outcome::NotApplied, message));
+        }
+        // Once the agreement is committed, the command can only follow it in the log.
+        if !was_in_doubt && *version > self.consensus.machine_versions().agreed.unwrap_or(0) {
+            self.prepare(&Request::agreement(*version), "its version", deadline).await?;
+        }
         let sequence = match in_doubt.take() {
             Some(sequence) => sequence,
             None => self.session(deadline).await?.next(),
         };
-        let sent = self.send(&Request { call: Some(sequence.call()), command: command.clone() }, deadline).await;
+        let request = Request { call: Some(sequence.call()), command: command.clone(), version: None };
+        let sent = self.send(&request, term, deadline).await;
         if let Err(error) = &sent {
             sequence.session.state.lock().has_expired |= error.code() == ErrorCode::SessionExpired;
             *in_doubt = (was_in_doubt || error.detail().outcome() != Outcome::NotApplied).then_some(sequence);
@@ -113,17 +153,26 @@ impl Submitter {
         if let Some(session) = current.as_ref().filter(|session| !session.state.lock().has_expired) {
             return Ok(session.clone());
         }
-        // Whatever became of the session, the command was not sent.
-        let opened =
-            self.send(&Request::default(), deadline).await.map_err(|error| match error.detail().outcome() {
-                Outcome::NotApplied => error,
-                _ => availability::unavailable(&self.consensus, "no quorum has confirmed its session"),
-            })?;
+        let opened = self.prepare(&Request::default(), "its session", deadline).await?;
+        // The first command of a new cluster should not meet the rules of version 0. During an upgrade, this fails.
+        if let MachineVersions { supported: Some(supported), agreed } = self.consensus.machine_versions()
+            && supported > agreed.unwrap_or(0)
+        {
+            let _ = self.send(&Request::agreement(supported), None, deadline).await;
+        }
         Ok(current.insert(Arc::new(Session { id: opened.session, state: Mutex::default() })).clone())
     }
 
+    /// Sends a request for `what` a command needs. Whatever becomes of that, the command is not sent.
+    async fn prepare(&self, request: &Request, what: &str, deadline: Deadline) -> Result<Reply, EngineError> {
+        self.send(request, None, deadline).await.map_err(|error| match error.detail().outcome() {
+            Outcome::NotApplied => error,
+            _ => availability::unavailable(&self.consensus, format!("no quorum has confirmed {what}")),
+        })
+    }
+
     /// Sends a request to the leader, once.
-    async fn send(&self, request: &Request, deadline: Deadline) -> Result<Reply, EngineError> {
+    async fn send(&self, request: &Request, term: Option<u64>, deadline: Deadline) -> Result<Reply, EngineError> {
         let (consensus, timeout) = (&self.consensus, deadline.saturating_duration_since(Deadline::now()));
         if timeout.is_zero() {
             return Err(deadline_exceeded(TURN));
@@ -132,10 +181,14 @@ impl Submitter {
         let asked = *leader.borrow();
         let replaced = leader.wait_for(|leader| leader.is_some() && *leader != asked).map(|changed| changed.is_ok());
         let sent = async {
-            if consensus.role() == Role::Leader {
-                return propose(consensus, format::encode(request), deadline).await;
+            if consensus.role() != Role::Leader && term.is_none() {
+                let forwarded = consensus.forward(request.to_bytes(), timeout).await;
+                return forwarded.map_err(|error| explain_forward(consensus, error));
             }
-            consensus.forward(format::encode(request), timeout).await.map_err(|error| explain_forward(consensus, error))
+            match request.version {
+                Some(needed) => version::agree(consensus, needed, deadline).await,
+                None => propose(consensus, request.to_bytes(), term, deadline).await,
+            }
         };
         let reply = tokio::select! {
             biased;
@@ -170,6 +223,15 @@ impl Submitter {
         }
     }
 
+    /// Whether this node's state may be read with this consistency, without waiting.
+    pub(crate) fn is_readable(&self, consistency: Consistency) -> bool {
+        match self.read_policy.choose(consistency) {
+            Ok(Consistency::Eventual) => self.consensus.has_joined(),
+            Ok(Consistency::Lease) => self.consensus.read_by_lease().is_some(),
+            _ => false,
+        }
+    }
+
     /// Returns once this node's state may be read with this consistency. Retries through elections.
     pub(crate) async fn confirm_read(&self, consistency: Consistency, deadline: Deadline) -> Result<(), EngineError> {
         let mut policy = self.read_policy.choose(consistency)?;
@@ -182,7 +244,8 @@ impl Submitter {
                 }
                 Err(error)
                     if is_temporary(&error) && pause_before_retry(&self.consensus, &mut pause, deadline).await => {}
-                confirmed => return confirmed.map(drop),
+                Err(error) => return Err(error),
+                Ok(_) => return availability::until_joined(&self.consensus, deadline).await,
             }
         }
     }
@@ -200,14 +263,9 @@ impl Submitter {
         }
     }
 
-    async fn ended(&self) {
+    pub(super) async fn ended(&self) {
         let _ = self.consensus.failure().wait_for(Option::is_some).await;
     }
-}
-
-async fn propose(consensus: &Consensus, request: Bytes, deadline: Deadline) -> Result<Bytes, EngineError> {
-    let reply = timeout_at(deadline, consensus.propose(request)).await.map_err(|_| write::uncommitted())?;
-    reply.map_err(|error| availability::explain_propose(consensus, error))
 }
 
 struct Session {

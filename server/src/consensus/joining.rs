@@ -1,0 +1,63 @@
+//! A member that starts empty serves no read until it has applied what was committed when it joined. Before that, its
+//! state passes through the cluster's past:
+//!
+//! ```text
+//! put secret ── enable authentication ── delete secret ── add this member ── …
+//!             ▲                                                             ▲
+//!             any client could read the secret                              joined
+//! ```
+//!
+//! The entry that records this data directory's incarnation comes after everything that was committed by then. So the
+//! state itself tells whether the member has joined, also after a restart.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use d_engine_common::guard;
+use d_engine_proto::v1;
+use prost::Message;
+
+use super::handle::{Consensus, Joined};
+use crate::limits::FORWARD_RETRY_PAUSE;
+use crate::storage::LogPosition;
+
+const NOT_YET: u64 = u64::MAX;
+
+impl Default for Joined {
+    fn default() -> Self {
+        Self(AtomicU64::new(NOT_YET))
+    }
+}
+
+impl Consensus {
+    /// Whether the state machine has everything that was committed when this member joined.
+    pub(crate) fn has_joined(&self) -> bool {
+        self.inner.joined.0.load(Ordering::Acquire) != NOT_YET
+            || self.is_listed_in(self.inner.state_machine.applied().membership.as_ref())
+    }
+
+    /// The same for a copy of the state, which may be older.
+    #[inline(always)] // Every read passes here.
+    pub(crate) fn has_joined_at(&self, applied: Option<LogPosition>, members: Option<&(LogPosition, Bytes)>) -> bool {
+        let joined = self.inner.joined.0.load(Ordering::Acquire);
+        applied.is_some_and(|applied| applied.index.get() >= joined) || self.is_listed_in(members)
+    }
+
+    #[cold]
+    fn is_listed_in(&self, membership: Option<&(LogPosition, Bytes)>) -> bool {
+        let Some((position, membership)) = membership else { return false };
+        let own = (self.node_id().get(), self.incarnation());
+        let members = v1::StoredMembership::decode(membership.clone()).unwrap_or_default().members;
+        let is_listed = members.iter().any(|member| guard!("joined", (member.id, member.incarnation) == own));
+        if is_listed {
+            self.inner.joined.0.fetch_min(position.index.get(), Ordering::Release);
+        }
+        is_listed
+    }
+
+    pub(crate) async fn until_joined(&self) {
+        while !self.has_joined() {
+            tokio::time::sleep(FORWARD_RETRY_PAUSE).await;
+        }
+    }
+}

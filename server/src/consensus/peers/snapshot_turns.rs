@@ -1,0 +1,31 @@
+//! Members take turns at the snapshots of an application's state machine, whose commands may wait while it is saved. All
+//! members apply the same entries, so their snapshots would otherwise be due at the same moment.
+//!
+//! Nothing depends on a turn being exclusive, so a member that does not respond holds up no other.
+
+use std::time::Duration;
+
+use d_engine_proto::v1::SnapshotPhase;
+use futures_util::future::join_all;
+
+use super::network::Peers;
+use crate::consensus::types::Membership;
+
+/// How long a member may take to report its phase.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Peers {
+    /// Whether no other member builds a snapshot, and none with a lower ID waits to.
+    pub(crate) async fn may_build_snapshot(self, membership: Membership) -> bool {
+        let (peers, own) = (&self, self.local.node_id);
+        let others = membership.members.iter().filter(|(id, _)| id.get() != own);
+        let goes_first = others.map(|(id, (member, _))| async move {
+            match peers.hello_to_member(id.get(), member, REPORT_TIMEOUT).await.map(|it| it.snapshot_phase()) {
+                Ok(SnapshotPhase::Building) => true,
+                Ok(SnapshotPhase::Due) => id.get() < own,
+                Ok(SnapshotPhase::Unspecified) | Err(_) => false,
+            }
+        });
+        !join_all(goes_first).await.contains(&true)
+    }
+}

@@ -1,0 +1,110 @@
+//! The leader raises the machine's version once all members support a higher one, and executes the commands of its timers.
+//!
+//! A new leader continues the store time from the last log entry. So while a timer is set, an idle leader records the time
+//! in the log, or each change of leader would postpone the timer by the whole idle time.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::submitter::{Submission, Submitter};
+use super::version::agree;
+use crate::consensus::{Consensus, Stamp};
+use crate::engine::Deadline;
+use crate::state_machine::typed::Adapter;
+use crate::state_machine::{Machine, StoreTime};
+
+/// How often the leader asks for the members' versions during an upgrade, and records the time while a timer is set.
+const PERIOD: Duration = Duration::from_secs(1);
+/// The shortest time between two looks at the next timer, unless a timer has just fired.
+const TIMER_RESOLUTION: Duration = Duration::from_millis(10);
+
+pub(crate) struct Duties<M> {
+    pub(crate) consensus: Consensus,
+    pub(crate) adapter: Arc<Adapter<M>>,
+    pub(crate) submitter: Arc<Submitter>,
+    /// Of each request.
+    pub(crate) timeout: Duration,
+}
+
+impl<M: Machine> Duties<M> {
+    /// Ends with the node.
+    pub(crate) async fn run(self) {
+        tokio::select! {
+            biased;
+            () = self.submitter.ended() => {}
+            _ = async { tokio::join!(self.raise_version(), self.record_time(), self.fire_timers()) } => {}
+        }
+    }
+
+    async fn raise_version(&self) {
+        loop {
+            self.until_leading().await;
+            let agreed = self.consensus.machine_versions().agreed.unwrap_or(0);
+            if agreed >= M::VERSION {
+                return;
+            }
+            if let Err(error) = agree(&self.consensus, agreed + 1, self.deadline()).await {
+                tracing::debug!(%error, "the machine keeps its version");
+            }
+            sleep(PERIOD).await;
+        }
+    }
+
+    async fn record_time(&self) {
+        loop {
+            self.until_leading().await;
+            sleep(PERIOD).await;
+            if self.adapter.read(|machine| machine.next_timer().is_some()).await
+                && let Err(error) = agree(&self.consensus, 0, self.deadline()).await
+            {
+                tracing::debug!(%error, "cannot record the store time");
+            }
+        }
+    }
+
+    async fn fire_timers(&self) {
+        let (mut applied, mut fired) = (self.adapter.subscribe(), None);
+        loop {
+            let Stamp { store_time: now, term } = self.until_leading().await;
+            applied.mark_unchanged();
+            // In its term, a later entry has no earlier time. So the command never arrives before it is due.
+            let submission = |command| Submission::of::<M>(&command).map(|it| Submission { term: Some(term), ..it });
+            let next = |machine: &M| machine.next_timer().map(|(due, it)| (due, (due <= now).then(|| submission(it))));
+            match self.adapter.read(next).await {
+                Some((due, Some(submission))) => {
+                    if fired.replace(due) == Some(due) {
+                        sleep(TIMER_RESOLUTION).await;
+                    }
+                    let submit = async { self.submitter.submit(submission?, self.deadline()).await };
+                    if let Err(error) = submit.await
+                        && self.consensus.stamp().is_some_and(|stamp| stamp.term == term)
+                    {
+                        tracing::warn!(%error, "the command of a timer has failed, and will be tried again");
+                        sleep(PERIOD).await;
+                    }
+                }
+                timer => {
+                    // The next leader's time may differ, and its first entry counts as a change.
+                    let left = timer.map_or(Duration::MAX, |(StoreTime(due), _)| due.saturating_sub(now.0));
+                    let _ = tokio::join!(tokio::time::timeout(left, applied.changed()), sleep(TIMER_RESOLUTION));
+                }
+            }
+        }
+    }
+
+    async fn until_leading(&self) -> Stamp {
+        loop {
+            if let Some(stamp) = self.consensus.stamp() {
+                return stamp;
+            }
+            sleep(TIMER_RESOLUTION).await;
+            let _ = self.consensus.reigning().wait_for(|leads| *leads).await;
+        }
+    }
+
+    fn deadline(&self) -> Deadline {
+        Deadline::now() + self.timeout
+    }
+}
