@@ -22,7 +22,7 @@ pub(crate) struct InitArgs {
     /// Host name or IP address of each of one, three or five members; the default port is 9081
     #[arg(required = true, value_name = "HOST[:PORT]", value_parser = word())]
     hosts: Vec<String>,
-    /// Storage quota; each node needs three times as much memory, plus 400 MiB
+    /// Storage quota, as a plain number of bytes; each node needs three times as much memory, plus 400 MiB
     #[arg(long, value_name = "BYTES", default_value_t = 1_200_000_000)]
     #[arg(value_parser = trimmed(value_parser!(u64).range(1_000_000..=1 << 50)))]
     quota: u64,

@@ -10,7 +10,7 @@ use d_engine_client::{
     ChangeMember, ChangeMemberResponse, Client, Error, Leader, Member, MemberRole, Members, NodeId, Outcome,
 };
 use d_engine_common::text;
-use d_engine_server::storage::allow_new_cluster;
+use d_engine_server::storage::{allow_new_cluster, has_log};
 use serde::Serialize;
 use tonic::codegen::http::uri::Authority;
 
@@ -123,6 +123,11 @@ struct MemberJson {
 
 fn new_cluster(data_dir: &Path, args: &ClientArgs) -> Result<(), Failure> {
     let shown = text::path(data_dir);
+    // Both `init` and the systemd unit keep a node's data one level down, where the node would never find the file.
+    let inner = data_dir.join("data");
+    if !has_log(data_dir) && has_log(&inner) {
+        return Err(Failure::Usage(format!("{shown} is not a node's data directory: pass {}", text::path(&inner))));
+    }
     allow_new_cluster(data_dir).map_err(|error| match error.kind() {
         io::ErrorKind::InvalidInput => Failure::Usage(format!("{shown} belongs to another node, and {error}")),
         io::ErrorKind::NotFound => {

@@ -113,6 +113,11 @@ impl Members {
     /// Returns the ID of the new member.
     pub(super) fn add(&mut self, host: Host) -> Result<u32, Failure> {
         let (share_a_machine, id) = (self.share_a_machine(), self.ids().max().unwrap_or(0).saturating_add(1));
+        if let Some((used, _)) = self.0.iter().find(|(_, other)| **other == host) {
+            return Err(Failure::Usage(format!(
+                "member {used} has the address {host}: if you have removed that member, delete its directory n{used} first"
+            )));
+        }
         self.0.insert(id, host);
         self.check(share_a_machine).map(|()| id)
     }

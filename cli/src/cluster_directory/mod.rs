@@ -139,7 +139,10 @@ impl ClusterDirectory {
 
     pub(crate) fn add_client(&self, name: &str, valid_for: Duration) -> Result<(), Failure> {
         let (peers, clients) = self.authorities()?;
-        if [CA, MONITORING].contains(&name) || member_id(name).is_some() {
+        if name == "root" {
+            let problem = format!("the user root may do everything: choose another name, or use {}", self.word(ADMIN));
+            return Err(Failure::Usage(problem));
+        } else if [CA, MONITORING].contains(&name) || member_id(name).is_some() {
             return Err(Failure::Usage(format!("the name {name} is reserved in {}: choose another", self.typed)));
         } else if self.path(name).exists() {
             let problem = format!("{} exists: `d-engine cert renew {name}` renews its certificate", self.word(name));
@@ -261,7 +264,7 @@ impl ClusterDirectory {
     fn write_entry(&self, name: &str, files: &[NewFile]) -> Result<(), Failure> {
         let directory = self.path(name);
         let failed = || Failure::io(format!("cannot write {}", text::path(&directory)));
-        fs::create_dir(&directory).map_err(failed())?;
+        DirBuilder::new().mode(if name == CA { 0o700 } else { 0o755 }).create(&directory).map_err(failed())?;
         let write = |(name, content): &NewFile| -> io::Result<()> {
             let mode = if content.contains("PRIVATE KEY") { 0o600 } else { 0o644 };
             let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(directory.join(name))?;
@@ -320,7 +323,9 @@ impl ClusterDirectory {
             |problem: &str| Failure::Usage(format!("cannot read the members in {}: {problem}", text::path(&path)));
         let Configuration { cluster, store } =
             toml::from_str(&read(&path)?).map_err(|error| invalid(error.message()))?;
-        let hosts = cluster.initial_cluster.iter().map(|member| Ok((member.id, member.address.parse()?)));
+        // Deleting a removed member's directory frees its address.
+        let existing = cluster.initial_cluster.iter().filter(|member| self.path(&member_name(member.id)).exists());
+        let hosts = existing.map(|member| Ok((member.id, member.address.parse()?)));
         let members = Members::listed(hosts.collect::<Result<_, String>>().map_err(|problem| invalid(&problem))?);
         if members.ids().any(|listed| listed == id) {
             Ok((members, store.max_bytes))

@@ -101,7 +101,8 @@ fn no_file_is_overwritten() {
         ("cert client admin", "cert renew admin"),
         ("cert client n7", "reserved"),
         ("cert client ../x", "a name has"),
-        ("cert member db1.example.org", "two members would use"),
+        ("cert client root", "may do everything"),
+        ("cert member db1.example.org", "delete its directory n1"),
         ("cert renew ca", "ca/cert.pem"),
     ] {
         let (code, message) = code_and_message(run(&directory, arguments));
@@ -124,6 +125,16 @@ fn a_renewal_replaces_only_the_certificate_and_never_outlives_its_ca() {
     }
     assert_ne!(new["serial_number"], old["serial_number"]);
     assert_eq!(new["not_after"], shown(&directory, "cluster/ca/peer-ca.pem")["not_after"]);
+}
+
+#[test]
+fn a_member_whose_directory_is_deleted_leaves_new_files_and_frees_its_address() {
+    let directory = initialised();
+    fs::remove_dir_all(directory.path().join("cluster/n2")).unwrap();
+    printed(&directory, "cert client billing");
+    let variables = fs::read_to_string(directory.path().join("cluster/billing/client.env")).unwrap();
+    assert!(variables.contains("db1.example.org:9081,[fd00::3]:9081"), "{variables}");
+    assert!(printed(&directory, "cert member 10.0.0.2:7000").starts_with("wrote cluster/n4/"));
 }
 
 #[test]

@@ -73,6 +73,7 @@ async fn only_the_administrator_reaches_the_data_until_an_application_is_granted
     let deployment = Deployment::start(3).await;
     let founder = format!("only node 1 at {} can bootstrap", deployment.addresses[0]);
     deployment.fails("", "member new-cluster --data-dir cluster/n2/data", &founder);
+    deployment.fails("", "member new-cluster --data-dir cluster/n1", "pass cluster/n1/data");
     deployment.succeeds("", "member new-cluster --data-dir cluster/n1/data");
     deployment.succeeds("admin", "kv put secret 1");
 
