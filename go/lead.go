@@ -8,7 +8,7 @@ import (
 )
 
 // Lead runs work whenever this process is the leader, until the work is done. Observers receive value meanwhile. It waits
-// for the cluster, also at the start, and never runs the work twice at once.
+// for the cluster, also at the start, and one call never runs the work twice at once.
 //
 //   - If the leadership is lost, the context of the work ends. Lead waits for the work, and campaigns again.
 //   - If the work fails, Lead logs the error, resigns, and campaigns again after a pause that grows from 1 to 30 seconds.

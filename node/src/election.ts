@@ -49,7 +49,7 @@ export class Election {
 
   /**
    * Runs `work` whenever this process is the leader, until the work is done. Other clients can see `value` meanwhile. It
-   * waits for the cluster, also at the start, and never runs the work twice at once.
+   * waits for the cluster, also at the start, and one call never runs the work twice at once.
    *
    * - If the leadership is lost, its `signal` aborts. This waits for the work, and campaigns again.
    * - If the work throws, this logs a warning, resigns, and campaigns again after a pause that grows from 1 to 30 seconds.

@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use super::call::CallPolicy;
 use super::hold::Hold;
 use super::holder_key::KeyState;
+use super::outage::UNREACHABLE_TIMEOUT;
 use super::settings::bounded;
 use super::shared::{CloseOnDrop, Shared};
 use super::spare_leases::SpareLeases;
@@ -141,6 +142,12 @@ impl Claims {
         self.releasing.lock().iter().filter(|(_, other)| **other == name).map(|(id, _)| *id).collect()
     }
 
+    /// Whether the release of this hold's claim has begun and not ended.
+    pub(super) fn is_releasing(&self, hold: &Arc<Hold>) -> bool {
+        let entries = self.entries.lock();
+        self.releasing.lock().keys().any(|id| entries.get(id).is_some_and(|entry| Arc::ptr_eq(&entry.hold, hold)))
+    }
+
     /// Makes releases of the claim wait until the guard is dropped. `None` if one has begun.
     pub(crate) fn delay_release(&self, id: ClaimId) -> Option<OwnedMutexGuard<bool>> {
         Arc::clone(&self.entries.lock().get(&id)?.revoking).try_lock_owned().ok()
@@ -229,14 +236,15 @@ impl Shared {
     /// out to have been lost, its hold says so afterwards.
     pub(crate) async fn revoke_claim(self: &Arc<Self>, id: ClaimId, timeout: Duration) -> Result<(), Error> {
         let Some(entry) = self.claims.entries.lock().get(&id).cloned() else { return Ok(()) };
-        let result = self.revoke(id, &entry, timeout).await;
+        let (begun, result) = (Instant::now(), self.revoke(id, &entry, timeout).await);
         let is_closed = result.as_ref().is_err_and(|error| error.kind() == ErrorKind::Closed);
         let Some(CloseOnDrop(reopened)) = &is_closed.then(|| self.reopen_for(&entry.hold)).flatten() else {
             return result;
         };
         reopened.claims.entries.lock().insert(id, Arc::clone(&entry));
-        // One attempt: the application is about to exit.
+        // One attempt, in the time that is left: the application is about to exit.
         self.claims.remove(id);
+        let timeout = timeout.saturating_sub(begun.elapsed()).max(UNREACHABLE_TIMEOUT.min(timeout));
         let revoke = |timeout| reopened.revoke(id, &entry, timeout);
         Box::pin(reopened.time_release(Some(timeout), true, revoke)).await
     }

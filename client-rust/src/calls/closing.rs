@@ -128,7 +128,9 @@ impl Shared {
 
     /// One record for all of it, because a host may read no further one from a closed client.
     fn warn_of_running_work(&self) {
-        let holds = self.work.awaited_holds();
+        // A block counts as running until its release returns.
+        let mut holds = self.work.awaited_holds();
+        holds.retain(|hold| !self.claims.is_releasing(hold));
         let Some((first, others)) = holds.split_first() else { return };
         let others = if others.is_empty() { String::new() } else { format!(" (and {} more)", others.len()) };
         let subject = format!("the client was closed while work was running under {}{others}", first.describe());

@@ -15,7 +15,7 @@ const OUTAGE_AFTER: Duration = Duration::from_secs(10);
 /// A release that has failed after this long has met more than a failover.
 const FAILOVER_MAX: Duration = Duration::from_secs(3);
 /// The timeout of further releases. It lets one through if the cluster has just returned.
-const UNREACHABLE_TIMEOUT: Duration = Duration::from_millis(200);
+pub(super) const UNREACHABLE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Since when the cluster has been unavailable, and after how many leader changes.
 pub(super) type Outage = Option<(Instant, u64)>;

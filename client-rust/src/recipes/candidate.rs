@@ -40,7 +40,7 @@ impl Candidate {
         let earlier = if now.since(self.elected) < HEALTHY_AFTER { self.backoff } else { Duration::ZERO };
         self.backoff = (2 * earlier).clamp(PAUSE_MIN, PAUSE_MAX);
         // Random, so that replicas whose work fails for one reason do not return in step.
-        let pause = self.backoff.mul_f64(0.5 + shared.state.lock().rng.f64() / 2.0);
+        let pause = self.backoff.mul_f64(0.5 + shared.state.lock().rng.f64() / 2.0).max(PAUSE_MIN);
         self.next_campaign = now + pause;
         if !error.is_empty() {
             let subject = format!("the leader's work in {} has failed: {}", self.name(), shown(error.as_bytes()));

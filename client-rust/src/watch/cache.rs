@@ -479,7 +479,7 @@ async fn keep_fresh(guard: EndOnDrop, client: Client, list: SnapshotWatchCall, m
         let generation = client.shared().generation();
         let first_attempt = match watch {
             Some(watch) => Err(follow(local, watch).await),
-            None => list.clone().await,
+            None => unless_closing(&client, list.clone()).await,
         };
         local.set_live(false);
         let snapshot = match first_attempt {
@@ -540,11 +540,16 @@ async fn list_again(
         }
         shared.closed().run_until_cancelled(tokio::time::sleep(pause)).await;
         let seen = if shared.generation() == generation { local.status.borrow().revision } else { Revision(0) };
-        match list.clone().min_revision(seen).await {
+        match unless_closing(client, list.clone().min_revision(seen)).await {
             Ok(snapshot) => return Some(snapshot),
             Err(next) => error = next,
         }
     }
+}
+
+/// Closing a client waits for the application's requests, and this is none. In an outage, it would delay the exit.
+async fn unless_closing(client: &Client, list: SnapshotWatchCall) -> Result<SnapshotWatch, Error> {
+    client.shared().claims.closing().run_until_cancelled(list.into_future()).await.unwrap_or_else(|| Err(closed()))
 }
 
 /// Whether to outlast another cluster. An empty one may run at the same addresses until the backup is restored.

@@ -383,3 +383,11 @@ async fn an_unreachable_cluster_is_a_warning_once_a_minute_unless_the_client_is_
         assert!(warnings.len() == count && warnings.iter().all(|text| text.contains(&address)), "{warnings:?}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn closing_does_not_wait_for_a_cache_that_cannot_load() {
+    let client = Client::builder().endpoints([d_engine_fake_nodes::nobody()]).build().unwrap();
+    let _cache = client.cache_prefix("settings/").lazy();
+    let _ = tokio::time::timeout(Duration::from_millis(200), std::future::pending::<()>()).await;
+    assert!(client.close_within(Duration::from_secs(3)).await, "a request is left");
+}

@@ -125,6 +125,7 @@ const HOUSES: [House; 3] = [
             "handle",
             "disk_space",
             "state_check",
+            "joining",
             "roles",
             "cluster_time",
             "inspection",

@@ -98,6 +98,7 @@ fn founder_and_newcomer(fleet: &Fleet) -> (RaftNodeConfig, RaftNodeConfig, Strin
     let (mut founder, newcomer) = (config(fleet, 1), config(fleet, 2));
     let address = newcomer.cluster.initial_cluster[1].address.clone();
     founder.cluster.initial_cluster.truncate(1);
+    founder.cluster.listen_address = Some(founder.cluster.initial_cluster[0].address.clone());
     founder.raft.snapshot.retained_log_entries = 0;
     (founder, newcomer, address)
 }

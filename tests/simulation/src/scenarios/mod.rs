@@ -94,6 +94,7 @@ pub(crate) const SCENARIOS: &[Scenario] = scenarios! {
     outages::results_and_releases_outlast_an_outage,     DEFAULT,    ["late-cleanup"];
     outages::expired_work_gets_no_successor,             DEFAULT,    ["expired-work"];
     outages::exit_waits_for_the_cluster_once,            DEFAULT,    ["one-wait"];
+    outages::close_beside_a_release_waits_once,          DEFAULT,    [];
     outages::expiring_tokens_end_nothing,                TOKEN_TTL,  [];
     outages::proxy_and_hung_follower_cost_no_lease,      DEFAULT,    ["proxy-retries"];
 };

@@ -126,6 +126,22 @@ pub(super) async fn exit_waits_for_the_cluster_once(cluster: &'static Cluster) -
     Ok(())
 }
 
+/// As in a signal handler: the close ends the work, and then gives up on the release that the work waits for.
+pub(super) async fn close_beside_a_release_waits_once(cluster: &'static Cluster) -> Result<(), String> {
+    let client = cluster.client_with_timeout(5 * SECOND);
+    let guard = client.lock("lock").ttl(OUTAGE).acquire().await.expect(HEALTHY);
+    let _work = guard.begin_work().expect(HEALTHY);
+    let begun = clock::elapsed();
+    cluster.machines().iter().for_each(|machine| machine.kill(NEVER));
+    let release = async {
+        wait::pass(SECOND / 10).await;
+        guard.release().await
+    };
+    let (_, released) = tokio::join!(client.close_within(4 * SECOND), release);
+    let took = clock::elapsed().saturating_sub(begun);
+    if released.is_ok() || took > 7 * SECOND { Err(format!("{released:?} after {took:?}")) } else { Ok(()) }
+}
+
 pub(super) async fn expiring_tokens_end_nothing(cluster: &'static Cluster) -> Result<(), String> {
     access::enable(cluster).await.expect(HEALTHY);
     let watches = (0..8).map(|_| cluster.client().watch("key").into_future());
