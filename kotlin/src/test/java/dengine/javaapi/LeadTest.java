@@ -6,6 +6,7 @@ import static org.junit.jupiter.api.Assertions.assertInstanceOf;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
+import dengine.spring.DEngineLeader;
 import dengine.testing.DEngineExtension;
 import java.time.Duration;
 import java.util.concurrent.CountDownLatch;
@@ -64,6 +65,18 @@ class LeadTest {
             leadership.sleep(HOUR);
         }));
         assertEquals(2, terms.get());
+    }
+
+    @Test
+    void aBeanCampaignsAgainAfterAnError(DEngineClient client) throws Exception {
+        var terms = new AtomicInteger();
+        var bean = new DEngineLeader(client, "bean", "me", LONG, leadership -> {
+            if (terms.incrementAndGet() == 1) throw new StackOverflowError("one bad record");
+            elected.countDown();
+        });
+        bean.start();
+        elected.await();
+        bean.stop();
     }
 
     @Test
