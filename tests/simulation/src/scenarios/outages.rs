@@ -100,7 +100,7 @@ pub(super) async fn expired_work_gets_no_successor(cluster: &'static Cluster) ->
     assert!(run.finish(Ok(())).await.is_err() && guard.release().await.is_err());
     drop(work);
     wait::pass(SECOND).await;
-    next_run().await?;
+    drop(next_run().await?);
     rival.lock("lock").acquire_now().await.map(drop).map_err(|error| error.to_string())
 }
 
