@@ -144,8 +144,10 @@ async fn run<const VERSION: u32>(config: RaftNodeConfig, log: StorageHandle) -> 
     let decide = async {
         while !has_ended() {
             // The decisions outlive the leadership, as they do in a process that was paused.
-            let Ok(Ok(Some(leader))) = tokio::time::timeout(RECOVERY_MAX / 10, replica.while_leader(keep)).await else {
-                continue;
+            let leader = match tokio::time::timeout(RECOVERY_MAX / 10, replica.while_leader(keep)).await {
+                Ok(Ok(Some(leader))) => leader,
+                Ok(Ok(None)) | Err(_) => continue,
+                Ok(Err(_)) => return,
             };
             let execute = async |command| leader.execute(command).await;
             while !has_ended() && append(0, Some(leader.term()), execute).await {}
