@@ -38,7 +38,7 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(3);
 const RENEWAL_ROUND_TRIPS: u32 = 4;
 /// An HTTP/2 proxy may pass any stream to a hung member. A working member responds to a new stream at once, so this many
 /// streams of a connection get only an eighth of the time for their first response.
-const PROXY_RETRIES: u32 = 3;
+const PROXY_RETRIES: u32 = 7;
 /// Renewals in one request. With the largest holders, that is about 1 MiB.
 const BATCH_MAX: usize = 256;
 /// Renewals without a result. A member reads no more at once.

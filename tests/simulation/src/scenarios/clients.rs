@@ -1,5 +1,6 @@
 //! Clients of a slow cluster.
 
+use d_engine_client::Client;
 use d_engine_tests::wait;
 
 use super::steps::{SECOND, members, times_reached};
@@ -28,11 +29,16 @@ pub(super) async fn leases_are_kept_over_slow_links(cluster: &'static Cluster) -
     core.sort_by_key(|machine| !machine.leads());
     core.drain(3..).for_each(|machine| machine.host.hung_disk.extend(clock::NEVER));
     progress.demand(&core).await?;
+    // The other clients may all have ended up at the leader.
+    let follower = core.iter().find(|machine| !machine.leads()).expect("a quorum has followers");
+    let client = Client::builder().endpoints([follower.own_address()]).only_endpoints(true).call_timeout(30 * SECOND);
+    let keeper =
+        client.build().expect("valid options").keep_lease(10 * SECOND).await.map_err(|error| error.to_string())?;
     wait::pass(20 * SECOND).await;
     let departures = times_reached("client/member-left");
     wait::pass(20 * SECOND).await;
     assert_eq!(times_reached("client/member-left"), departures, "clients keep leaving members that work");
-    Ok(())
+    keeper.check().map_err(|error| error.to_string())
 }
 
 pub(super) async fn status_waits_for_a_slow_handshake(cluster: &'static Cluster) -> Result<(), String> {
