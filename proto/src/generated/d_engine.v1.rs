@@ -5786,9 +5786,9 @@ pub struct HelloResponse {
     /// Whether the responding node has fast links to a quorum without the sender. Releases up to 0.6.0 never set it.
     #[prost(bool, tag = "38")]
     pub has_fast_quorum: bool,
-    /// The version of the responding node's `Machine`; unset: it has none, or is of a release up to 0.7.0.
-    #[prost(uint32, optional, tag = "41")]
-    pub machine_version: ::core::option::Option<u32>,
+    /// The version of the responding node's `Machine`; 0 if it has none, or is of a release up to 0.7.0.
+    #[prost(uint32, tag = "41")]
+    pub machine_version: u32,
     #[prost(enumeration = "SnapshotPhase", tag = "42")]
     pub snapshot_phase: i32,
 }

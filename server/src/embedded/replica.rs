@@ -212,7 +212,7 @@ impl<M: Machine> Replica<M> {
 
     /// Waits until `condition` returns something for this node's state, and returns that. It has no timeout.
     ///
-    /// The first state is as current as that of a [`read`](Self::read). Then `condition` is called after each change, on
+    /// The first state is as current as that of a [`read`](Self::read), so by default it waits for a quorum. Then `condition` is called after each change, on
     /// the caller's thread. It misses a state that has already changed again by then, or that a snapshot has skipped.
     ///
     /// # Errors

@@ -107,7 +107,7 @@ fn the_image_is_that_of_this_version() {
 
     // All places that build, push or install an image, that of the controller included.
     for file in [
-        "../README.md",
+        "../../docs/operating/containers.md",
         "../container/Containerfile",
         "../lead/Chart.yaml",
         "../lead/kustomization.yaml",

@@ -109,8 +109,8 @@ impl MembershipTask {
                 "it runs an older version that cannot apply this cluster's log: upgrade it first".to_owned()
             }
             _ if hello.machine_version < agreed => format!(
-                "the cluster has agreed on version {} of the machine, and the node runs an older release: upgrade it first",
-                agreed.unwrap_or_default()
+                "the cluster has agreed on version {agreed} of the machine, but it runs version {}: upgrade it first",
+                hello.machine_version
             ),
             Some(ours) if hello.cluster_id == 0 || hello.cluster_id == ours => return Ok(()),
             _ => format!(

@@ -25,7 +25,7 @@ use std::time::Duration;
 use d_engine_common::{guard, reached};
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::bootstrap::{Bootstrap, is_at};
@@ -56,6 +56,9 @@ type ChangeRequest = (Job, bool, oneshot::Sender<Result<(), ChangeError>>);
 pub(crate) struct MembershipManager {
     changes: mpsc::Sender<ChangeRequest>,
     introductions: mpsc::Sender<Introduction>,
+    /// Locked during each change, and while the machine's version is raised. So a new member is checked against a version
+    /// that stays, and a new version against members that stay.
+    pub(crate) turn: Arc<Mutex<()>>,
 }
 
 impl MembershipManager {
@@ -109,8 +112,11 @@ impl MembershipTask {
         let (introductions, introduced) = mpsc::channel(MEMBER_CHANGES_WAITING_MAX);
         tokio::spawn(poison.guard("membership monitoring", self.clone().follow_membership()));
         tokio::spawn(poison.guard("self-replacement monitoring", self.clone().count_replacements()));
-        tokio::spawn(poison.guard("the membership manager", self.run(requests, introduced, poison.clone())));
-        MembershipManager { changes, introductions }
+        let turn = Arc::new(Mutex::new(()));
+        tokio::spawn(
+            poison.guard("the membership manager", self.run(requests, introduced, turn.clone(), poison.clone())),
+        );
+        MembershipManager { changes, introductions, turn }
     }
 
     /// Follows the membership: which peers to forget, and whether this node may campaign.
@@ -150,12 +156,15 @@ impl MembershipTask {
         self,
         mut requests: mpsc::Receiver<ChangeRequest>,
         mut introduced: mpsc::Receiver<Introduction>,
+        turn: Arc<Mutex<()>>,
         poison: Poison,
     ) {
         let mut ended = server_state(&self.raft);
         let mut round = tokio::time::interval(ROUND);
         round.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut arrivals: VecDeque<Introduction> = VecDeque::new();
+        // The version of the machine against which the arrivals were checked, at least.
+        let mut checked_version = 0;
         let mut successors = Requests::default();
         let mut unresponsive = UnresponsiveMembers::default();
         let unreachable_warning = RepeatedWarning::default();
@@ -178,8 +187,9 @@ impl MembershipTask {
                     }
                 }
                 Some((change, force, answer)) = requests.recv(), if idle => {
-                    let membership_task = self.clone();
+                    let (membership_task, turn) = (self.clone(), turn.clone());
                     under_way = Some(tokio::spawn(poison.guard(CHANGE, async move {
+                        let _turn = turn.lock().await;
                         let changed = membership_task.change_with_retry(&change, force).await;
                         membership_task.count(change.name(), &changed);
                         // The caller may have given up.
@@ -201,7 +211,15 @@ impl MembershipTask {
                     return;
                 },
             }
-            if under_way.is_none() && Instant::now() >= rest_until {
+            if under_way.is_none()
+                && Instant::now() >= rest_until
+                && let Ok(turn) = turn.clone().try_lock_owned()
+            {
+                let version = self.state_machine.machine_versions().agreed;
+                if std::mem::replace(&mut checked_version, version) != version {
+                    // They introduce themselves again.
+                    arrivals.clear();
+                }
                 let Some(view) = self.view().await else {
                     arrivals.clear();
                     continue;
@@ -213,7 +231,10 @@ impl MembershipTask {
                 });
                 if let Some(action) = action {
                     let membership_task = self.clone();
-                    let performing = async move { membership_task.perform(action, view).await };
+                    let performing = async move {
+                        let _turn = turn;
+                        membership_task.perform(action, view).await
+                    };
                     under_way = Some(tokio::spawn(poison.guard(CHANGE, performing)));
                 }
             }

@@ -8,11 +8,13 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
+use super::propose;
 use super::submitter::{Submission, Submitter};
 use super::version::agree;
 use crate::consensus::{Consensus, Stamp};
 use crate::engine::Deadline;
 use crate::state_machine::typed::Adapter;
+use crate::state_machine::typed::format::Request;
 use crate::state_machine::{Machine, StoreTime};
 
 /// How often the leader asks for the members' versions during an upgrade, and records the time while a timer is set.
@@ -41,7 +43,7 @@ impl<M: Machine> Duties<M> {
     async fn raise_version(&self) {
         loop {
             self.until_leading().await;
-            let agreed = self.consensus.machine_versions().agreed.unwrap_or(0);
+            let agreed = self.consensus.machine_versions().agreed;
             if agreed >= M::VERSION {
                 return;
             }
@@ -56,8 +58,10 @@ impl<M: Machine> Duties<M> {
         loop {
             self.until_leading().await;
             sleep(PERIOD).await;
-            if self.adapter.read(|machine| machine.next_timer().is_some()).await
-                && let Err(error) = agree(&self.consensus, 0, self.deadline()).await
+            let timer = self.adapter.read(|machine| Submission::of::<M>(&machine.next_timer()?.1).ok()).await;
+            let known = timer.filter(|timer| timer.version <= self.consensus.machine_versions().agreed);
+            if let Some(request) = known.map(|timer| Request::without_effect(timer.command).to_bytes())
+                && let Err(error) = propose(&self.consensus, request, None, self.deadline()).await
             {
                 tracing::debug!(%error, "cannot record the store time");
             }

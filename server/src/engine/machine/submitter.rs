@@ -131,14 +131,14 @@ impl Submitter {
             return Err(EngineError::of(ErrorCode::FailedPrecondition, Outcome::NotApplied, message));
         }
         // Once the agreement is committed, the command can only follow it in the log.
-        if !was_in_doubt && *version > self.consensus.machine_versions().agreed.unwrap_or(0) {
+        if !was_in_doubt && *version > self.consensus.machine_versions().agreed {
             self.prepare(&Request::agreement(*version), "its version", deadline).await?;
         }
         let sequence = match in_doubt.take() {
             Some(sequence) => sequence,
             None => self.session(deadline).await?.next(),
         };
-        let request = Request { call: Some(sequence.call()), command: command.clone(), version: None };
+        let request = Request { call: Some(sequence.call()), command: command.clone(), version: 0 };
         let sent = self.send(&request, term, deadline).await;
         if let Err(error) = &sent {
             sequence.session.state.lock().has_expired |= error.code() == ErrorCode::SessionExpired;
@@ -155,9 +155,8 @@ impl Submitter {
         }
         let opened = self.prepare(&Request::default(), "its session", deadline).await?;
         // The first command of a new cluster should not meet the rules of version 0. During an upgrade, this fails.
-        if let MachineVersions { supported: Some(supported), agreed } = self.consensus.machine_versions()
-            && supported > agreed.unwrap_or(0)
-        {
+        let MachineVersions { supported, agreed } = self.consensus.machine_versions();
+        if supported > agreed {
             let _ = self.send(&Request::agreement(supported), None, deadline).await;
         }
         Ok(current.insert(Arc::new(Session { id: opened.session, state: Mutex::default() })).clone())
@@ -186,8 +185,8 @@ impl Submitter {
                 return forwarded.map_err(|error| explain_forward(consensus, error));
             }
             match request.version {
-                Some(needed) => version::agree(consensus, needed, deadline).await,
-                None => propose(consensus, request.to_bytes(), term, deadline).await,
+                0 => propose(consensus, request.to_bytes(), term, deadline).await,
+                needed => version::agree(consensus, needed, deadline).await,
             }
         };
         let reply = tokio::select! {

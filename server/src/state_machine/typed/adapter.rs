@@ -28,7 +28,7 @@ pub(crate) struct Adapter<M> {
     /// `None` after a change has failed or panicked: a half-changed state is never read or saved.
     machine: RwLock<Option<M>>,
     /// The agreed version. It has a lock of its own, because a hello must not wait for the application.
-    version: Mutex<Option<u32>>,
+    version: Mutex<u32>,
     /// Sent after `machine` is unlocked, which wakes the readers.
     applied: watch::Sender<AppliedState>,
 }
@@ -89,7 +89,7 @@ impl<M: Machine> Adapter<M> {
         time: StoreTime,
         commands: &[Bytes],
     ) -> Result<Vec<Bytes>, StorageError> {
-        let (term, index, version) = (position.term.get(), position.index.get(), self.version.lock().unwrap_or(0));
+        let (term, index, version) = (position.term.get(), position.index.get(), *self.version.lock());
         let mut context = Context { time, version, term, index };
         let actions = commands.iter().map(format::decode_request::<M>).collect::<io::Result<Vec<_>>>();
         let actions = actions.map_err(|error| undecodable::<M>(&format!("a command in log entry {index}"), &error))?;
@@ -101,7 +101,7 @@ impl<M: Machine> Adapter<M> {
                         tracing::info!(version, index, "the cluster has agreed on a new version of the machine");
                         context.version = version;
                     }
-                    *self.version.lock() = Some(context.version);
+                    *self.version.lock() = context.version;
                     Ok(Reply::default())
                 }
                 Action::Apply { call, hash, command } => sessions.apply(machine, call, hash, command, &context),
@@ -252,7 +252,7 @@ impl<M: Machine> StateMachine for Adapter<M> {
     }
 
     fn machine_versions(&self) -> MachineVersions {
-        MachineVersions { supported: Some(M::VERSION), agreed: *self.version.lock() }
+        MachineVersions { supported: M::VERSION, agreed: *self.version.lock() }
     }
 }
 

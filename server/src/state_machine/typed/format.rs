@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Protobuf skips unknown fields, so a new field that affects the state needs a new format. Format 2 adds the machine's
-//! version. Whatever lacks that is written in format 1, so a rollback to 0.7.0 stays possible.
+//! version. Whatever has version 0 is written in format 1, so a rollback to 0.7.0 stays possible.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -33,19 +33,29 @@ pub(super) const SESSION_TTL_MS: u64 = 3_600_000;
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Request {
-    /// `None`: the request has no command. Without a version, it opens a session.
+    /// `None`: the request has no command. With version 0, it opens a session.
     #[prost(message, optional, tag = "1")]
     pub(crate) call: Option<v1::SessionCall>,
     #[prost(bytes = "bytes", tag = "2")]
     pub(crate) command: Bytes,
     /// In the log, a version that all members support. When forwarded, the lowest one that the sender needs.
-    #[prost(uint32, optional, tag = "3")]
-    pub(crate) version: Option<u32>,
+    #[prost(uint32, tag = "3")]
+    pub(crate) version: u32,
 }
 
 impl Request {
     pub(crate) fn agreement(version: u32) -> Self {
-        Self { version: Some(version), ..Self::default() }
+        Self { version, ..Self::default() }
+    }
+
+    /// Only advances the store time. Format 1 has no such request, so this is a command in a session that never exists. Every
+    /// member must be able to decode `command`.
+    pub(crate) fn without_effect(command: Bytes) -> Self {
+        Self {
+            call: Some(v1::SessionCall { session: u64::MAX, sequence: 1, acknowledged_through: 0 }),
+            command,
+            version: 0,
+        }
     }
 
     pub(crate) fn to_bytes(&self) -> Bytes {
@@ -90,8 +100,8 @@ pub(super) struct Saved {
     #[prost(btree_map = "uint64, bytes", tag = "6")]
     pub(super) sessions: BTreeMap<u64, Vec<u8>>,
     /// The agreed version.
-    #[prost(uint32, optional, tag = "7")]
-    pub(super) version: Option<u32>,
+    #[prost(uint32, tag = "7")]
+    pub(super) version: u32,
 }
 
 impl Saved {
@@ -120,9 +130,9 @@ impl From<Position> for LogPosition {
     }
 }
 
-fn encode(message: &impl Message, version: Option<u32>) -> Bytes {
+fn encode(message: &impl Message, version: u32) -> Bytes {
     let mut encoded = Vec::with_capacity(2 + message.encoded_len());
-    encoded.extend([MAGIC, if version.is_some() { 2 } else { 1 }]);
+    encoded.extend([MAGIC, if version > 0 { 2 } else { 1 }]);
     message.encode_raw(&mut encoded);
     encoded.into()
 }
@@ -147,11 +157,13 @@ pub(crate) enum Action<C> {
 pub(crate) fn decode_request<M: Machine>(encoded: &Bytes) -> io::Result<Action<M::Command>> {
     let Request { call, command, version } = decode(encoded)?;
     check_version::<M>(version)?;
-    let Some(call) = call else { return Ok(version.map_or(Action::OpenSession, Action::Agree)) };
+    let Some(call) = call else { return Ok(if version == 0 { Action::OpenSession } else { Action::Agree(version) }) };
     Ok(Action::Apply { call, hash: crc32c::crc32c(&command).into(), command: codec::read(&command[..])? })
 }
 
-pub(super) fn check_version<M: Machine>(needed: Option<u32>) -> io::Result<()> {
-    let Some(needed) = needed.filter(|needed| *needed > M::VERSION) else { return Ok(()) };
+pub(super) fn check_version<M: Machine>(needed: u32) -> io::Result<()> {
+    if needed <= M::VERSION {
+        return Ok(());
+    }
     Err(io::Error::other(format!("it needs version {needed} of the machine, but this node has version {}", M::VERSION)))
 }

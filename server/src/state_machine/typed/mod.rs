@@ -58,8 +58,8 @@ pub trait Machine: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// The earliest time at which something in this state expires, and the command that expires it. The leader executes
     /// that command once [`Context::time`] has reached the time, and repeats it for as long as the timer stays.
     ///
-    /// Other commands may be applied in between, so `apply` must compare the time again. The leader calls this method up
-    /// to a hundred times a second, on one of the node's threads: keep it short.
+    /// The command should expire everything that is due. Other commands may come in between, so `apply` must compare the
+    /// time again. The leader calls this method up to a hundred times a second, on one of the node's threads: keep it short.
     fn next_timer(&self) -> Option<(StoreTime, Self::Command)> {
         None
     }
@@ -112,10 +112,9 @@ pub struct Context {
     pub index: u64,
 }
 
-/// The versions of a [`Machine`]. `None` is below every version: it stands for a node or a cluster that may know nothing of
-/// versions.
+/// The version of this node's [`Machine`], and that of its cluster. Both are 0 for any other state machine.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MachineVersions {
-    pub(crate) supported: Option<u32>,
-    pub(crate) agreed: Option<u32>,
+    pub(crate) supported: u32,
+    pub(crate) agreed: u32,
 }

@@ -10,7 +10,7 @@ use d_engine::proto::ErrorCode;
 use d_engine::server::consensus::MemberChange;
 use d_engine_embedded_tests::Fleet;
 use d_engine_tests::wait::{self, PATIENCE};
-use futures_util::StreamExt;
+use futures_util::{FutureExt, StreamExt};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
@@ -152,6 +152,36 @@ async fn a_new_cluster_begins_with_its_version_and_takes_no_older_node() {
 }
 
 #[tokio::test]
+async fn an_older_node_is_not_added_while_the_leader_has_yet_to_apply_the_agreement() {
+    let (fleet, saves) = (Fleet::prepared(3), Arc::new(Saves::default()));
+    let address = |id: usize| config(&fleet, 1).cluster.initial_cluster[id - 1].address.clone();
+    let leader = Journal::<1> { saves: saves.clone(), ..Journal::default() };
+    let old = start::<0>(founder_and_newcomer(&fleet).0).await;
+    let [learner, older] = [start::<0>(config(&fleet, 2)).await, start::<0>(config(&fleet, 3)).await];
+    old.execute(Command::Record).await.unwrap();
+    let add = |id| MemberChange::Add { peer_address: address(id), promotable: false };
+    old.engine().consensus().unwrap().change_members(add(2), false).await.unwrap();
+    stop([learner.engine(), old.engine()]).await;
+
+    let leader = Replica::start(founder_and_newcomer(&fleet).0, leader).await.unwrap();
+    leader.execute(Command::Record).await.unwrap();
+    let (gate, consensus) = (saves.gate.lock().await, leader.engine().consensus().unwrap());
+    let (saved, added) = tokio::join!(consensus.trigger_snapshot(), async {
+        saves.begun.subscribe().wait_for(|begun| *begun > 0).await.unwrap();
+        let (before, learner) = (consensus.progress().last_log, start::<1>(config(&fleet, 2)).await);
+        wait::until("the agreement", PATIENCE, || async { (consensus.progress().last_log > before).then_some(()) })
+            .await;
+        let resume = wait::pass(Duration::from_millis(300)).map(|()| drop(gate));
+        let (added, ()) = tokio::join!(consensus.change_members(add(3), false), resume);
+        stop([learner.engine()]).await;
+        added
+    });
+    saved.unwrap();
+    assert!(added.unwrap_err().to_string().contains("agreed on version 1"));
+    stop([older.engine(), leader.engine()]).await;
+}
+
+#[tokio::test]
 async fn a_learner_that_is_down_holds_the_version_and_a_replay_keeps_the_old_one() {
     let fleet = Fleet::prepared(2);
     let (founder, newcomer, peer_address) = founder_and_newcomer(&fleet);
@@ -212,10 +242,11 @@ async fn a_decision_is_applied_in_its_own_term_or_never() {
 async fn idle_time_is_recorded_for_the_next_leader_only_while_a_timer_is_set() {
     let fleet = Fleet::prepared(3);
     let [first, second, third] = start_three(&fleet).await;
+    stop([second.engine()]).await;
     let (.., set_at) = third.execute(Command::SetTimer(Some(Duration::from_secs(3600)))).await.unwrap();
     let before = applied(third.engine());
     wait::until("idle entries", PATIENCE, || async { (applied(third.engine()) >= before + 4).then_some(()) }).await;
-    make_leader(second.engine(), &[first.engine(), third.engine()]).await;
+    make_leader(third.engine(), &[first.engine()]).await;
     let soon = Duration::from_millis(300);
     let (.., now) = third.execute(Command::SetTimer(Some(soon))).await.unwrap();
     assert!(now >= set_at.after(Duration::from_secs(1)), "{set_at:?}, {now:?}");
@@ -228,7 +259,7 @@ async fn idle_time_is_recorded_for_the_next_leader_only_while_a_timer_is_set() {
     let elections = third.engine().consensus().unwrap().term().get() - term;
     // One entry may have been on its way.
     assert!(applied(third.engine()) <= before + 1 + elections);
-    stop([third.engine(), second.engine(), first.engine()]).await;
+    stop([third.engine(), first.engine()]).await;
 }
 
 #[tokio::test]

@@ -48,7 +48,7 @@ fn open() -> Bytes {
 
 fn request(sequence: u64, acknowledged_through: u64, command: &impl Serialize) -> Bytes {
     let call = Some(v1::SessionCall { session: 1, sequence, acknowledged_through });
-    Request { call, command: codec::encode(command).unwrap().into(), version: None }.to_bytes()
+    Request { call, command: codec::encode(command).unwrap().into(), version: 0 }.to_bytes()
 }
 
 fn add(sequence: u64, acknowledged_through: u64) -> Bytes {
@@ -86,6 +86,15 @@ fn late_copy_is_rejected_after_an_acknowledgement_or_the_end_of_its_session() {
     assert_eq!(code(0, &[open(), add(1, 0), add(2, 1), add(1, 0)]), ErrorCode::AlreadyAcknowledged.number());
     assert_eq!(code(SESSION_TTL_MS, &[open(), add(2, 1)]), ErrorCode::SessionExpired.number());
     assert_eq!(total(&adapter), Some(200));
+}
+
+#[test]
+fn a_request_without_effect_only_advances_the_time_and_has_format_1() {
+    let adapter = Adapter::new(Counter::default());
+    let request = Request::without_effect(codec::encode(&Command::Panic).unwrap().into()).to_bytes();
+    assert_eq!(request[..2], [0xc1, 1]);
+    apply(&adapter, 5, &[open(), request]).unwrap();
+    assert_eq!((adapter.applied().store_time, total(&adapter)), (StoreTime::default().after_ms(5), Some(0)));
 }
 
 #[test]

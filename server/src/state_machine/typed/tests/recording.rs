@@ -54,5 +54,5 @@ fn an_agreed_version_is_written_in_format_2_and_restored() {
     assert_eq!(Bytes::from(std::fs::read(directory.path().join("engine")).unwrap()), Bytes::from(ENGINE));
     let restored = Adapter::new(Counter::default());
     restored.restore(directory.path()).unwrap();
-    assert_eq!(restored.machine_versions().agreed, Some(2));
+    assert_eq!(restored.machine_versions().agreed, 2);
 }
