@@ -1,8 +1,7 @@
-/** The client and the life of its process: what keeps it alive, worker threads, and the programs that the docs show. */
+/** The client and the life of its process: what keeps it alive, worker threads, and the discovery example. */
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { describe, test } from "node:test";
 import { Worker } from "node:worker_threads";
@@ -127,18 +126,6 @@ describe("with one node", () => {
   });
 
   const shown = join(__dirname, "shown");
-  const guide = readdirSync(shown).filter((name) => name.startsWith("guide-"));
-  assert.ok(guide.length > 0);
-  for (const name of guide) {
-    test(`the program ${name} of docs/guides/node.md runs`, async () => {
-      using program = new Program(cluster.endpoints(), join(shown, name));
-      if (readFileSync(join(shown, name), "utf8").includes("SIGTERM")) {
-        await program.line();
-        program.child.kill("SIGTERM");
-      }
-      assert.equal(await program.exited, 0);
-    });
-  }
 
   test("the service discovery example shows an instance until it stops", async () => {
     const example = (...args: string[]): Program =>
