@@ -154,10 +154,13 @@ pub(crate) enum OutputFormat {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum ConsistencyArg {
     /// The latest committed value, confirmed by a quorum; does not rely on clocks
+    #[value(alias = "LinearizableRead")]
     Linearizable,
     /// The latest committed value, served under the leader's lease
+    #[value(alias = "LeaseRead")]
     Lease,
     /// A committed but possibly stale value, from the nearest node
+    #[value(alias = "EventualConsistency")]
     Eventual,
 }
 

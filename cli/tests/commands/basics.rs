@@ -15,6 +15,10 @@ fn a_key_can_be_written_read_changed_and_deleted() {
     assert_eq!(server.json(&["kv", "put", "k", "two", "--prev"])["previous"]["value"], "one");
     assert_eq!(server.text(&["kv", "get", "k", "--raw"]), "two");
     assert_eq!(server.text(&["kv", "get", "k", "--raw", "--revision", "1"]), "one");
+    // As the configuration spells them.
+    for policy in ["LinearizableRead", "LeaseRead", "EventualConsistency"] {
+        assert_eq!(server.text(&["kv", "get", "k", "--consistency", policy]), server.text(&["kv", "get", "k"]));
+    }
     let table = server.text(&["kv", "get", "k", "--consistency", "eventual", "--min-revision", "2"]);
     assert_eq!(table, "KEY  VALUE  REVISION  CREATED  VERSION\nk    two    2         1        2\n");
     assert_eq!(server.json(&["kv", "del", "k", "--prev"])["previous"][0]["value"], "two");
