@@ -58,10 +58,10 @@ class CooperativeCalls:
             # No block could end while the hub waits. If the signal handler exits next, they end during the exit.
             atexit.register(closing.wait)
             return False
-        ended: bool | Exception = closing.get()
+        ended: object = closing.get()
         if isinstance(ended, Exception):
             raise ended
-        return ended
+        return bool(ended)
 
 
 class _Queue:
