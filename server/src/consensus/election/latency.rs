@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use d_engine_common::quorum::Quorum;
-use d_engine_common::{reached, without};
+use d_engine_common::{guard, reached, without};
 use openraft::RaftMetrics;
 use openraft::alias::WatchReceiverOf;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -149,12 +149,15 @@ impl Latency {
     pub(crate) fn extension(&self, id: u32) -> Duration {
         let (now, heartbeat) = (Moment::now(), self.timings.heartbeat);
         let is_late = |peer: &Estimate| peer.is_late(now, heartbeat, self.fast_round_trip_max());
+        // A member whose disk hangs responds to hellos at once, but perhaps to no heartbeat.
+        let is_prompt =
+            |peer: &Estimate| peer.responds && peer.slow().is_none() && guard!("prompt-quorum", !is_late(peer));
         let (late, slow, latest) = self.estimate(id, |peer| (is_late(peer), peer.slow(), peer.latest()));
         // It has to last until the next response arrives. The rest is for jitter.
         let covering = |round_trip: Duration| 3 * round_trip + heartbeat;
         let extension = match slow {
             _ if late && !self.is_quorum(|_, peer| !is_late(peer)) => covering(latest).max(FIRST_EXTENSION),
-            Some(round_trip) if !self.quorum_round_trip().is_zero() => covering(round_trip),
+            Some(round_trip) if !self.is_quorum(|_, peer| is_prompt(peer)) => covering(round_trip),
             _ => return Duration::ZERO,
         };
         // A leader without a quorum must not keep the members that it reaches from electing another.

@@ -26,6 +26,20 @@ pub(super) async fn slow_connections_are_opened(cluster: &'static Cluster) -> Re
     Ok(())
 }
 
+/// The quorum needs the slow link. The member whose disk hangs still responds to hellos, and looks like a fast voter.
+pub(super) async fn hung_disk_does_not_hide_a_slow_quorum(cluster: &'static Cluster) -> Result<(), String> {
+    let mut progress = Progress::start(cluster, 0).await;
+    let mut core = cluster.machines();
+    core.sort_by_key(|machine| !machine.leads());
+    let broken = core.split_off(3);
+    slow_down(&core[2..], |delays| Delays { round_trip: SECOND / 2, ..delays });
+    broken[0].host.hung_disk.extend(NEVER);
+    // The hung member cannot save its vote for the next leader, and so responds to none of its heartbeats.
+    broken[1].kill(NEVER);
+    core[0].kill(clock::elapsed() + 5 * SECOND);
+    progress.demand(&core).await
+}
+
 /// The links become fast just as the leader is partitioned, and its followers restart. They could now elect a leader long
 /// before the extended lease ends, which the invariants would notice.
 pub(super) async fn extended_lease_outlasts_restarts(cluster: &'static Cluster) -> Result<(), String> {
