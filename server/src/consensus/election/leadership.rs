@@ -412,6 +412,13 @@ impl Promises {
         let shortest = members.filter_map(|member| promises.get(&member).copied()).min();
         shortest.map_or(lease, |promise_ms| lease.min(Duration::from_millis(lease_ms_below(promise_ms))))
     }
+
+    /// The heartbeat interval, shortened in the same proportion as the shortest promise shortens the lease.
+    pub(crate) fn heartbeat_interval(&self, timings: Timings) -> Duration {
+        let shortest = self.0.borrow().values().copied().min().map(lease_ms_below).map(Duration::from_millis);
+        let lease = shortest.filter(|lease| *lease < timings.lease && !without!("shorter-interval"));
+        lease.map_or(timings.heartbeat, |lease| timings.heartbeat.mul_f64(lease.div_duration_f64(timings.lease)))
+    }
 }
 
 /// The task that watches openraft and keeps [`Leadership`] up to date.

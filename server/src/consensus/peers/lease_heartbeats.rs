@@ -34,6 +34,7 @@ use super::links::ConnectionClass;
 use super::network::Peers;
 use super::wire::{append_result_from_wire, append_to_wire, unreachable};
 use crate::clock::{Moment, milliseconds};
+use crate::config::consensus::Timings;
 use crate::consensus::types::{Member, Types};
 use crate::limits::{HEARTBEATS_IN_FLIGHT_MAX, lease_ms_below};
 
@@ -147,7 +148,7 @@ impl HeartbeatStream {
         // A sole voter elects itself without a request that its promise could hold back.
         let is_covered =
             || peers.extensions.covers(follower, Moment::now()) && !peers.latency.is_sole_voter(follower.id);
-        let interval = peers.latency.timings.heartbeat;
+        let timings @ Timings { heartbeat: interval, .. } = peers.latency.timings;
         let mut earlier = self.unanswered.len();
         loop {
             // During a transfer, openraft stops its heartbeats, so that the others can elect a leader.
@@ -160,7 +161,7 @@ impl HeartbeatStream {
             }
             // With an extension, the wait only collects responses, and ends before openraft's next heartbeat is due.
             let was_covered = is_covered();
-            let pause = if was_covered { interval * 3 / 4 } else { interval };
+            let pause = if was_covered { peers.promises.heartbeat_interval(timings) * 3 / 4 } else { interval };
             let until = Instant::now() + pause;
             self.waited += pause;
             while let Some(answer) = self.receive(peers, follower, until).await? {

@@ -9,6 +9,7 @@ use crate::cluster::Cluster;
 use crate::host::{Delays, Slowdown, Tasks};
 use crate::network::{self, Effect};
 use crate::progress::Progress;
+use crate::settings::{LEASE_MAX, Settings};
 
 pub(super) async fn slow_links_elect_a_leader(cluster: &'static Cluster) -> Result<(), String> {
     fail_over(cluster, Delays { round_trip: SECOND, ..Delays::default() }).await?;
@@ -38,6 +39,19 @@ pub(super) async fn hung_disk_does_not_hide_a_slow_quorum(cluster: &'static Clus
     broken[1].kill(NEVER);
     core[0].kill(clock::elapsed() + 5 * SECOND);
     progress.demand(&core).await
+}
+
+/// The leader goes by the shortest promise, so its lease is hardly longer than its own heartbeat interval.
+pub(super) async fn shorter_promise_keeps_a_lease_over_slow_links(cluster: &'static Cluster) -> Result<(), String> {
+    let mut progress = Progress::start(cluster, 0).await;
+    let [leader, follower, restarted] = members(cluster);
+    restarted.kill(clock::elapsed() + LEASE_MAX);
+    restarted.settings.update(|settings| Settings { lease: settings.lease / 4, ..settings });
+    progress.demand(&cluster.machines()).await?;
+    slow_down(&cluster.machines(), |delays| Delays { round_trip: SECOND / 2, ..delays });
+    // So that it does not become the leader, whose own interval suits its lease.
+    restarted.kill(NEVER);
+    progress.demand(&[leader, follower]).await
 }
 
 /// The links become fast just as the leader is partitioned, and its followers restart. They could now elect a leader long

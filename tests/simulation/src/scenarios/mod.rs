@@ -71,6 +71,7 @@ pub(crate) const SCENARIOS: &[Scenario] = scenarios! {
     links::slow_links_elect_a_leader,                    DEFAULT,    ["lease-extension"];
     links::slow_connections_are_opened,                  DEFAULT,    ["link-timeout", "slow-handshake"];
     links::hung_disk_does_not_hide_a_slow_quorum,        FIVE_NODES, ["prompt-quorum"];
+    links::shorter_promise_keeps_a_lease_over_slow_links, DEFAULT,   ["shorter-interval"];
     links::extended_lease_outlasts_restarts,             DEFAULT,    ["extended-promise"];
     links::unreachable_leader_is_replaced,               DEFAULT,    ["unreachable-leader"];
     links::hellos_continue_while_a_save_hangs,           DEFAULT,    ["background-save"];
