@@ -298,8 +298,9 @@ func appendIncrementRequest[T1 text](b []byte, key T1, delta int64, min *int64, 
 
 // Bytes are parts of what was read, and messages not read yet.
 type incrementResponseMessage struct {
-	header []byte
-	value  int64
+	header      []byte
+	value       int64
+	remainingMs uint64
 }
 
 func readIncrementResponse(b []byte) (m incrementResponseMessage, err error) {
@@ -310,6 +311,8 @@ func readIncrementResponse(b []byte) (m incrementResponseMessage, err error) {
 			m.header = part.bytes
 		case 2:
 			m.value = int64(part.number)
+		case 3:
+			m.remainingMs = part.number
 		}
 	}
 	return m, all.err

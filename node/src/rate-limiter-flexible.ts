@@ -5,7 +5,6 @@ import { unlessDown } from "./circuit-breaker.js";
 import { Client } from "./client.js";
 import { DEngineError, invalid } from "./error.js";
 import type { KeyValue } from "./generated/messages.js";
-import { Operation } from "./txn.js";
 
 // The package declares this class in its types, but its index does not export it.
 const Store: typeof RateLimiterStoreAbstract = require("rate-limiter-flexible/lib/RateLimiterStoreAbstract");
@@ -48,11 +47,14 @@ export class RateLimiterDEngine extends Store {
     const ttlMs = durationMs > 0 ? this._getStoredMsDuration(durationMs) : undefined;
     const delta = Number(points);
     if (!Number.isSafeInteger(delta)) throw invalid("points", "an integer", points);
-    const write = replace ? Operation.put(key, String(delta), { ttlMs }) : Operation.increment(key, delta, { ttlMs });
-    const { results } = await this.#send(key, (client) => client.txn({ then: [write, Operation.get(key)] }));
-    const kv = results[1]?.get?.kv as KeyValue;
-    // The request that starts a window knows when it ends.
-    return replace || kv.version === 1n ? { points: delta, remainingMs: ttlMs ?? NEVER } : await this.#counter(key, kv);
+    if (replace) {
+      await this.#send(key, (client) => client.put(key, String(delta), { ttlMs }));
+      return { points: delta, remainingMs: ttlMs ?? NEVER };
+    }
+    const { value, remainingMs } = await this.#send(key, (client) => client.increment(key, delta, { ttlMs }));
+    // An older server does not report the TTL.
+    if (remainingMs === undefined) return { points: Number(value), remainingMs: (await this._get(key))?.remainingMs ?? 0 };
+    return { points: Number(value), remainingMs: Number(remainingMs) || NEVER };
   }
 
   /** @internal */

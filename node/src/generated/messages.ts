@@ -423,6 +423,8 @@ export interface IncrementResponse {
   revision: bigint;
   /** The value after the increment. */
   value: bigint;
+  /** The remaining TTL of the key in milliseconds: 0 if the key has no TTL or lease, and otherwise at least 1. Absent in a transaction, from a member that is not the leader, and from a server before 0.8.0. */
+  remainingMs: number | undefined;
 }
 
 export function readIncrementResponse(r: Reader, end: number): IncrementResponse {
@@ -430,11 +432,13 @@ export function readIncrementResponse(r: Reader, end: number): IncrementResponse
     header: readResponseHeader(r, 0),
     revision: 0n,
     value: 0n,
+    remainingMs: undefined,
   };
   while (r.at < end) {
     switch (r.tag()) {
       case 10: m.header = readResponseHeader(r, r.end()); break;
       case 16: m.value = r.signed(); break;
+      case 24: m.remainingMs = r.number(); break;
       default: r.skip();
     }
   }

@@ -465,6 +465,10 @@ pub struct IncrementResponse {
     /// The value after the increment.
     #[prost(int64, tag = "2")]
     pub value: i64,
+    /// The remaining TTL of the key in milliseconds: 0 if the key has no TTL or lease, and otherwise at least 1. Absent in a
+    /// transaction, from a member that is not the leader, and from a server before 0.8.0.
+    #[prost(uint64, optional, tag = "3")]
+    pub remaining_ms: ::core::option::Option<u64>,
 }
 /// One condition of a transaction. A missing key has version, revisions and lease 0, and no value: every comparison of
 /// its value is false, except NOT_EQUAL, which is true.

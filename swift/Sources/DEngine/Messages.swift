@@ -264,6 +264,7 @@ extension Writer {
 struct IncrementResponseMessage {
     private(set) var header: UnsafeRawBufferPointer?
     private(set) var value = 0 as Int64
+    private(set) var remainingMs: UInt64?
 
     init(_ bytes: UnsafeRawBufferPointer) throws(DEngineError) {
         var fields = Fields(bytes)
@@ -271,6 +272,7 @@ struct IncrementResponseMessage {
             switch field.id {
             case 1: header = field.bytes
             case 2: value = field.signed
+            case 3: remainingMs = field.number
             default: break
             }
         }

@@ -33,10 +33,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use d_engine_common::{guard, without};
-use d_engine_proto::{LeaseId, v1};
+use d_engine_proto::{LeaseId, Revision, v1};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::grace::Grace;
+use crate::clock::milliseconds;
 use crate::consensus::{Consensus, Stamp};
 use crate::limits::{EXPIRIES_PER_ENTRY_MAX, LEASE_REVIEW_LEAD, LEASE_REVIEW_SPAN};
 use crate::state_machine::StoreTime;
@@ -135,6 +136,21 @@ impl LeaseKeeper {
     /// When a lease is due, as far as this node knows.
     pub(in crate::engine) fn deadline(&self, lease: &LeaseView<'_>) -> StoreTime {
         self.now().map_or(lease.deadline, |(memory, _)| memory.deadline(lease))
+    }
+
+    /// The remaining TTL of the key that was written at `revision`, as `IncrementResponse` reports it. `None` unless this
+    /// node leads: only the leader knows the renewals and the current store time.
+    pub(super) fn remaining_ttl_ms(&self, key: &[u8], revision: Revision) -> Option<u64> {
+        let (memory, now) = self.now()?;
+        self.kv.with_store(|store| {
+            let lease = match store.version(key) {
+                _ if store.revision() < revision => return None,
+                Some(version) if version.create_revision <= revision => store.lease(version.lease),
+                // The key has expired or was deleted since.
+                _ => return Some(1),
+            };
+            Some(lease.map_or(0, |lease| milliseconds(memory.deadline(&lease).0.saturating_sub(now.0)).max(1)))
+        })
     }
 
     /// When the next lease or session ends or has to be reviewed.

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use d_engine_proto::fields::bytes_len;
-use d_engine_proto::v1::{self, forwarded_answer::Answer, forwarded_call::Call};
+use d_engine_proto::v1::{self, command_reply::Reply, forwarded_answer::Answer, forwarded_call::Call};
 use d_engine_proto::{ErrorCode, LeaseId, limits};
 
 use super::holders::{leases_of, without_holder};
 use crate::clock::milliseconds;
-use crate::engine::write::OnFollower;
+use crate::engine::write::{OnFollower, revision_of};
 use crate::engine::{Deadline, Engine, EngineError};
 use crate::state_machine::StoreTime;
 use crate::state_machine::kv::{KvError, LeaseView, Need, ReadPoint, Store};
@@ -157,6 +157,19 @@ impl Engine {
             }
             (ReadPoint::Past(_), _) => Err(KvError::PastLeases.into()),
         }
+    }
+
+    /// Adds the remaining TTL of the key `counter` to the reply to an increment that this node has applied.
+    pub(in crate::engine) fn with_remaining_ttl(
+        &self,
+        mut reply: Reply,
+        header: Option<v1::ResponseHeader>,
+        counter: Option<&[u8]>,
+    ) -> Reply {
+        if let (Reply::Increment(response), Some(key)) = (&mut reply, counter) {
+            response.remaining_ms = self.inner.lease_keeper.remaining_ttl_ms(key, revision_of(header.as_ref()));
+        }
+        reply
     }
 
     fn summary(&self, lease: &LeaseView<'_>, now: StoreTime) -> v1::LeaseSummary {

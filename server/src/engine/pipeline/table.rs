@@ -91,12 +91,14 @@ pub(super) struct Flight {
     pub(super) bytes: usize,
     /// Whether it is a write whose answer has values of keys, and so may be as large as an answer can be.
     pub(super) returns_values: bool,
+    /// The key of an increment, whose response has its TTL.
+    pub(super) counter: Option<Box<[u8]>>,
     pub(super) stage: Stage,
 }
 
 impl Flight {
     pub(super) fn new(deadline: Deadline, origin: Origin, bytes: usize, stage: Stage) -> Self {
-        Self { serial: 0, deadline, origin, bytes, returns_values: false, stage }
+        Self { serial: 0, deadline, origin, bytes, returns_values: false, counter: None, stage }
     }
 }
 

@@ -15,6 +15,7 @@ use super::calls::Call;
 use super::table::{Flight, Origin, Stage};
 use crate::consensus::{ProposeError, Ticket};
 use crate::engine::write::admission::{Admitted, Source};
+use crate::engine::write::counter_key;
 use crate::engine::{Deadline, EngineError, TURN, deadline_exceeded, operation};
 use crate::state_machine::kv::{KeyAccess, any_access};
 
@@ -42,6 +43,7 @@ impl Pipeline {
                 KeyAccess::Read(_) => true,
                 KeyAccess::Put { .. } | KeyAccess::Increment { .. } | KeyAccess::Delete(_) => false,
             });
+        let counter = counter_key(&command);
         let ((mut origin, trace), audit) = (origin.proposing(), OnceLock::new());
         let source = Source::Caller { forwards: false, trace, audit: &audit, buffer: &mut self.buffer };
         let admitted = self.engine.admit(command.into(), source);
@@ -50,7 +52,7 @@ impl Pipeline {
         }
         match admitted {
             Ok(write) => pass!(self, BEFORE_PROPOSE, id, origin, |this, origin| {
-                let flight = Flight { returns_values, ..Flight::new(deadline, origin, bytes, Stage::Write) };
+                let flight = Flight { returns_values, counter, ..Flight::new(deadline, origin, bytes, Stage::Write) };
                 let ticket = this.insert(id, flight);
                 this.writes.push((ticket, write));
             }),
@@ -104,9 +106,15 @@ impl Pipeline {
                 match answer {
                     Ok(reply) => {
                         let Some(flight) = self.table.remove_held(ticket) else { continue };
+                        let counter = flight.counter;
                         pass!(self, AFTER_COMMIT, ticket.id, flight.origin, |this, origin| {
-                            pass!(this, BEFORE_REPLY, ticket.id, origin, |this, origin| this
-                                .push_applied(ticket.id, origin, header, reply));
+                            pass!(this, BEFORE_REPLY, ticket.id, origin, |this, origin| this.push_applied(
+                                ticket.id,
+                                origin,
+                                header,
+                                reply,
+                                counter.as_deref()
+                            ));
                         });
                     }
                     Err(error) => {
@@ -123,9 +131,18 @@ impl Pipeline {
 
     /// Answers a write with the encoded reply of the state machine. That of a usual put needs no decoding.
     #[inline]
-    fn push_applied(&mut self, id: u64, mut origin: Origin, header: Option<v1::ResponseHeader>, reply: Bytes) {
+    fn push_applied(
+        &mut self,
+        id: u64,
+        mut origin: Origin,
+        header: Option<v1::ResponseHeader>,
+        reply: Bytes,
+        counter: Option<&[u8]>,
+    ) {
         let Some(revision) = puts::reply(&reply) else {
-            let result = self.engine.read_reply(reply).and_then(|(header, reply)| operation::answer_to(header, reply));
+            let result = self.engine.read_reply(reply).and_then(|(header, reply)| {
+                operation::answer_to(header, self.engine.with_remaining_ttl(reply, header, counter))
+            });
             return self.push(id, origin, result);
         };
         if let Some(event) = origin.take_event() {

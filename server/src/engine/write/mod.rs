@@ -51,8 +51,9 @@ impl Engine {
         on_follower: OnFollower,
         deadline: Deadline,
     ) -> Result<answer::Reply, EngineError> {
+        let counter = counter_key(&command);
         let (header, reply) = self.propose(command, on_follower, deadline).await?;
-        answer_to(header, reply)
+        answer_to(header, self.with_remaining_ttl(reply, header, counter.as_deref()))
     }
 
     /// Proposes a command, and waits for the reply of the state machine.
@@ -121,6 +122,12 @@ impl Engine {
     pub(super) fn explain_propose(&self, error: ProposeError) -> EngineError {
         availability::explain_propose(&self.inner.consensus, error)
     }
+}
+
+/// The key of an increment. It is copied, so that the message of the request can be freed.
+pub(super) fn counter_key(command: &Command) -> Option<Box<[u8]>> {
+    let Command::Increment(increment) = command else { return None };
+    Some(increment.key[..].into())
 }
 
 pub(super) fn revision_of(header: Option<&v1::ResponseHeader>) -> Revision {

@@ -156,7 +156,10 @@ fn comparable(mut reply: Reply) -> Reply {
         Reply::Delete(answer) => &mut answer.header,
         Reply::DeleteRange(answer) => &mut answer.header,
         Reply::CompareAndSwap(answer) => &mut answer.header,
-        Reply::Increment(answer) => &mut answer.header,
+        Reply::Increment(answer) => {
+            answer.remaining_ms = None;
+            &mut answer.header
+        }
         Reply::Txn(answer) => &mut answer.header,
         Reply::LeaseGrant(answer) => &mut answer.header,
         Reply::LeaseRevoke(answer) => &mut answer.header,

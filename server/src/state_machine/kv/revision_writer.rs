@@ -215,7 +215,9 @@ impl Source for RevisionWriter<'_> {
                 Written::DeleteRange(v1::DeleteRangeResponse { header: None, deleted, previous })
             }
             Write::Increment(increment) => {
-                Written::Increment(v1::IncrementResponse { header: None, value: self.increment(&increment)? })
+                // The engine adds the TTL. Sessions cache this reply, so it must be the same in every version.
+                let value = self.increment(&increment)?;
+                Written::Increment(v1::IncrementResponse { header: None, value, remaining_ms: None })
             }
         })
     }

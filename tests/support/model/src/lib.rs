@@ -421,7 +421,7 @@ impl<'a> Step<'a> {
             }
             None => drop(self.put(&v1::PutRequest { key, value: text, ttl_ms, ..Default::default() })?),
         }
-        Ok(v1::IncrementResponse { header: None, value })
+        Ok(v1::IncrementResponse { header: None, value, remaining_ms: None })
     }
 
     fn delete(&mut self, delete: &v1::DeleteRequest) -> Result<v1::DeleteResponse, Refusal> {

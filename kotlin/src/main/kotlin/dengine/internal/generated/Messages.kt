@@ -302,12 +302,15 @@ internal class IncrementResponseMessage(reader: Reader) {
         private set
     var value = 0L
         private set
+    var remainingMs: Long? = null
+        private set
 
     init {
         while (reader.next()) {
             when (reader.field) {
                 1 -> header = reader.message()
                 2 -> value = reader.number
+                3 -> remainingMs = reader.number
             }
         }
     }
