@@ -12,6 +12,7 @@ use crate::codes;
 use crate::messages::{ClientRequest, Reply};
 use crate::notices::Notices;
 use crate::resources::{Handles, RELEASE};
+use crate::runtime::IoThread;
 
 /// What an operation asks for.
 #[derive(Clone, Debug, PartialEq)]
@@ -40,6 +41,9 @@ pub trait Core: Send + Sync + 'static {
     /// Answers one operation, also if `cancel` cancels it.
     fn call(&self, submission: Submission, cancel: CancellationToken) -> impl Future<Output = Reply> + Send;
 
+    /// The thread on which its queues run.
+    fn io_thread(&self) -> &IoThread;
+
     /// Where its queues note the operations that they have not passed on yet.
     fn backlog(&self) -> Backlog {
         Backlog::default()
@@ -49,6 +53,10 @@ pub trait Core: Send + Sync + 'static {
 impl<C: Core> Core for Arc<C> {
     async fn call(&self, submission: Submission, cancel: CancellationToken) -> Reply {
         C::call(self, submission, cancel).await
+    }
+
+    fn io_thread(&self) -> &IoThread {
+        C::io_thread(self)
     }
 
     fn backlog(&self) -> Backlog {
@@ -62,13 +70,14 @@ pub struct ClientCore {
     client: Client,
     handles: Arc<Handles>,
     backlog: Backlog,
+    io_thread: IoThread,
 }
 
 impl ClientCore {
-    /// Answers operations with `client`; `notices` are those that it reports.
+    /// Answers operations with `client`; `notices` are those that it reports, and `io_thread` runs its tasks.
     #[must_use]
-    pub fn new(client: Client, notices: Notices) -> Self {
-        Self { client, handles: Arc::new(Handles::new(notices)), backlog: Backlog::default() }
+    pub fn new(client: Client, notices: Notices, io_thread: IoThread) -> Self {
+        Self { client, handles: Arc::new(Handles::new(notices)), backlog: Backlog::default(), io_thread }
     }
 
     /// The client itself.
@@ -103,12 +112,6 @@ impl ClientCore {
         let finished = self.client.close_and_release_within(left(patience), left(RELEASE)).await;
         self.notices().end();
         finished
-    }
-}
-
-impl From<Client> for ClientCore {
-    fn from(client: Client) -> Self {
-        Self::new(client, Notices::default())
     }
 }
 
@@ -168,18 +171,18 @@ impl ClientCore {
     }
 
     /// Ends a block, and releases its hold in the background unless a request has done so. Returns the error of the block
-    /// if the hold was lost. Must be called [inside the runtime](crate::enter).
+    /// if the hold was lost.
     ///
     /// Once the client is closed, the process may be about to exit, so this waits up to a second for the release.
     #[must_use]
     pub fn end_work(&self, handle: u64) -> Option<v1::OperationError> {
-        self.handles.end_work(handle);
+        let _ = self.io_thread.enter(|| self.handles.end_work(handle));
         self.block_error(handle)
     }
 
     /// Ends all blocks of a host that can no longer run them. It releases nothing: closing the client does.
     pub fn abandon_work(&self) {
-        self.handles.abandon_work();
+        let _ = self.io_thread.enter(|| self.handles.abandon_work());
     }
 
     /// The error of [`end_work`](Self::end_work), for a nested block whose outer block continues. A block that has
@@ -196,15 +199,14 @@ impl ClientCore {
     }
 
     /// For finalizers: forgets a handle once nothing needs it. That is when a hold or a registration has ended, or the last
-    /// subscription of a cache. Until then, the client outlives this core. Must be called
-    /// [inside the runtime](crate::enter).
+    /// subscription of a cache. Until then, the client outlives this core.
     pub fn detach(&self, handle: u64) {
-        self.handles.detach(handle);
+        let _ = self.io_thread.enter(|| self.handles.detach(handle));
     }
 
-    /// Forgets a handle, which ends its resource. Must be called [inside the runtime](crate::enter).
+    /// Forgets a handle, which ends its resource. Background tasks inform the servers.
     pub fn forget(&self, handle: u64) {
-        self.handles.forget(handle);
+        let _ = self.io_thread.enter(|| self.handles.forget(handle));
     }
 }
 
@@ -233,6 +235,10 @@ impl Core for ClientCore {
             call = call.timeout(timeout);
         }
         call.await.unwrap_or_else(|error| answer::Reply::Error(codes::message(&error))).into()
+    }
+
+    fn io_thread(&self) -> &IoThread {
+        &self.io_thread
     }
 
     fn backlog(&self) -> Backlog {

@@ -11,14 +11,14 @@
 //! - **Messages.** Operations and answers are those of the protocol's pipeline (`OperationBatch`, `AnswerBatch`), many
 //!   in one buffer. `submit` copies its input before it returns.
 //! - **One answer.** Each accepted operation has exactly one answer, also when it is cancelled or the client closes.
-//! - **No callbacks.** The host polls the descriptor or waits in `drain`. A busy host delays nothing here: leases are
-//!   renewed on threads of the bridge.
-//! - **One call at a time.** A blocking call runs on the caller's thread (`run`, `poll_for`, `Queue::submit_and_wait`),
+//! - **No code of the host runs here.** The host polls the descriptor, waits in `drain`, or has the answers posted to
+//!   its event loop. A busy host delays nothing here: leases are renewed on threads of the bridge.
+//! - **One call at a time.** A blocking call runs on the caller's thread (`IoThread::run`, `Submitter::submit_and_wait`),
 //!   which saves the steps through the driver and the pipe. All I/O stays on threads of the bridge: they block signals
 //!   such as `SIGPIPE`, and no host can stall them.
-//! - **Runtime.** The first client of a process starts it, and it runs until the process ends (`runtime`).
+//! - **I/O threads.** Each client stays on one of a few, which run until the process ends (`runtime`).
 //! - **Fork.** Clients made before a fork belong to the parent. Using them in the child is an error, and the child
-//!   never touches or frees them (`fork_guard`). New clients work there, on a runtime of their own.
+//!   never touches or frees them (`fork_guard`). New clients work there, on threads of their own.
 
 mod backlog;
 pub mod codes;
@@ -44,7 +44,6 @@ pub use error::BridgeError;
 pub use fork_guard::ForkGuard;
 pub use notices::Notices;
 pub use options::{OpenError, Options};
-pub use poll::{poll_for, run};
-pub use queue::{Drained, OPERATIONS_MAX, Queue};
-pub use runtime::enter;
+pub use queue::{Drained, OPERATIONS_MAX, Queue, Submitter};
+pub use runtime::IoThread;
 pub use trace::parse_traceparent;

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::fmt;
 use std::future::poll_fn;
 use std::io::{Read, Write};
+use std::ops::Deref;
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -26,9 +27,9 @@ use crate::codes;
 use crate::core::{Core, Request, Submission};
 use crate::error::BridgeError;
 use crate::messages::{Operation, Operations, Reply};
-use crate::poll::poll_for;
-use crate::ready::{self, Reader, Writer};
-use crate::{runtime, trace};
+use crate::ready::{self, Reader};
+use crate::runtime::IoThread;
+use crate::trace;
 
 /// Limit of the operations of one queue that are in flight or whose answers wait to be drained. Further ones are
 /// refused.
@@ -42,11 +43,23 @@ const ID: u32 = 1;
 /// it. Five bytes reach 32 GiB, as the answer to `WatchFromSnapshot` has all keys.
 const LENGTH_BYTES: usize = 5;
 
-/// A completion queue. Threads may share it.
+/// The driver lets the other tasks of its thread run after this many batches of answers in a row.
+const BATCHES_PER_POLL_MAX: usize = 8;
+
+/// A completion queue that the host drains. Threads may share it.
 #[derive(Debug)]
 pub struct Queue {
+    submitter: Submitter,
+    /// Readable as long as answers wait, or the queue has ended.
+    ready: Reader,
+}
+
+/// The side of a completion queue that accepts operations. Dropping it closes the queue.
+#[derive(Debug)]
+pub struct Submitter {
     shared: Arc<Shared>,
     backlog: Backlog,
+    io_thread: IoThread,
     /// The driver owns the core, and drops it when the queue ends.
     core: Weak<dyn DynCore>,
 }
@@ -62,12 +75,16 @@ pub enum Drained {
     Ended,
 }
 
-#[derive(Debug)]
 struct Shared {
     state: Mutex<State>,
-    /// Readable as long as answers wait, or the queue has ended.
-    ready: Reader,
-    announce: Writer,
+    /// Called when answers begin to wait, and when the queue has ended.
+    notify: Box<dyn Fn(&mut State) + Send + Sync>,
+}
+
+impl fmt::Debug for Shared {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Shared").field("state", &self.state).finish_non_exhaustive()
+    }
 }
 
 #[derive(Debug, Default)]
@@ -87,7 +104,7 @@ struct State {
     operations: usize,
     driver: Option<Waker>,
     closed: bool,
-    /// The queue was dropped, so nobody will drain it.
+    /// The queue was dropped, so it will never be drained.
     abandoned: bool,
 }
 
@@ -148,14 +165,85 @@ impl Queue {
     /// # Errors
     /// [`BridgeError::NoRuntime`] if the system has no room for what it needs.
     pub fn open(core: impl Core) -> Result<Self, BridgeError> {
-        let (ready, announce) = ready::pipe().map_err(|error| BridgeError::NoRuntime(error.to_string()))?;
-        let shared = Arc::new(Shared { state: Mutex::default(), ready, announce });
-        let backlog = core.backlog();
-        let core = Arc::new(core);
+        let (ready, writer) = ready::pipe().map_err(|error| BridgeError::NoRuntime(error.to_string()))?;
+        // There are never more than two bytes in the pipe: that answers wait, and that the queue has ended.
+        let notify = move |state: &mut State| {
+            if !state.abandoned {
+                let _ = (&writer).write_all(&[1]);
+            }
+        };
+        Ok(Self { submitter: Submitter::start(core, Box::new(notify)), ready })
+    }
+
+    /// Takes all answers that are ready; waits up to `timeout` for the first.
+    pub fn drain(&self, timeout: Duration) -> Drained {
+        let begun = Instant::now();
+        loop {
+            if let Some(drained) = self.take() {
+                return drained;
+            }
+            let left = timeout.saturating_sub(begun.elapsed());
+            if left.is_zero() {
+                return Drained::Nothing;
+            }
+            // Some systems refuse more than 24 days. The result does not matter: the loop looks for answers itself.
+            let left = Timespec::try_from(left.min(Duration::from_hours(1))).ok();
+            let _ = poll(&mut [PollFd::new(&self.ready, PollFlags::IN)], left.as_ref());
+        }
+    }
+
+    /// The descriptor for an event loop: readable as long as [`drain`](Self::drain) has answers, or the queue has
+    /// ended. Only poll it: the queue itself reads and closes it.
+    #[must_use]
+    pub fn descriptor(&self) -> i32 {
+        ready::descriptor(&self.ready)
+    }
+
+    fn take(&self) -> Option<Drained> {
+        let mut state = self.shared.state.lock();
+        let drained = state.take()?;
+        if !state.has_ended() {
+            // Reset under the lock, so that no later signal is lost.
+            let _ = (&self.ready).read(&mut [0; 8]);
+        }
+        Some(drained)
+    }
+}
+
+impl Deref for Queue {
+    type Target = Submitter;
+
+    fn deref(&self) -> &Submitter {
+        &self.submitter
+    }
+}
+
+impl Drop for Queue {
+    /// Abandons the operations in flight; their outcomes stay unknown.
+    fn drop(&mut self) {
+        self.shared.state.lock().abandoned = true;
+    }
+}
+
+impl Submitter {
+    /// Opens a queue that needs no draining. It calls `post` with each encoded `AnswerBatch`, and with `None` once it has
+    /// ended. `post` runs on the I/O thread, and must neither block nor use the queue.
+    pub fn open(core: impl Core, post: impl Fn(Option<Vec<u8>>) + Send + Sync + 'static) -> Self {
+        let notify = move |state: &mut State| match state.take() {
+            Some(Drained::Answers(answers)) => post(Some(answers)),
+            Some(Drained::Ended) => post(None),
+            Some(Drained::Nothing) | None => {}
+        };
+        Self::start(core, Box::new(notify))
+    }
+
+    fn start(core: impl Core, notify: Box<dyn Fn(&mut State) + Send + Sync>) -> Self {
+        let shared = Arc::new(Shared { state: Mutex::default(), notify });
+        let (backlog, io_thread, core) = (core.backlog(), core.io_thread().clone(), Arc::new(core));
         let weak = Arc::downgrade(&core);
         // The task polls many calls in one go; yielding in between would only cost another round.
-        runtime::spawn(tokio::task::unconstrained(drive(core, Arc::clone(&shared))))?;
-        Ok(Self { shared, backlog, core: weak })
+        io_thread.spawn(tokio::task::unconstrained(drive(core, Arc::clone(&shared))));
+        Self { shared, backlog, io_thread, core: weak }
     }
 
     /// Starts the operations of an encoded `OperationBatch`. The host chooses their ids, none of them 0 or in flight. A
@@ -209,13 +297,12 @@ impl Queue {
             state.on_submitters += 1;
         }
         let mut started = core.start(id, submission);
-        let answer = match poll_for(timeout, started.call.as_mut()) {
+        let answer = match self.io_thread.poll_for(timeout, started.call.as_mut()) {
             Ok(Poll::Ready(reply)) => {
                 let mut answer = Vec::new();
                 put_answer(&mut answer, id, &reply);
                 Some(answer)
             }
-            // The runtime cannot be missing, as the driver runs on it.
             Ok(Poll::Pending) | Err(_) => None,
         };
         let driver = {
@@ -259,31 +346,7 @@ impl Queue {
         taken
     }
 
-    /// Takes all answers that are ready; waits up to `patience` for the first.
-    pub fn drain(&self, patience: Duration) -> Drained {
-        let begun = Instant::now();
-        loop {
-            if let Some(drained) = self.shared.take() {
-                return drained;
-            }
-            let left = patience.saturating_sub(begun.elapsed());
-            if left.is_zero() {
-                return Drained::Nothing;
-            }
-            // Some systems refuse more than 24 days. The result does not matter: the loop looks for answers itself.
-            let left = Timespec::try_from(left.min(Duration::from_hours(1))).ok();
-            let _ = poll(&mut [PollFd::new(&self.shared.ready, PollFlags::IN)], left.as_ref());
-        }
-    }
-
-    /// The descriptor for an event loop: readable as long as [`drain`](Self::drain) has answers, or the queue has
-    /// ended. Only poll it: the queue itself reads and closes it.
-    #[must_use]
-    pub fn descriptor(&self) -> i32 {
-        ready::descriptor(&self.shared.ready)
-    }
-
-    /// Refuses further operations. Those in flight are still answered; then [`drain`](Self::drain) returns
+    /// Refuses further operations. Those in flight are still answered; then [`Queue::drain`] returns
     /// [`Drained::Ended`].
     pub fn close(&self) {
         let driver = {
@@ -297,10 +360,8 @@ impl Queue {
     }
 }
 
-impl Drop for Queue {
-    /// Abandons the operations in flight; nobody learns their outcomes.
+impl Drop for Submitter {
     fn drop(&mut self) {
-        self.shared.state.lock().abandoned = true;
         self.close();
     }
 }
@@ -310,27 +371,19 @@ impl State {
     fn has_calls_for_driver(&self) -> bool {
         !self.inbox.is_empty() || !self.started.is_empty() || self.on_submitters > 0
     }
-}
 
-impl Shared {
-    fn take(&self) -> Option<Drained> {
-        let mut state = self.state.lock();
-        if state.answered == 0 {
-            return (state.closed && state.operations == 0).then_some(Drained::Ended);
-        }
-        state.operations -= std::mem::take(&mut state.answered);
-        if !(state.closed && state.operations == 0) {
-            // Reset under the lock, so that no later signal is lost.
-            let _ = (&self.ready).read(&mut [0; 8]);
-        }
-        // The next answers will probably take as much room.
-        let room = Vec::with_capacity(state.answers.len().min(64 << 10));
-        Some(Drained::Answers(std::mem::replace(&mut state.answers, room)))
+    fn has_ended(&self) -> bool {
+        self.closed && self.operations == 0
     }
 
-    /// There are never more than two signals in the pipe: that answers wait, and that the queue has ended.
-    fn signal(&self) {
-        let _ = (&self.announce).write_all(&[1]);
+    fn take(&mut self) -> Option<Drained> {
+        if self.answered == 0 {
+            return self.has_ended().then_some(Drained::Ended);
+        }
+        self.operations -= std::mem::take(&mut self.answered);
+        // The next answers will probably take as much memory.
+        let next = Vec::with_capacity(self.answers.len().min(64 << 10));
+        Some(Drained::Answers(std::mem::replace(&mut self.answers, next)))
     }
 }
 
@@ -346,7 +399,7 @@ async fn drive<C: Core>(core: Arc<C>, shared: Arc<Shared>) {
     let (mut inbox, mut started) = (Vec::new(), Vec::new());
     let (mut answers, mut answered) = (Vec::new(), 0);
     poll_fn(|context: &mut Context<'_>| {
-        loop {
+        for _ in 0..BATCHES_PER_POLL_MAX {
             let closed = {
                 let mut state = shared.state.lock();
                 if state.abandoned {
@@ -362,7 +415,7 @@ async fn drive<C: Core>(core: Arc<C>, shared: Arc<Shared>) {
                     }
                     answered = 0;
                     if was_empty {
-                        shared.signal();
+                        (shared.notify)(&mut state);
                     }
                 }
                 std::mem::swap(&mut state.inbox, &mut inbox);
@@ -406,12 +459,14 @@ async fn drive<C: Core>(core: Arc<C>, shared: Arc<Shared>) {
             }
             if answered == 0 {
                 if closed && calls.is_empty() && !shared.state.lock().has_calls_for_driver() {
-                    shared.signal();
+                    (shared.notify)(&mut shared.state.lock());
                     return Poll::Ready(());
                 }
                 return Poll::Pending;
             }
         }
+        context.waker().wake_by_ref();
+        Poll::Pending
     })
     .await;
 }

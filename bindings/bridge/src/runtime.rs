@@ -1,96 +1,141 @@
-//! The runtime that all clients of a process share: a few threads of the bridge's own.
+//! The I/O threads of the bridge: a few single-threaded runtimes, which the clients of a process share.
 //!
-//! It starts with the first client and runs until the process ends, so that no shutdown order matters at exit. In a
-//! forked child its threads do not exist. The child leaves it untouched and starts its own: not at the fork but with
-//! its first client, since process managers close descriptors in between.
+//! A client stays on one of them, so that a request wakes no second worker. A thread starts with its first client and
+//! runs until the process ends, so that no shutdown order matters at exit. In a forked child, the threads do not exist.
+//! The child leaves the parent's runtimes untouched and starts its own: not at the fork but with its first client, since
+//! process managers close descriptors in between.
 #![expect(
     unsafe_code,
-    reason = "the runtime is found without a lock, which a fork could leave held; signal masks have no safe API"
+    reason = "the runtimes are found without a lock, which a fork could leave held; signal masks have no safe API"
 )]
 
 use std::io;
 use std::panic::resume_unwind;
+use std::pin::{Pin, pin};
 use std::ptr;
 use std::sync::atomic::{AtomicPtr, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::task::Poll;
 use std::thread;
+use std::time::Duration;
 
-use tokio::runtime;
+use tokio::runtime::{self, Handle, Runtime};
 
 use crate::error::BridgeError;
+use crate::poll::poll_for;
 use crate::process;
 
-/// Upper limit of its threads. More would not make a client faster, as its calls share one connection. A single
-/// thread would wake no sibling for each request, but one client's long step, such as building a large cache, would then
-/// stall all the others.
+/// The most I/O threads of a process. There are never more than cores.
 const THREADS_MAX: usize = 4;
 
-struct Runtime {
-    process: u32,
-    tokio: runtime::Runtime,
-}
+/// The thread that runs the tasks, timers and connections of a client. Other clients may share it, so nothing may block
+/// it.
+#[derive(Clone, Debug)]
+pub struct IoThread(Handle);
 
-/// The runtime of this process or, after a fork, that of the parent. It is never freed.
-static CURRENT: AtomicPtr<Runtime> = AtomicPtr::new(ptr::null_mut());
-
-/// Runs `work` in the context of the runtime, where clients and queues can be made.
-///
-/// # Errors
-/// [`BridgeError::NoRuntime`] if there is no runtime yet and the system has no room for one.
-pub fn enter<T: Send>(work: impl FnOnce() -> T + Send) -> Result<T, BridgeError> {
-    let tokio = &current()?.tokio;
-    let inside = || {
-        let _inside = tokio.enter();
-        work()
-    };
-    if !runtime::Handle::try_current().is_err_and(|error| error.is_thread_local_destroyed()) {
-        return Ok(inside());
+impl IoThread {
+    /// The thread for a new client. The threads take turns.
+    ///
+    /// # Errors
+    /// [`BridgeError::NoRuntime`] if the system cannot start a thread.
+    pub fn next() -> Result<Self, BridgeError> {
+        let mut pool = pool().lock().unwrap_or_else(PoisonError::into_inner);
+        let index = pool.assigned % thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
+        // The process may have been given more cores since the last client.
+        let index = index.min(pool.runtimes.len());
+        if index == pool.runtimes.len() {
+            pool.runtimes.push(start().map_err(|error| BridgeError::NoRuntime(error.to_string()))?);
+        }
+        pool.assigned += 1;
+        Ok(Self(pool.runtimes[index].handle().clone()))
     }
-    // Static destructors and `atexit` handlers run after Tokio's thread-local is gone. Another thread has its own.
-    thread::scope(|scope| match thread::Builder::new().spawn_scoped(scope, inside) {
-        Ok(helper) => Ok(helper.join().unwrap_or_else(|panic| resume_unwind(panic))),
-        Err(error) => Err(BridgeError::NoRuntime(error.to_string())),
-    })
-}
 
-pub(crate) fn spawn(work: impl Future<Output = ()> + Send + 'static) -> Result<(), BridgeError> {
-    current()?.tokio.spawn(work);
-    Ok(())
-}
+    /// Runs `work` on the caller's thread, in the context of this runtime.
+    ///
+    /// # Errors
+    /// [`BridgeError::NoRuntime`] if the caller's thread is exiting, and the system cannot start another.
+    pub fn enter<T: Send>(&self, work: impl FnOnce() -> T + Send) -> Result<T, BridgeError> {
+        let inside = || {
+            let _inside = self.0.enter();
+            work()
+        };
+        if !Handle::try_current().is_err_and(|error| error.is_thread_local_destroyed()) {
+            return Ok(inside());
+        }
+        // Static destructors and `atexit` handlers run after Tokio's thread-local is gone. Another thread has its own.
+        thread::scope(|scope| match thread::Builder::new().spawn_scoped(scope, inside) {
+            Ok(helper) => Ok(helper.join().unwrap_or_else(|panic| resume_unwind(panic))),
+            Err(error) => Err(BridgeError::NoRuntime(error.to_string())),
+        })
+    }
 
-fn current() -> Result<&'static Runtime, BridgeError> {
-    let here = process::id();
-    loop {
-        let found = CURRENT.load(Ordering::Acquire);
-        // SAFETY: it is null or comes from `Box::into_raw` below, and is never freed.
-        if let Some(runtime) = unsafe { found.as_ref() }
-            && runtime.process == here
-        {
-            return Ok(runtime);
-        }
-        if !found.is_null() {
-            // Otherwise forked workers would back off for the same "random" times, and retry all at once.
-            fastrand::seed(u64::from(here) ^ fastrand::u64(..));
-        }
-        let tokio = start().map_err(|error| BridgeError::NoRuntime(error.to_string()))?;
-        let fresh = Box::into_raw(Box::new(Runtime { process: here, tokio }));
-        match CURRENT.compare_exchange(found, fresh, Ordering::AcqRel, Ordering::Acquire) {
-            // SAFETY: as above.
-            Ok(_) => return Ok(unsafe { &*fresh }),
-            Err(_) => {
-                // SAFETY: it was made above, and nobody else has seen it.
-                unsafe { Box::from_raw(fresh) }.tokio.shutdown_background();
+    /// Polls `work` on the caller's thread until it ends or `timeout` has passed. Work that is still pending can be
+    /// polled again, also by another thread.
+    ///
+    /// # Errors
+    /// As [`enter`](Self::enter).
+    pub fn poll_for<F>(&self, timeout: Duration, work: Pin<&mut F>) -> Result<Poll<F::Output>, BridgeError>
+    where
+        F: Future<Output: Send> + Send + ?Sized,
+    {
+        self.enter(|| poll_for(timeout, work))
+    }
+
+    /// Runs `work` on the caller's thread until it is done. That thread must not belong to a Tokio runtime.
+    ///
+    /// # Errors
+    /// As [`enter`](Self::enter).
+    pub fn run<T: Send>(&self, work: impl Future<Output = T> + Send) -> Result<T, BridgeError> {
+        // Tokio's `block_on` needs a further thread-local, which a destructor of the host may outlive.
+        let mut work = pin!(work);
+        loop {
+            if let Poll::Ready(result) = self.poll_for(Duration::from_hours(1), work.as_mut())? {
+                return Ok(result);
             }
         }
     }
+
+    /// Runs `work` on this thread, in the background.
+    pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        self.0.spawn(work);
+    }
 }
 
-fn start() -> io::Result<runtime::Runtime> {
-    let threads = thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
+#[derive(Default)]
+struct Pool {
+    runtimes: Vec<Runtime>,
+    /// How many clients have been given a thread.
+    assigned: usize,
+}
+
+/// The ID of a process, and its pool. No other process takes the lock.
+type ProcessPool = (u32, Mutex<Pool>);
+
+/// The pool of this process or, after a fork, that of the parent. It is never freed.
+static CURRENT: AtomicPtr<ProcessPool> = AtomicPtr::new(ptr::null_mut());
+
+fn pool() -> &'static Mutex<Pool> {
+    let here = process::id();
+    loop {
+        let found = CURRENT.load(Ordering::Acquire);
+        // SAFETY: it is null or comes from `Box::leak` below.
+        match unsafe { found.as_ref() } {
+            Some((process, pool)) if *process == here => return pool,
+            // Otherwise forked workers would back off for the same "random" times, and retry all at once.
+            Some(_) => fastrand::seed(u64::from(here) ^ fastrand::u64(..)),
+            None => {}
+        }
+        // A thread that loses the race leaks an empty pool.
+        let fresh = Box::leak(Box::new((here, Mutex::default())));
+        let _ = CURRENT.compare_exchange(found, fresh, Ordering::AcqRel, Ordering::Acquire);
+    }
+}
+
+fn start() -> io::Result<Runtime> {
     // Threads inherit the signal mask, and the host's signal handlers expect to run on threads of the host.
     #[cfg(unix)]
     let before = block_signals()?;
-    let started =
-        runtime::Builder::new_multi_thread().worker_threads(threads).thread_name("d-engine").enable_all().build();
+    let started = runtime::Builder::new_multi_thread().worker_threads(1).thread_name("d-engine").enable_all().build();
     #[cfg(unix)]
     restore_signals(&before)?;
     started

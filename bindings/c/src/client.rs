@@ -6,9 +6,9 @@ use std::ptr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::d_engine_client::{Bytes, CancellationToken, ClientBuilder, Revision};
+use ::d_engine_client::{Bytes, CancellationToken, Revision};
 use d_engine_bridge::messages::Reply;
-use d_engine_bridge::{ClientCore, Core as _, ForkGuard, Notices, Options, Request, Submission, enter, run};
+use d_engine_bridge::{ClientCore, Core as _, ForkGuard, Options, Request, Submission};
 use d_engine_proto::v1::answer;
 
 use crate::answer::{D_ENGINE_UNKNOWN, d_engine_answer};
@@ -40,7 +40,7 @@ impl Deref for Owner {
 
 impl Drop for Owner {
     fn drop(&mut self) {
-        let _ = run(self.core.close_within(Duration::ZERO));
+        let _ = self.core.io_thread().run(self.core.close_within(Duration::ZERO));
         self.logger.end();
     }
 }
@@ -138,11 +138,9 @@ pub unsafe extern "C" fn d_engine_client_new(
         ffi_call(answer, || {
             let client = out_pointer(client)?;
             let given = self::options(options)?;
-            let (notices, logger) = (Notices::default(), Logger::new(given.log, given.log_context, given.quiet));
-            let (options, more) = read(given)?;
-            let opened =
-                options.open_with(|builder| more(builder).observer(notices.clone()).observer(logger.clone()))?;
-            let owner = Owner { core: Arc::new(ClientCore::new(opened, notices)), logger };
+            let logger = Logger::new(given.log, given.log_context, given.quiet);
+            let core = read(given)?.open_with(|builder| builder.observer(logger.clone()))?;
+            let owner = Owner { core: Arc::new(core), logger };
             *client = Box::into_raw(Box::new(d_engine_client(ForkGuard::new(Arc::new(owner)))));
             Ok(Box::default())
         })
@@ -157,7 +155,7 @@ pub(crate) fn ask(
     timeout: Option<Duration>,
 ) -> Result<Reply, Box<d_engine_answer>> {
     let submission = Submission { request, timeout, namespace: Bytes::new(), trace: trace::current() };
-    match run(core.call(submission, CancellationToken::new()))? {
+    match core.io_thread().run(core.call(submission, CancellationToken::new()))? {
         Reply::Protocol(answer::Reply::Error(error)) => Err(error.into()),
         reply => Ok(reply),
     }
@@ -170,11 +168,9 @@ pub(crate) fn timeout(timeout_ms: u64) -> Option<Duration> {
 
 /// # Safety
 /// Its strings are null or zero-terminated.
-unsafe fn read(
-    given: d_engine_client_options,
-) -> Result<(Options, impl FnOnce(ClientBuilder) -> ClientBuilder), Box<d_engine_answer>> {
+unsafe fn read(given: d_engine_client_options) -> Result<Options, Box<d_engine_answer>> {
     // SAFETY: as the caller promises.
-    let read = unsafe {
+    Ok(unsafe {
         let endpoints = text(given.endpoints);
         Options {
             endpoints: endpoints.split(',').map(str::trim).filter(|one| !one.is_empty()).map(str::to_owned).collect(),
@@ -187,26 +183,14 @@ unsafe fn read(
             tls_server_name: text(given.tls_server_name),
             user: text(given.user),
             password: text(given.password),
+            consistency: consistency(given.consistency)?,
+            without_session: given.without_session,
+            monotonic_reads: given.monotonic_reads,
+            follow_restore: given.follow_restore,
+            calls_in_flight_max: Some(given.calls_in_flight_max).filter(|limit| *limit != 0),
+            bytes_in_flight_max: Some(given.bytes_in_flight_max).filter(|limit| *limit != 0),
         }
-    };
-    let consistency = consistency(given.consistency)?;
-    let more = move |mut builder: ClientBuilder| {
-        builder = builder
-            .sessions(!given.without_session)
-            .monotonic_reads(given.monotonic_reads)
-            .follow_restore(given.follow_restore);
-        if let Some(consistency) = consistency {
-            builder = builder.default_consistency(consistency);
-        }
-        if given.calls_in_flight_max != 0 {
-            builder = builder.calls_in_flight_max(given.calls_in_flight_max);
-        }
-        if given.bytes_in_flight_max != 0 {
-            builder = builder.bytes_in_flight_max(given.bytes_in_flight_max);
-        }
-        builder
-    };
-    Ok((read, more))
+    })
 }
 
 /// The counters of a client since it was created.
@@ -280,8 +264,7 @@ pub unsafe extern "C" fn d_engine_client_cursor(client: *const d_engine_client, 
 pub unsafe extern "C" fn d_engine_client_forget(client: *const d_engine_client, handle: u64) {
     // SAFETY: the client was not freed.
     if let Some(core) = unsafe { deref(client) }.ok().and_then(|client| client.0.get().ok()) {
-        // Tasks of the runtime inform the servers.
-        let _ = enter(|| core.forget(handle));
+        core.forget(handle);
     }
 }
 
@@ -296,7 +279,7 @@ pub unsafe extern "C" fn d_engine_client_close(client: *const d_engine_client, t
     unsafe {
         ffi_call(ptr::null_mut(), || {
             let client = deref(client)?.0.get()?;
-            if run(client.close_within(Duration::from_millis(timeout_ms)))? {
+            if client.io_thread().run(client.close_within(Duration::from_millis(timeout_ms)))? {
                 return Ok(Box::default());
             }
             let message = "some requests, or work under a lock, did not finish in time".to_owned();

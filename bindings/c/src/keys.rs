@@ -2,7 +2,7 @@
 
 use ::d_engine_client::{Consistency, Revision};
 use d_engine_bridge::messages::{ClientRequest, key_value};
-use d_engine_bridge::{Request, run};
+use d_engine_bridge::{Core as _, Request};
 use d_engine_proto::v1::{self, operation};
 
 use crate::answer::{D_ENGINE_NOT_APPLIED, d_engine_answer};
@@ -192,8 +192,8 @@ pub unsafe extern "C" fn d_engine_range(
     // SAFETY: as for `d_engine_put`.
     unsafe {
         ffi_call(answer, || {
-            let client = deref(client)?.0.get()?.client();
-            let given = self::options(options)?;
+            let core = deref(client)?.0.get()?;
+            let (client, given) = (core.client(), self::options(options)?);
             let mut client = timeout(given.timeout_ms).map_or_else(|| client.clone(), |timeout| client.within(timeout));
             if let Some(parent) = trace::current() {
                 client = client.in_span(parent);
@@ -209,7 +209,7 @@ pub unsafe extern "C" fn d_engine_range(
             if given.keys_only {
                 range = range.keys_only();
             }
-            let (revision, kvs) = run(async {
+            let (revision, kvs) = core.io_thread().run(async {
                 let (mut revision, mut kvs) = (0, Vec::new());
                 let mut pages = range.pages();
                 while let Some(page) = pages.next().await? {

@@ -4,8 +4,8 @@ use std::ffi::c_char;
 use std::time::Duration;
 
 use ::d_engine_client::{HoldState, LossReason};
+use d_engine_bridge::ForkGuard;
 use d_engine_bridge::messages::{Claim, ClientRequest, Opened};
-use d_engine_bridge::{ForkGuard, enter};
 
 use crate::answer::d_engine_answer;
 use crate::bytes::d_engine_bytes;
@@ -183,7 +183,7 @@ pub unsafe extern "C" fn d_engine_lock_end_work(lock: *const d_engine_lock, answ
     unsafe {
         ffi_call(answer, || {
             let Resource { core, opened } = deref(lock)?.0.get()?;
-            Ok(enter(|| core.end_work(opened.handle))?.map_or_else(Box::default, Into::into))
+            Ok(core.end_work(opened.handle).map_or_else(Box::default, Into::into))
         })
     }
 }

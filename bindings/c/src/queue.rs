@@ -165,7 +165,7 @@ pub unsafe extern "C" fn d_engine_queue_descriptor(queue: *const d_engine_queue)
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn d_engine_queue_close(queue: *const d_engine_queue) -> i32 {
     // SAFETY: the queue was not freed.
-    guarded(|| unsafe { self::queue(queue) }.map(Queue::close))
+    guarded(|| unsafe { self::queue(queue) }.map(|queue| queue.close()))
 }
 
 /// Frees a queue that no thread uses any more; operations in flight are abandoned. Passing null has no effect.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ::d_engine_client::{Cache, HoldState, Revision};
 use d_engine_bridge::messages::{ClientReply, ClientRequest, Handle, Opened, Reply};
-use d_engine_bridge::{ForkGuard, Request, enter};
+use d_engine_bridge::{ForkGuard, Request};
 use d_engine_proto::v1;
 
 use crate::answer::d_engine_answer;
@@ -55,8 +55,7 @@ impl Resource {
 
 impl Drop for Resource {
     fn drop(&mut self) {
-        // Tasks of the runtime inform the servers.
-        let _ = enter(|| self.core.forget(self.opened.handle));
+        self.core.forget(self.opened.handle);
     }
 }
 

@@ -3,11 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
-use std::time::Duration;
 
 use d_engine_bridge::messages::{Opened, key_value};
-use d_engine_bridge::{BridgeError, ClientCore, Drained, Notices, OpenError, Queue, codes, enter};
+use d_engine_bridge::{BridgeError, ClientCore, Core as _, OpenError, Options, Submitter, codes};
 use d_engine_client::{CacheState, KeyRange, Revision};
 use napi::bindgen_prelude::{Buffer, BufferSlice, Function};
 use napi::threadsafe_function::{ThreadsafeCallContext, ThreadsafeFunctionCallMode};
@@ -27,7 +25,7 @@ pub struct NativeClient {
 #[derive(Debug)]
 struct Shared {
     core: Arc<ClientCore>,
-    queue: Queue,
+    queue: Submitter,
     /// Whether closing the client has interrupted a request.
     interrupted: AtomicBool,
 }
@@ -45,7 +43,6 @@ impl NativeClient {
         environment: BTreeMap<String, String>,
         receive: Function<'_, Option<Buffer>, ()>,
     ) -> Result<Self, String> {
-        let no_runtime = |error: &dyn std::fmt::Display| rejected(&BridgeError::NoRuntime(error.to_string()));
         let receive = receive
             .build_threadsafe_function::<Option<Vec<u8>>>()
             .weak::<true>()
@@ -54,34 +51,20 @@ impl NativeClient {
                 let copy = |answers| BufferSlice::copy_from(&call.env, answers)?.into_buffer(&call.env);
                 call.value.map(copy).transpose()
             })
-            .map_err(|error| no_runtime(&error))?;
-        let notices = Notices::default();
-        let client = options.open(environment, notices.clone()).map_err(|error| match error {
+            .map_err(|error| rejected(&BridgeError::NoRuntime(error.to_string())))?;
+        let opened = Options::from(options).open_with(|builder| builder.environment_from(environment));
+        let core = opened.map(Arc::new).map_err(|error| match error {
             OpenError::Refused(error) => rejected(&error),
             OpenError::Options(error) => Error::new(error.kind().number().to_string(), error),
         })?;
-        let core = Arc::new(ClientCore::new(client, notices));
-        let queue = Queue::open(Arc::clone(&core)).map_err(|error| rejected(&error))?;
-        let shared = Arc::new(Shared { core, queue, interrupted: AtomicBool::new(false) });
-        let source = Arc::clone(&shared);
         // The responses that wait for the event loop are bounded by the operations that JavaScript has submitted.
         let post = move |answers| receive.call(answers, ThreadsafeFunctionCallMode::NonBlocking) == Status::Ok;
-        let deliver = move || {
-            // A thread that has ended takes no more responses.
-            let mut is_received = true;
-            loop {
-                match source.queue.drain(Duration::MAX) {
-                    Drained::Answers(answers) => is_received = is_received && post(Some(answers)),
-                    Drained::Nothing => {}
-                    Drained::Ended => break,
-                }
-            }
-            if is_received {
-                post(None);
-            }
-        };
-        thread::Builder::new().name("d-engine-node".to_owned()).spawn(deliver).map_err(|error| no_runtime(&error))?;
-        Ok(Self { shared })
+        // Node.js forbids further calls once it has reported that the worker thread has ended.
+        let is_running = AtomicBool::new(true);
+        let queue = Submitter::open(Arc::clone(&core), move |answers| {
+            is_running.store(is_running.load(Ordering::Relaxed) && post(answers), Ordering::Relaxed);
+        });
+        Ok(Self { shared: Arc::new(Shared { core, queue, interrupted: AtomicBool::new(false) }) })
     }
 
     /// Starts the operations in the first `size` bytes, an encoded `OperationBatch`: all of them, or none.
@@ -104,8 +87,7 @@ impl NativeClient {
             shared.interrupted.fetch_or(!finished, Ordering::SeqCst);
             shared.queue.close();
         };
-        // The runtime exists since the client was created.
-        drop(enter(|| tokio::spawn(close)));
+        self.shared.core.io_thread().spawn(close);
     }
 
     /// Whether closing the client has interrupted a request.
@@ -118,13 +100,13 @@ impl NativeClient {
     /// Ends an open resource, without waiting for the servers. An unknown handle does nothing.
     #[napi]
     pub fn forget(&self, handle: i64) {
-        let _ = enter(|| self.shared.core.forget(handle.cast_unsigned()));
+        self.shared.core.forget(handle.cast_unsigned());
     }
 
     /// Ends a resource whose object was garbage-collected, once nothing else needs it.
     #[napi]
     pub fn detach(&self, handle: i64) {
-        let _ = enter(|| self.shared.core.detach(handle.cast_unsigned()));
+        self.shared.core.detach(handle.cast_unsigned());
     }
 
     /// Begins a block, for which closing the client waits. False if the resource is no longer held.
@@ -139,8 +121,7 @@ impl NativeClient {
     #[must_use]
     #[napi]
     pub fn end_work(&self, handle: i64) -> Option<Buffer> {
-        let loss = enter(|| self.shared.core.end_work(handle.cast_unsigned())).ok().flatten();
-        loss.map(|error| error.encode_to_vec().into())
+        self.shared.core.end_work(handle.cast_unsigned()).map(|error| error.encode_to_vec().into())
     }
 
     /// Takes the next log record, an encoded `Noticed`. It also works after the queue has closed.
@@ -241,10 +222,10 @@ impl NativeClient {
 }
 
 impl Drop for NativeClient {
-    /// Releases the locks of a terminated worker thread, and ends the thread that delivers the responses.
+    /// Releases the locks of a terminated worker thread, and ends the queue.
     fn drop(&mut self) {
         // No JavaScript runs any more, so its blocks would never end.
-        let _ = enter(|| self.shared.core.abandon_work());
+        self.shared.core.abandon_work();
         // With no time for its requests, they would be interrupted, and the locks kept until they expire.
         self.close(5000.0, Vec::new());
     }

@@ -1,10 +1,9 @@
 //! The options of a client.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use d_engine_bridge::{Notices, OpenError, Options};
-use d_engine_client::{Client, Consistency};
+use d_engine_bridge::Options;
+use d_engine_client::Consistency;
 use napi_derive::napi;
 
 /// `ClientOptions` of `node/src/options.ts`, which documents them.
@@ -30,42 +29,31 @@ pub struct NativeOptions {
     pub bytes_in_flight_max: Option<u32>,
 }
 
-impl NativeOptions {
-    /// Builds a client that reports to `notices`, and takes unset options from `environment`.
-    pub(crate) fn open(self, environment: BTreeMap<String, String>, notices: Notices) -> Result<Client, OpenError> {
-        let options = Options {
-            endpoints: self.endpoints.unwrap_or_default(),
-            only_endpoints: self.only_endpoints.unwrap_or_default(),
-            call_timeout: self.call_timeout_ms.map(duration).unwrap_or_default(),
-            connect_timeout: self.connect_timeout_ms.map(duration).unwrap_or_default(),
-            tls_ca_file: self.tls_ca_file.unwrap_or_default(),
-            tls_cert_file: self.tls_cert_file.unwrap_or_default(),
-            tls_key_file: self.tls_key_file.unwrap_or_default(),
-            tls_server_name: self.tls_server_name.unwrap_or_default(),
-            user: self.user.unwrap_or_default(),
-            password: self.password.unwrap_or_default(),
-        };
-        options.open_with(|builder| {
-            let mut builder = builder
-                .environment_from(environment)
-                .observer(notices)
-                .sessions(self.sessions.unwrap_or(true))
-                .follow_restore(self.follow_restore.unwrap_or_default())
-                .monotonic_reads(self.monotonic_reads.unwrap_or_default());
-            builder = match self.consistency.as_deref() {
-                Some("linearizable") => builder.default_consistency(Consistency::Linearizable),
-                Some("lease") => builder.default_consistency(Consistency::Lease),
-                Some("eventual") => builder.default_consistency(Consistency::Eventual),
-                _ => builder,
-            };
-            if let Some(calls) = self.calls_in_flight_max {
-                builder = builder.calls_in_flight_max(calls);
-            }
-            if let Some(bytes) = self.bytes_in_flight_max {
-                builder = builder.bytes_in_flight_max(bytes);
-            }
-            builder
-        })
+impl From<NativeOptions> for Options {
+    fn from(given: NativeOptions) -> Self {
+        Self {
+            endpoints: given.endpoints.unwrap_or_default(),
+            only_endpoints: given.only_endpoints.unwrap_or_default(),
+            call_timeout: given.call_timeout_ms.map(duration).unwrap_or_default(),
+            connect_timeout: given.connect_timeout_ms.map(duration).unwrap_or_default(),
+            tls_ca_file: given.tls_ca_file.unwrap_or_default(),
+            tls_cert_file: given.tls_cert_file.unwrap_or_default(),
+            tls_key_file: given.tls_key_file.unwrap_or_default(),
+            tls_server_name: given.tls_server_name.unwrap_or_default(),
+            user: given.user.unwrap_or_default(),
+            password: given.password.unwrap_or_default(),
+            consistency: match given.consistency.as_deref() {
+                Some("linearizable") => Some(Consistency::Linearizable),
+                Some("lease") => Some(Consistency::Lease),
+                Some("eventual") => Some(Consistency::Eventual),
+                _ => None,
+            },
+            without_session: given.sessions == Some(false),
+            monotonic_reads: given.monotonic_reads.unwrap_or_default(),
+            follow_restore: given.follow_restore.unwrap_or_default(),
+            calls_in_flight_max: given.calls_in_flight_max,
+            bytes_in_flight_max: given.bytes_in_flight_max,
+        }
     }
 }
 

@@ -5,13 +5,12 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use d_engine_bridge::{Core, Options, Submission, poll_for};
-use d_engine_client::{Bytes, CancellationToken, ClientBuilder, Consistency};
-use d_engine_proto::v1;
+use d_engine_bridge::{Core, IoThread, Options, Submission};
+use d_engine_client::{Bytes, CancellationToken};
 use pyo3::prelude::*;
 
 use crate::answers::{self, error};
-use crate::connector::{Configure, Connector};
+use crate::connector::Connector;
 use crate::handle::Handle;
 use crate::input::{Data, Number, Seconds};
 use crate::queue::Queue;
@@ -31,35 +30,9 @@ pub(crate) struct Client {
     namespace: Bytes,
 }
 
-/// Options that the bridge does not have: consistency, sessions, monotonic reads, calls and bytes in flight, and
-/// whether to follow a restore. A tuple, as its errors are those of its items.
+/// The consistency, sessions, monotonic reads, calls and bytes in flight, and whether to follow a restore.
+/// A tuple, as its errors are those of its items.
 type ExtraOptions = (Option<String>, bool, bool, Option<Number>, Option<Number>, bool);
-
-fn checked(more: ExtraOptions) -> PyResult<Configure> {
-    let (consistency, sessions, monotonic_reads, calls_max, bytes_max, follow_restore) = more;
-    let consistency = match consistency.as_deref().map(requests::consistency).transpose()? {
-        Some(v1::Consistency::Linearizable) => Some(Consistency::Linearizable),
-        Some(v1::Consistency::Lease) => Some(Consistency::Lease),
-        Some(v1::Consistency::Eventual) => Some(Consistency::Eventual),
-        Some(v1::Consistency::Unspecified) | None => None,
-    };
-    // More than the largest limit is no limit.
-    let [calls_max, bytes_max] =
-        [calls_max, bytes_max].map(|limit| limit.map(|Number(limit)| u32::try_from(limit).unwrap_or(u32::MAX)));
-    Ok(Box::new(move |mut builder: ClientBuilder| {
-        builder = builder.sessions(sessions).monotonic_reads(monotonic_reads).follow_restore(follow_restore);
-        if let Some(consistency) = consistency {
-            builder = builder.default_consistency(consistency);
-        }
-        if let Some(calls) = calls_max {
-            builder = builder.calls_in_flight_max(calls);
-        }
-        if let Some(bytes) = bytes_max {
-            builder = builder.bytes_in_flight_max(bytes);
-        }
-        builder
-    }))
-}
 
 #[pymethods]
 impl Client {
@@ -75,7 +48,11 @@ impl Client {
         login: (String, String),
         more: ExtraOptions,
     ) -> PyResult<Self> {
-        let more = checked(more)?;
+        let (consistency, sessions, monotonic_reads, calls_max, bytes_max, follow_restore) = more;
+        let consistency = consistency.as_deref().map(requests::consistency).transpose()?;
+        // More than the largest limit is no limit.
+        let [calls_in_flight_max, bytes_in_flight_max] =
+            [calls_max, bytes_max].map(|limit| limit.map(|Number(limit)| u32::try_from(limit).unwrap_or(u32::MAX)));
         let [call_timeout, connect_timeout] =
             [call_timeout, connect_timeout].map(|given| given.map_or(Duration::ZERO, |Seconds(duration)| duration));
         let (tls_ca_file, tls_cert_file, tls_key_file, tls_server_name) = tls;
@@ -91,8 +68,14 @@ impl Client {
             tls_server_name,
             user,
             password,
+            consistency: consistency.and_then(Options::consistency_of),
+            without_session: !sessions,
+            monotonic_reads,
+            follow_restore,
+            calls_in_flight_max,
+            bytes_in_flight_max,
         };
-        let connector = Arc::new(Connector::new(options, more));
+        let connector = Arc::new(Connector::new(options));
         // Reports invalid options now.
         connector.core(py)?;
         Ok(Self { connector, namespace: Bytes::new() })
@@ -114,7 +97,7 @@ impl Client {
         let trace = current_span(py)?;
         let submission = Submission { request: request.0.clone(), timeout, namespace, trace };
         let call = core.call(submission, cancel.clone());
-        let (reply, raised) = wait(py, call, || cancel.cancel())?;
+        let (reply, raised) = wait(py, core.io_thread(), call, || cancel.cancel())?;
         let (answer, raised_since) = answers::object(py, core, &reply);
         let Some(raised) = raised.or(raised_since) else { return answer };
         if let (Ok(given), Some(late)) = (&answer, late) {
@@ -180,7 +163,8 @@ impl Client {
         let Some(core) = self.connector.opened() else { return Ok(true) };
         let timeout = timeout.map_or(CLOSE, |Seconds(timeout)| timeout);
         let inside: Vec<u64> = inside.into_iter().filter_map(|handle| handle.get().number_in(core)).collect();
-        let (ended, raised) = wait(py, core.close_inside(timeout, &inside), || core.client().close())?;
+        let (ended, raised) =
+            wait(py, core.io_thread(), core.close_inside(timeout, &inside), || core.client().close())?;
         raised.map_or(Ok(ended), Err)
     }
 }
@@ -190,6 +174,7 @@ impl Client {
 /// raised.
 fn wait<T: Send>(
     py: Python<'_>,
+    io_thread: &IoThread,
     work: impl Future<Output = T> + Send,
     give_up: impl Fn(),
 ) -> PyResult<(T, Option<PyErr>)> {
@@ -197,7 +182,7 @@ fn wait<T: Send>(
     let mut raised = None;
     loop {
         // Attaching to the interpreter may wait for other threads, so it is done only for signals and at the end.
-        let polled = py.detach(|| poll_for(SIGNALS, work.as_mut())).map_err(error)?;
+        let polled = py.detach(|| io_thread.poll_for(SIGNALS, work.as_mut())).map_err(error)?;
         // Also at the end: otherwise Python would handle signals after the return, and drop the result.
         if raised.is_none()
             && let Err(signal) = py.check_signals()

@@ -4,8 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use d_engine_bridge::{BridgeError, ClientCore, ForkGuard, Notices, OpenError, Options};
-use d_engine_client::ClientBuilder;
+use d_engine_bridge::{BridgeError, ClientCore, ForkGuard, OpenError, Options};
 use d_engine_proto::defaults;
 use pyo3::prelude::*;
 
@@ -17,13 +16,9 @@ from_python! {
     forward_log = "d_engine._log" "forward",
 }
 
-/// Sets the options that the bridge does not have.
-pub(crate) type Configure = Box<dyn Fn(ClientBuilder) -> ClientBuilder + Send + Sync>;
-
 /// What the clients of all namespaces share: closing one closes all.
 pub(crate) struct Connector {
     options: Options,
-    configure: Configure,
     /// The list has the client of each ancestor of this process that opened one, and then that of this process.
     cores: Link,
     /// A child inherits it.
@@ -39,8 +34,8 @@ struct Entry {
 }
 
 impl Connector {
-    pub(crate) fn new(options: Options, configure: Configure) -> Self {
-        Self { options, configure, cores: Link::new(), is_closed: AtomicBool::new(false) }
+    pub(crate) fn new(options: Options) -> Self {
+        Self { options, cores: Link::new(), is_closed: AtomicBool::new(false) }
     }
 
     /// The client of this process, which is opened if necessary. That sends no request.
@@ -77,12 +72,10 @@ impl Connector {
     }
 
     fn open(&self) -> PyResult<ClientCore> {
-        let notices = Notices::default();
-        match self.options.clone().open_with(|builder| (self.configure)(builder).observer(notices.clone())) {
-            Ok(client) => Ok(ClientCore::new(client, notices)),
-            Err(OpenError::Refused(cause)) => Err(error(cause)),
-            Err(OpenError::Options(failed)) => Err(answers::client_error(&failed)),
-        }
+        self.options.clone().open().map_err(|failure| match failure {
+            OpenError::Refused(cause) => error(cause),
+            OpenError::Options(cause) => answers::client_error(&cause),
+        })
     }
 
     /// Keeps this process and its future children from opening the client.

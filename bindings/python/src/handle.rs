@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use d_engine_bridge::{ClientCore, ForkGuard, codes, enter};
+use d_engine_bridge::{ClientCore, ForkGuard, codes};
 use d_engine_client::{Cache, CacheState, ErrorKind, HoldState, LossReason, RegistrationState};
 use pyo3::prelude::*;
 use pyo3::types::PyList;
@@ -77,7 +77,7 @@ impl Handle {
     /// Ends the block, if there is one, and releases in the background what is not released yet.
     fn end_work(&self) {
         if let Ok(core) = self.core.get() {
-            let _ = enter(|| core.end_work(self.number));
+            let _ = core.end_work(self.number);
         }
     }
 
@@ -100,8 +100,7 @@ impl Handle {
     /// Ends the resource now.
     fn forget(&self) {
         if let Ok(core) = self.core.get() {
-            // Tasks of the runtime inform the servers.
-            let _ = enter(|| core.forget(self.number));
+            core.forget(self.number);
         }
     }
 
@@ -154,7 +153,7 @@ impl Drop for Handle {
         if !*self.is_adopted.get_mut() {
             self.forget();
         } else if let Ok(core) = self.core.get() {
-            let _ = enter(|| core.detach(self.number));
+            core.detach(self.number);
         }
     }
 }

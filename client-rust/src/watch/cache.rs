@@ -33,6 +33,9 @@ use crate::types::{Consistency, Error, ErrorKind, IntoBytes, KeyRange, KeyValue,
 /// How many updates a reader of changes may lag behind.
 const CHANGES_MAX: usize = 1024;
 
+/// A view of this many keys is built in a few milliseconds.
+const INLINE_KEYS_MAX: usize = 4096;
+
 /// Whether a cache is up to date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
@@ -74,8 +77,8 @@ impl CacheCall {
         LazyCache(self.start(None))
     }
 
-    fn start(self, snapshot: Option<SnapshotWatch>) -> Cache {
-        let (view, watch) = snapshot.map(|it| (CacheView::of(it.revision, it.kvs), it.watch)).unzip();
+    fn start(self, loaded: Option<(CacheView, WatchStream)>) -> Cache {
+        let (view, watch) = loaded.unzip();
         let (is_loaded, view) = (view.is_some(), view.unwrap_or_default());
         let status = Status { revision: view.revision, is_loaded, live: is_loaded, error: None, last_error: None };
         let content = Content { view, changes: Some(OnceLock::new()) };
@@ -93,8 +96,9 @@ impl IntoFuture for CacheCall {
 
     fn into_future(self) -> Self::IntoFuture {
         async move {
-            let snapshot = self.list.clone().await?;
-            Ok(self.start(Some(snapshot)))
+            let SnapshotWatch { revision, kvs, watch } = self.list.clone().await?;
+            let view = without_blocking(&self.client, kvs.len(), move || CacheView::of(revision, kvs)).await?;
+            Ok(self.start(Some((view, watch))))
         }
         .boxed()
     }
@@ -486,10 +490,28 @@ async fn keep_fresh(guard: EndOnDrop, client: Client, list: SnapshotWatchCall, m
             Ok(snapshot) => Some(snapshot),
             Err(error) => list_again(local, &client, &list, error, generation).await,
         };
-        let Some(snapshot) = snapshot else { return };
-        local.replace(CacheView::of(snapshot.revision, snapshot.kvs));
-        watch = Some(snapshot.watch);
+        let Some(SnapshotWatch { revision, kvs, watch: next }) = snapshot else { return };
+        let (keys, shared) = (kvs.len() + local.content.read().view.len(), Arc::clone(local));
+        if without_blocking(&client, keys, move || shared.replace(CacheView::of(revision, kvs))).await.is_err() {
+            return;
+        }
+        watch = Some(next);
     }
+}
+
+/// Runs `work` on so many keys. If that takes long, it gets a thread of its own: the client's runtime may have only one,
+/// which also renews leases.
+async fn without_blocking<T: Send + 'static>(
+    client: &Client,
+    keys: usize,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Error> {
+    if keys <= INLINE_KEYS_MAX {
+        return Ok(work());
+    }
+    // From a task, so that the thread inherits the signal mask of the runtime, and not that of the caller.
+    let task = client.shared().network.tasks.spawn(async { tokio::task::spawn_blocking(work).await });
+    task.await.flatten().map_err(|_| closed())
 }
 
 /// Applies updates until the watch ends.

@@ -254,3 +254,29 @@ async fn a_cache_that_is_dropped_ends_its_watch_and_its_changes() {
     assert_eq!(soon("the end of changes", changes.next()).await, None);
     eventually("the stream is closed", || nodes[0].seen(|script| script.open_streams) == 0).await;
 }
+
+/// The runtime has one thread, as in the clients of the other languages. Its only blocking thread is kept busy, so that
+/// filling a cache takes as long as the test wants.
+#[test]
+fn lease_survives_the_filling_of_a_large_cache() {
+    const KEYS: usize = 5000;
+    let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).enable_all().build().unwrap();
+    runtime.block_on(async {
+        let store = FakeStore::new();
+        store.apply(&(0..KEYS).map(|at| put(&format!("k/{at}"), "1")).collect::<Vec<_>>());
+        let nodes = nodes(1, &store);
+        let client = client(&nodes);
+        let lease = client.keep_lease(std::time::Duration::from_secs(6)).await.unwrap();
+        let (release, released) = std::sync::mpsc::sync_channel::<()>(0);
+        tokio::task::spawn_blocking(move || released.recv());
+
+        let (cache, lazy) = (tokio::spawn(client.cache(below_k()).into_future()), client.cache(below_k()).lazy());
+        let renewals = nodes[0].renewals();
+        eventually("two renewals", || nodes[0].renewals() >= renewals + 2).await;
+        assert!(!cache.is_finished() && !lazy.is_loaded(), "a cache was filled on the runtime's own thread");
+        drop(release);
+        assert_eq!(soon("the cache", cache).await.unwrap().unwrap().len(), KEYS);
+        eventually("the lazy cache", || lazy.is_loaded()).await;
+        assert!(lease.is_alive());
+    });
+}

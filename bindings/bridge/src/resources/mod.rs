@@ -632,7 +632,7 @@ async fn release_resource(resource: Resource, budget: Duration) -> Result<(), Re
 /// have begun. This thread waits up to `timeout` for it.
 fn release_in_background(resource: Resource, timeout: Duration) {
     let mut release = Box::pin(release_resource(resource, RELEASE));
-    if !poll_for(timeout, release.as_mut()).is_ok_and(|polled| polled.is_ready()) {
+    if poll_for(timeout, release.as_mut()).is_pending() {
         tokio::spawn(release);
     }
 }

@@ -7,7 +7,8 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
 use d_engine_bridge::{
-    BridgeError, Core, Drained, ForkGuard, OPERATIONS_MAX, Queue, Request as Of, Submission, messages,
+    BridgeError, Core, Drained, ForkGuard, IoThread, OPERATIONS_MAX, Queue, Request as Of, Submission, Submitter,
+    messages,
 };
 use d_engine_client::{Bytes, CancellationToken};
 use d_engine_proto::ErrorCode;
@@ -20,11 +21,17 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Length of a value for which a protobuf length needs more than four bytes.
 const LONG: usize = 1 << 28;
 
+static IO_THREAD: std::sync::LazyLock<IoThread> = std::sync::LazyLock::new(|| IoThread::next().expect("a thread"));
+
 /// Answers a get with its key, and a put once it is cancelled. A get of "panic" panics, and one of "long" has a long
 /// value.
 struct Echo;
 
 impl Core for Echo {
+    fn io_thread(&self) -> &IoThread {
+        &IO_THREAD
+    }
+
     async fn call(&self, submission: Submission, cancel: CancellationToken) -> messages::Reply {
         match submission.request {
             Of::Protocol(Request::Get(v1::GetRequest { key, .. })) => {
@@ -47,6 +54,10 @@ impl Core for Echo {
 struct Held(SyncSender<CancellationToken>);
 
 impl Core for Held {
+    fn io_thread(&self) -> &IoThread {
+        &IO_THREAD
+    }
+
     async fn call(&self, submission: Submission, cancel: CancellationToken) -> messages::Reply {
         let release = CancellationToken::new();
         self.0.send(release.clone()).expect("the test waits for it");
@@ -371,4 +382,18 @@ fn forks_while_others_call() {
     }
     stop.cancel();
     assert!(caller.join().expect("no panic") > 0);
+}
+
+#[test]
+fn posting_queue_delivers_every_answer_and_then_its_end() {
+    let (post, posted) = sync_channel(8);
+    let queue = Submitter::open(Echo, move |answers| post.send(answers).expect("the test waits for it"));
+    let next = || posted.recv_timeout(PATIENCE).expect("a call");
+    let ids =
+        |answers: Vec<u8>| v1::AnswerBatch::decode(&answers[..]).unwrap().answers.iter().map(|it| it.id).collect();
+    queue.submit(&batch([(1, get("key")), (2, put())])).unwrap();
+    assert_eq!(next().map(ids), Some(vec![1]));
+    queue.submit(&batch([(2, cancel())])).unwrap();
+    drop(queue);
+    assert_eq!((next().map(ids), next()), (Some(vec![2]), None));
 }

@@ -5,8 +5,8 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
 use d_engine_bridge::messages::{Claim, ClientReply, ClientRequest, Done, Handle, OpenWatch, Operation, Reply, Update};
-use d_engine_bridge::{Backlog, ClientCore, Core, Queue, Request, Submission};
-use d_engine_client::{Bytes, CancellationToken, ErrorKind, Revision};
+use d_engine_bridge::{Backlog, ClientCore, Core, IoThread, Notices, Queue, Request, Submission};
+use d_engine_client::{Bytes, CancellationToken, Client, ErrorKind, Revision};
 use d_engine_fake_nodes::fake_store::{self, FakeStore, put};
 use d_engine_fake_nodes::{Behaviour, PATIENCE, client, cluster, eventually};
 use d_engine_proto::v1::{self, answer, operation};
@@ -15,6 +15,10 @@ use parking_lot::Mutex;
 
 /// Longer than any test.
 const TTL_MS: u64 = 3_600_000;
+
+fn core_of(client: Client) -> ClientCore {
+    ClientCore::new(client, Notices::default(), IoThread::next().unwrap())
+}
 
 async fn ask(core: &ClientCore, operation: ClientRequest, timeout: Option<Duration>) -> Reply {
     ask_until(core, operation, timeout, CancellationToken::new()).await
@@ -61,7 +65,7 @@ fn error(reply: &Reply) -> Option<ErrorKind> {
 async fn every_reader_is_told_why_a_watch_or_an_observer_has_ended() {
     let store = FakeStore::new();
     let nodes = fake_store::nodes(1, &store);
-    let core = ClientCore::from(fake_store::client(&nodes));
+    let core = core_of(fake_store::client(&nodes));
     let watch = open(&core, ClientRequest::Watch(OpenWatch::default())).await;
     // The change that it waits for is no longer in the history.
     store.compact(2);
@@ -87,7 +91,7 @@ async fn a_watch_tells_how_far_it_is_and_wakes_only_those_who_want_to_know() {
     let store = FakeStore::new();
     let nodes = fake_store::nodes(1, &store);
     nodes[0].set(|script| script.bookmarks = true);
-    let core = ClientCore::from(fake_store::client(&nodes));
+    let core = core_of(fake_store::client(&nodes));
     let range = Some(v1::KeyRange { start: "key".into(), end: "kez".into() });
     let quiet = open(&core, ClientRequest::Watch(OpenWatch { range: range.clone(), ..OpenWatch::default() })).await;
     let curious = OpenWatch { range, progress: true, ..OpenWatch::default() };
@@ -107,7 +111,7 @@ async fn a_watch_tells_how_far_it_is_and_wakes_only_those_who_want_to_know() {
 #[tokio::test]
 async fn a_release_that_timed_out_is_completed_by_the_next_one() {
     let nodes = cluster(1);
-    let core = ClientCore::from(client(&[&nodes[0]], PATIENCE));
+    let core = core_of(client(&[&nodes[0]], PATIENCE));
     for operation in [lease(), lock()] {
         let held = open(&core, operation).await;
         nodes[0].behave(Behaviour::Silent);
@@ -125,7 +129,7 @@ async fn a_release_that_timed_out_is_completed_by_the_next_one() {
 #[tokio::test]
 async fn a_lock_that_was_released_in_vain_is_free_soon_after_the_outage() {
     let nodes = cluster(1);
-    let core = ClientCore::from(client(&[&nodes[0]], PATIENCE));
+    let core = core_of(client(&[&nodes[0]], PATIENCE));
     let held = open(&core, lock()).await;
     nodes[0].behave(Behaviour::Silent);
     let released = ask(&core, ClientRequest::Release(held), Some(Duration::from_millis(50))).await;
@@ -137,7 +141,7 @@ async fn a_lock_that_was_released_in_vain_is_free_soon_after_the_outage() {
 #[tokio::test]
 async fn an_attempt_at_a_lock_ends_when_it_is_cancelled() {
     let nodes = cluster(1);
-    let core = ClientCore::from(client(&[&nodes[0]], 4 * PATIENCE));
+    let core = core_of(client(&[&nodes[0]], 4 * PATIENCE));
     open(&core, lock()).await;
     let attempt = ClientRequest::Lock(Claim { name: "lock".into(), at_once: true, ..Claim::default() });
     let operations = || nodes[0].script.lock().operations;
@@ -156,7 +160,7 @@ async fn an_attempt_at_a_lock_ends_when_it_is_cancelled() {
 #[tokio::test]
 async fn a_lock_that_is_forgotten_right_before_its_client_closes_is_released() {
     let nodes = cluster(1);
-    let core = ClientCore::from(client(&[&nodes[0]], PATIENCE));
+    let core = core_of(client(&[&nodes[0]], PATIENCE));
     let held = open(&core, lock()).await;
     let mut lost = Box::pin(ask(&core, ClientRequest::Lost(held), None));
     assert!(lost.as_mut().now_or_never().is_none());
@@ -175,6 +179,10 @@ impl Core for Late {
         self.0.call(submission, cancel).await
     }
 
+    fn io_thread(&self) -> &IoThread {
+        self.0.io_thread()
+    }
+
     fn backlog(&self) -> Backlog {
         self.0.backlog()
     }
@@ -184,7 +192,7 @@ impl Core for Late {
 async fn an_operation_that_is_submitted_right_before_its_client_closes_has_time_to_finish() {
     let store = FakeStore::new();
     let nodes = fake_store::nodes(1, &store);
-    let core = Arc::new(ClientCore::from(fake_store::client(&nodes)));
+    let core = Arc::new(core_of(fake_store::client(&nodes)));
     let (permit, permits) = sync_channel(1);
     let queue = Queue::open(Late(Arc::clone(&core), Mutex::new(permits))).unwrap();
     let put = operation::Request::Put(v1::PutRequest { key: "key".into(), ..v1::PutRequest::default() });
@@ -201,7 +209,7 @@ async fn an_operation_that_is_submitted_right_before_its_client_closes_has_time_
 async fn a_client_that_is_closed_leaves_the_queues_in_which_it_stands() {
     let store = FakeStore::new();
     let nodes = fake_store::nodes(1, &store);
-    let core = ClientCore::from(fake_store::client(&nodes));
+    let core = core_of(fake_store::client(&nodes));
     open(&core, lease()).await;
     let held = open(&core, lock()).await;
     let mut waiting = Box::pin(ask(&core, lock(), None));
@@ -223,7 +231,7 @@ async fn a_client_that_is_closed_leaves_the_queues_in_which_it_stands() {
 #[tokio::test]
 async fn a_look_whether_a_lock_is_lost_waits_for_nothing() {
     let nodes = cluster(1);
-    let core = ClientCore::from(client(&[&nodes[0]], PATIENCE));
+    let core = core_of(client(&[&nodes[0]], PATIENCE));
     let held = open(&core, lock()).await;
     let look = || ask(&core, ClientRequest::Lost(held), Some(Duration::ZERO)).now_or_never().unwrap();
     assert!(error(&look()).is_some(), "it is held");
@@ -235,7 +243,7 @@ async fn a_look_whether_a_lock_is_lost_waits_for_nothing() {
 async fn a_detached_cache_lives_as_long_as_its_subscription() {
     let store = FakeStore::new();
     let nodes = fake_store::nodes(1, &store);
-    let core = ClientCore::from(fake_store::client(&nodes));
+    let core = core_of(fake_store::client(&nodes));
     let cache = open(&core, ClientRequest::Cache(v1::KeyRange::default())).await;
     let changes = open(&core, ClientRequest::WatchCache(cache)).await;
     core.detach(cache.handle);
@@ -249,7 +257,7 @@ async fn a_detached_cache_lives_as_long_as_its_subscription() {
 async fn a_detached_lock_keeps_its_client_until_it_is_lost() {
     let store = FakeStore::new();
     let nodes = fake_store::nodes(1, &store);
-    let core = ClientCore::from(fake_store::client(&nodes));
+    let core = core_of(fake_store::client(&nodes));
     let notices = core.notices().clone();
     core.detach(open(&core, lock()).await.handle);
     drop(core);
