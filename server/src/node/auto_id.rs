@@ -11,9 +11,7 @@
 //! cluster. Only a node that lists other members may start as `new` again, while none of them has a leader: it forms no
 //! cluster unless they are all empty.
 
-use std::fs::File;
-use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,7 +24,7 @@ use crate::config::{
 };
 use crate::consensus::{AddressBook, Inquiry, Membership, MembershipRefused, StartError};
 use crate::storage::layout::FORMER_MEMBER_FILE;
-use crate::storage::{FileAccess, StorageState};
+use crate::storage::{FileAccess, StorageState, durable_file};
 use crate::tls::Tls;
 
 /// Pause between two rounds of asking the members.
@@ -99,14 +97,10 @@ pub(super) async fn remember(failure: &NodeError, data_directory: PathBuf, acces
         return;
     };
     let content = format!("This node was a member of cluster {cluster_id:016x}. It forms no cluster alone.\n");
-    let mark = move |directory: &Path| {
-        let mut file = File::create(directory.join(FORMER_MEMBER_FILE))?;
-        file.write_all(content.as_bytes())?;
-        file.sync_all()?;
-        File::open(directory)?.sync_all()
-    };
+    let path = data_directory.join(FORMER_MEMBER_FILE);
+    let mark = move || durable_file::overwrite(&path, content);
     let shown = text::path(&data_directory);
-    if let Ok(Ok(Err(error))) = crate::work::spawn_blocking(access.guard(move || mark(&data_directory))).await {
+    if let Ok(Ok(Err(error))) = crate::work::spawn_blocking(access.guard(mark)).await {
         tracing::error!(%error, "cannot write to {shown}: do not restart this node before it is configured to join");
     }
 }

@@ -9,8 +9,7 @@
 //!
 //! etcd obeys that flag at every start. Left in a unit file, it splits a cluster that has grown since.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -28,7 +27,8 @@ use crate::storage::layout::{
 };
 use crate::storage::log_engine::open_log;
 use crate::storage::{
-    Durability, StorageEngine, StorageError, StorageOperation, StorageState, Vote, create_durably, has_log, io_error,
+    Durability, StorageEngine, StorageError, StorageOperation, StorageState, Vote, create_durably, durable_file,
+    has_log, io_error,
 };
 use crate::tls::Tls;
 
@@ -275,12 +275,7 @@ fn write_restore_time(directory: &Path, time: Term) -> Result<(), StorageError> 
 /// Durable on return.
 fn write(directory: &Path, name: &str, content: &str) -> Result<(), StorageError> {
     let path = directory.join(name);
-    let write = || -> io::Result<()> {
-        create_durably(directory)?;
-        let mut file = File::create(&path)?;
-        file.write_all(content.as_bytes())?;
-        file.sync_all()?;
-        File::open(directory)?.sync_all()
-    };
-    write().map_err(|error| io_error("write", &path, &error))
+    create_durably(directory)
+        .and_then(|()| durable_file::overwrite(&path, content))
+        .map_err(|error| io_error("write", &path, &error))
 }

@@ -13,14 +13,14 @@
 
 use std::fmt::Display;
 use std::fs::{self, DirBuilder, File, TryLockError};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::layout::{QUARANTINE_DIRECTORY, SNAPSHOT_DIRECTORY};
 use super::owner_file::Owner;
-use super::{StorageError, crash_points};
+use super::{StorageError, crash_points, durable_file};
 use crate::refusal;
 
 const CHECK_THE_DISK: &str = "check the disk's health and free space, then restart the node";
@@ -141,13 +141,8 @@ impl Directory {
                 None => Err(self.without_marker(None)?),
             };
         }
-        let write = || {
-            let mut file = File::create(self.path.join(FORMAT_NEW))?;
-            file.write_all(marker(format).as_bytes())?;
-            file.sync_all()?;
-            self.held.0.sync_all()
-        };
-        write().map_err(|error| io_error("write to", &self.path, &error))
+        durable_file::overwrite(&self.path.join(FORMAT_NEW), marker(format))
+            .map_err(|error| io_error("write to", &self.path, &error))
     }
 
     /// The error for a directory whose `FORMAT` is missing, or has this `text`, which d-engine did not write.
@@ -238,13 +233,10 @@ pub(crate) fn lock_directory(path: &Path) -> Result<DirectoryLock, StorageError>
 /// already; on return, so are their names and the declaration.
 pub(super) fn seal_made(path: &Path, format: DirectoryFormat) -> Result<(), StorageError> {
     let seal = || {
-        let mut file = File::create(path.join(FORMAT_NEW))?;
-        file.write_all(marker(format).as_bytes())?;
-        file.sync_all()?;
-        let directory = File::open(path)?;
-        directory.sync_all()?;
+        // Unlike `durable_file::replace`, this syncs the other names in the directory before the rename.
+        durable_file::overwrite(&path.join(FORMAT_NEW), marker(format))?;
         fs::rename(path.join(FORMAT_NEW), path.join(FORMAT))?;
-        directory.sync_all()
+        durable_file::sync_parent(&path.join(FORMAT))
     };
     seal().map_err(|error| io_error("finalize directory", path, &error))
 }

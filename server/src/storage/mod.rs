@@ -10,6 +10,7 @@
 pub(crate) mod crash_points;
 pub(crate) mod descriptors;
 mod directory;
+pub(crate) mod durable_file;
 mod file_access;
 pub(crate) mod file_checksum;
 pub(crate) mod layout;

@@ -3,11 +3,13 @@
 //! It has one line: a checksum of the rest, the node ID, the incarnation of the node's log in hexadecimal, and the name
 //! of its state machine.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::Path;
 
 use d_engine_proto::NodeId;
+
+use crate::storage::durable_file;
 
 /// Name of the file.
 pub(crate) const OWNER_FILE: &str = "OWNER";
@@ -33,12 +35,9 @@ impl Owner {
         (owner.line() == text).then_some(owner)
     }
 
-    /// Writes in place, so that the former owner is gone even if the disk is full. The name of a new file becomes
-    /// durable with that of the first snapshot. Blocks.
+    /// Writes in place, so that the former owner is gone even if the disk is full. Blocks.
     pub(crate) fn write(&self, directory: &Path) -> io::Result<()> {
-        let mut file = File::create(directory.join(OWNER_FILE))?;
-        file.write_all(self.line().as_bytes())?;
-        file.sync_all()
+        durable_file::overwrite(&directory.join(OWNER_FILE), self.line())
     }
 
     fn line(&self) -> String {

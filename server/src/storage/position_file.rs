@@ -2,11 +2,12 @@
 //!
 //! It has one line: the incarnation of the data directory in hexadecimal, and the term and index of each position.
 
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
+use std::fs;
+use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 
 use super::{LogPosition, StorageError, descriptors, io_error};
+use crate::storage::durable_file;
 
 /// A file with `N` positions, whether or not it exists.
 #[derive(Debug)]
@@ -55,13 +56,9 @@ impl<const N: usize> PositionFile<N> {
     }
 
     fn write(&self, positions: [LogPosition; N]) -> io::Result<()> {
-        let new = self.path.with_extension("new");
-        let mut file = File::create(&new)?;
         let positions = positions.map(|LogPosition { term, index }| format!("{term} {index}"));
-        writeln!(file, "{:016x} {}", self.incarnation, positions.join(" "))?;
-        file.sync_all()?;
-        fs::rename(new, &self.path)?;
-        File::open(self.path.with_file_name("."))?.sync_all()
+        let line = format!("{:016x} {}\n", self.incarnation, positions.join(" "));
+        durable_file::replace(&self.path, &self.path.with_extension("new"), line)
     }
 }
 

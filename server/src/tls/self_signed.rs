@@ -1,8 +1,7 @@
 //! Self-signed certificates, which encrypt a connection but authenticate neither end.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs;
+use std::io;
 use std::path::Path;
 
 use d_engine_common::text;
@@ -19,6 +18,7 @@ use super::peer_port::host_of;
 use super::provider::PROVIDER;
 use crate::config::{MemberUrl, RaftNodeConfig};
 use crate::storage::create_durably;
+use crate::storage::durable_file;
 
 /// The length of a public key on the curve P-521.
 const P521_PUBLIC_KEY_BYTES: usize = 133;
@@ -65,7 +65,7 @@ pub(super) fn is_from_etcd(cert_file: &Path) -> bool {
 pub(super) fn move_aside(cert_file: &Path, key_file: &Path) -> io::Result<()> {
     for file in [key_file, cert_file].into_iter().filter(|file| file.exists()) {
         fs::rename(file, file.with_added_extension("etcd"))?;
-        fs::File::open(file.with_file_name("."))?.sync_all()?;
+        durable_file::sync_parent(file)?;
     }
     tracing::warn!(
         "replacing the certificate that etcd has generated, because its P-521 key is not supported: clients that trust {} \
@@ -80,12 +80,7 @@ fn create(path: &Path, content: &str, mode: u32) -> io::Result<()> {
     let path = std::path::absolute(path)?;
     let Some(directory) = path.parent().filter(|_| !path.exists()) else { return Ok(()) };
     create_durably(directory)?;
-    let unfinished = path.with_added_extension("tmp");
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&unfinished)?;
-    file.write_all(content.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&unfinished, &path)?;
-    fs::File::open(directory)?.sync_all()
+    durable_file::replace_with_mode(&path, &path.with_added_extension("tmp"), content, mode)
 }
 
 /// The hosts by which a node may be reached, so that a client can trust the generated certificate itself.

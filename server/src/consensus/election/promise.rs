@@ -18,8 +18,8 @@
 //! heartbeat, and checked after openraft has cast a vote. So a vote either makes openraft reject the heartbeat, or is held
 //! back. The follower confirms no longer an extension than a file in its data directory names, for its next start.
 
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
+use std::fs;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +31,7 @@ use tokio::sync::Notify;
 
 use crate::clock::{Moment, milliseconds};
 use crate::consensus::types::{StoredMembership, Types};
-use crate::storage::{FileAccess, Identity, StorageState};
+use crate::storage::{FileAccess, Identity, StorageState, durable_file};
 use crate::work::spawn_blocking;
 
 /// The longest extension, and so the most that it adds to a failover.
@@ -205,10 +205,7 @@ fn write(path: &Path, extension: Duration) -> io::Result<()> {
     if extension.is_zero() {
         return fs::remove_file(path);
     }
-    let mut file = File::create(path)?;
-    writeln!(file, "{}", milliseconds(extension))?;
-    file.sync_all()?;
-    File::open(path.with_file_name("."))?.sync_all()
+    durable_file::overwrite(path, format!("{}\n", milliseconds(extension)))
 }
 
 #[cfg(test)]

@@ -3,7 +3,6 @@
 //! The record is a file that is named after the reason, because that is what earlier releases read after a downgrade. Under
 //! one name for all reasons, they would either start, or take sound data for corrupt and replace it.
 
-use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -12,7 +11,7 @@ use d_engine_common::{text, without};
 use super::{MembershipRefused, StartError};
 use crate::storage::layout::{CLUSTER_REPLACED_FILE, DIVERGED_FILE, LOG_CONFLICT_FILE, divergence};
 use crate::storage::position_file::PositionFile;
-use crate::storage::{FileAccess, LogPosition, StorageError, io_error};
+use crate::storage::{FileAccess, LogPosition, StorageError, durable_file, io_error};
 use crate::work::spawn_blocking;
 
 /// Why a member must not run again.
@@ -82,8 +81,7 @@ impl StopRecord {
             StopReason::ClusterReplaced => self.file(CLUSTER_REPLACED_FILE)?.save(Some([])),
             StopReason::Diverged(found) => {
                 let path = self.directory.join(DIVERGED_FILE);
-                let sync = |()| [&path, &self.directory].into_iter().try_for_each(|it| File::open(it)?.sync_all());
-                fs::write(&path, found + "\n").and_then(sync).map_err(|error| io_error("write", &path, &error))
+                durable_file::overwrite(&path, found + "\n").map_err(|error| io_error("write", &path, &error))
             }
         }
     }
@@ -95,6 +93,8 @@ impl StopRecord {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

@@ -7,12 +7,13 @@
 //! A copy that is recovered for a drill must not stop the cluster. So no other address counts, and the recovered node does
 //! not start at that address while a quorum of the old members runs (`node::recovered`).
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
 
 use crate::consensus::types::Membership;
 use crate::storage::Identity;
+use crate::storage::durable_file;
 use crate::storage::layout::FORMER_INCARNATIONS_FILE;
 
 /// How many successive recoveries a node remembers.
@@ -39,27 +40,27 @@ impl FormerCluster {
     }
 }
 
-/// Records in the directory `recovered` that it continues `survivor`, which had this identity and membership. The caller
-/// syncs the directory. Blocks.
+/// Records in the directory `recovered` that it continues `survivor`, which had this identity and membership. Durable on
+/// return. Blocks.
 pub(crate) fn remember_survivor(
     recovered: &Path,
     survivor: &Path,
     identity: Identity,
     mut membership: Membership,
 ) -> io::Result<()> {
-    let mut file = File::create(recovered.join(FORMER_INCARNATIONS_FILE))?;
+    let mut content = Vec::new();
     for incarnation in [identity.incarnation].into_iter().chain(former_incarnations(survivor)) {
-        writeln!(file, "{incarnation:016x}")?;
+        writeln!(content, "{incarnation:016x}")?;
     }
     if let Some((cluster_id, own)) = identity.cluster_id.zip(membership.members.remove(&identity.node_id)) {
         let members = [own].into_iter().chain(membership.members.into_values());
         let addresses: Vec<_> = members.map(|(member, _)| member.peer_address).collect();
-        writeln!(file, "cluster {cluster_id:016x} {}", addresses.join(" "))?;
+        writeln!(content, "cluster {cluster_id:016x} {}", addresses.join(" "))?;
     }
     for line in read(survivor).lines().filter(|line| line.starts_with("cluster ")).take(FORMER_INCARNATIONS_MAX) {
-        writeln!(file, "{line}")?;
+        writeln!(content, "{line}")?;
     }
-    file.sync_all()
+    durable_file::overwrite(&recovered.join(FORMER_INCARNATIONS_FILE), content)
 }
 
 /// The incarnations from which this directory was recovered, latest first.

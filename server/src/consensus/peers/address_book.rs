@@ -20,6 +20,7 @@ use d_engine_common::text;
 use parking_lot::Mutex;
 
 use crate::storage::FileAccess;
+use crate::storage::durable_file;
 use crate::storage::layout::PEER_ADDRESSES_FILE;
 
 /// Bytes that are read of the file: enough for hundreds of members.
@@ -162,10 +163,7 @@ fn source_address(remote: SocketAddr) -> io::Result<IpAddr> {
 
 fn write(path: &Path, entries: &Entries) -> io::Result<()> {
     let lines = entries.iter().map(|(address, Reached { remote, local })| format!("{address} {remote} {local}\n"));
-    let unfinished = path.with_extension("new");
-    fs::write(&unfinished, lines.collect::<String>())?;
-    fs::File::open(&unfinished)?.sync_all()?;
-    fs::rename(unfinished, path)
+    durable_file::replace(path, &path.with_extension("new"), lines.collect::<String>())
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 
 use crate::feature_level::FeatureLevel;
 use crate::storage::FileAccess;
+use crate::storage::durable_file;
 use crate::storage::layout::PEER_LEVELS_FILE;
 
 /// Bytes that are read of the file: enough for thousands of members.
@@ -114,11 +115,7 @@ fn read(path: &Path) -> io::Result<Entries> {
 
 fn write(path: &Path, entries: &Entries) -> io::Result<()> {
     let lines = entries.iter().map(|(id, (incarnation, level))| format!("{id} {incarnation:016x} {level}\n"));
-    let unfinished = path.with_extension("new");
-    fs::write(&unfinished, lines.collect::<String>())?;
-    fs::File::open(&unfinished)?.sync_all()?;
-    fs::rename(unfinished, path)?;
-    fs::File::open(path.with_file_name("."))?.sync_all()
+    durable_file::replace(path, &path.with_extension("new"), lines.collect::<String>())
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 //! ```
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
@@ -14,7 +14,7 @@ use d_engine_proto::{LogIndex, Term, v1};
 use prost::Message;
 
 use super::Snapshot;
-use crate::storage::{LogPosition, StorageError, file_checksum, io_error};
+use crate::storage::{LogPosition, StorageError, durable_file, file_checksum, io_error};
 
 /// Name of the file.
 pub(super) const FILE: &str = "MANIFEST";
@@ -108,15 +108,9 @@ impl Manifest {
     pub(super) fn write(&self, directory: &Path) -> Result<(), StorageError> {
         let path = directory.join(FILE);
         let body = self.encode();
-        let write = || {
-            let mut file = File::create(&path)?;
-            file.write_all(MAGIC)?;
-            file.write_all(&crc32c::crc32c(&body).to_le_bytes())?;
-            file.write_all(&body)?;
-            file.sync_all()?;
-            sync_directories(directory)
-        };
-        write().map_err(|error| io_error("write", &path, &error))
+        let content = [MAGIC, &crc32c::crc32c(&body).to_le_bytes(), &body].concat();
+        let written = durable_file::overwrite(&path, content).and_then(|()| sync_directories(directory));
+        written.map_err(|error| io_error("write", &path, &error))
     }
 
     /// Reads every file and compares its length and checksum.

@@ -25,7 +25,7 @@ mod recovery;
 #[cfg(test)]
 mod tests;
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -46,7 +46,9 @@ use crate::state_machine::kv::verify_snapshot;
 use crate::state_machine::{AppliedState, StateMachine, check_applied};
 use crate::storage::crash_points;
 use crate::storage::layout::LOG_DIRECTORY;
-use crate::storage::{FileAccess, LogPosition, StorageError, create_durably, descriptors, disk_space, io_error};
+use crate::storage::{
+    FileAccess, LogPosition, StorageError, create_durably, descriptors, disk_space, durable_file, io_error,
+};
 
 const WHOLE: &str = "snapshot-";
 const BUILDING: &str = "building";
@@ -96,8 +98,7 @@ impl Snapshot {
 
     /// Switches the state to this snapshot. Purge the log next, and then [end](Self::end_installation) it. Blocks.
     pub(crate) fn restore_into(&self, state_machine: &dyn StateMachine) -> Result<(), StorageError> {
-        let mark =
-            || File::create(self.directory.join(INSTALLING)).and_then(|_| File::open(&self.directory)?.sync_all());
+        let mark = || durable_file::overwrite(&self.directory.join(INSTALLING), "");
         descriptors::retry(mark).map_err(|error| io_error("write to", &self.directory, &error))?;
         state_machine.restore(&self.state())?;
         let found = state_machine.applied();
@@ -302,7 +303,7 @@ impl Snapshots {
     /// Gives a directory whose files and manifest are durable the name of a whole snapshot.
     fn finish(&self, directory: &Path, manifest: Manifest) -> Result<Arc<Snapshot>, StorageError> {
         let whole = self.root.join(whole_name(manifest.position().index.get(), manifest.id()));
-        let renamed = fs::rename(directory, &whole).and_then(|()| File::open(&self.root)?.sync_all());
+        let renamed = fs::rename(directory, &whole).and_then(|()| durable_file::sync_parent(&whole));
         renamed.map_err(|error| io_error("rename", directory, &error))?;
         Ok(Snapshot::new(whole, manifest))
     }

@@ -431,7 +431,7 @@ fn another_snapshot_begins_anew_and_a_damaged_one_is_not_sent_and_is_built_again
 fn no_snapshot_is_made_of_a_damaged_file_that_the_state_machine_shares_with_the_last_one() {
     let (_disk, Opened { kv, snapshots }, snapshot) = built(2);
     let largest = snapshot.manifest.files().iter().max_by_key(|file| file.bytes).unwrap();
-    let file = File::options().write(true).open(snapshot.directory.join(&largest.path)).unwrap();
+    let file = fs::File::options().write(true).open(snapshot.directory.join(&largest.path)).unwrap();
     file.write_all_at(b"damage", largest.bytes / 2).unwrap();
     assert!(is_found_damaged(&snapshot));
     let refused = snapshots.build(&kv).unwrap_err();
@@ -449,7 +449,7 @@ fn a_table_that_was_damaged_before_the_snapshot_was_made_is_not_sent_as_sound() 
     kv.flush().unwrap();
     let files = fs::read_dir(disk.directory.path().join("state")).unwrap().map(|file| file.unwrap().path());
     let (bytes, table) = files.map(|path| (path.metadata().unwrap().len(), path)).max().unwrap();
-    File::options().write(true).open(table).unwrap().write_all_at(b"damage", bytes / 2).unwrap();
+    fs::File::options().write(true).open(table).unwrap().write_all_at(b"damage", bytes / 2).unwrap();
     let snapshot = snapshots.build(&kv).unwrap().unwrap();
     assert!(is_found_damaged(&snapshot));
 }
@@ -463,7 +463,7 @@ fn corruption_under_a_valid_manifest_is_not_sent_received_or_restored() {
     sender.kv.flush().unwrap();
     let files = fs::read_dir(source.directory.path().join("state")).unwrap().map(|file| file.unwrap().path());
     let (bytes, table) = files.map(|path| (path.metadata().unwrap().len(), path)).max().unwrap();
-    File::options().write(true).open(&table).unwrap().write_all_at(b"damage", bytes * 5 / 12).unwrap();
+    fs::File::options().write(true).open(&table).unwrap().write_all_at(b"damage", bytes * 5 / 12).unwrap();
     let _ = rustix::fs::removexattr(&table, "user.d-engine.crc32c");
     let snapshot = sender.snapshots.build(&sender.kv).unwrap().unwrap();
 

@@ -9,11 +9,11 @@
 //! Both launchers take a member without its path for a new one, and add it to the cluster again.
 
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use super::nesting::{is_nested, nested_in, node_directory, root_of};
-use crate::storage::{StorageError, create_durably, io_error};
+use crate::storage::{StorageError, create_durably, durable_file, io_error};
 
 pub(super) const MEMBER: &str = "member";
 /// The marker is made under this name: etcd would take an empty `db` for a new database.
@@ -44,7 +44,7 @@ pub(crate) fn write(data_directory: &Path) -> Result<(), StorageError> {
         create_durably(&unfinished.join(WAL))?;
         write_database(&unfinished, FIRST_LINE)?;
         fs::rename(&unfinished, &member)?;
-        File::open(data_directory)?.sync_all()
+        durable_file::sync_parent(&member)
     };
     make().map_err(|error| {
         // If it stays, the next attempt uses it.
@@ -60,12 +60,8 @@ pub(super) fn mark_as_nested(data_directory: &Path) -> Result<(), StorageError> 
 }
 
 fn write_database(member: &Path, first_line: &str) -> io::Result<()> {
-    let unfinished = member.join(DATABASE).with_extension("partial");
-    let mut database = File::create(&unfinished)?;
-    database.write_all([first_line, EXPLANATION].concat().as_bytes())?;
-    database.sync_all()?;
-    fs::rename(unfinished, member.join(DATABASE))?;
-    File::open(member.join("snap"))?.sync_all()
+    let database = member.join(DATABASE);
+    durable_file::replace(&database, &database.with_extension("partial"), [first_line, EXPLANATION].concat())
 }
 
 /// Whether a node's data directory has a marker whose text is lost. etcd would have left a log, or a larger database.

@@ -10,14 +10,17 @@
 //! Somebody may keep a copy beside it, such as `state.20260807`. It has no file `INSTALLED`, or one with another
 //! number, and is left alone.
 
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
+use std::fs;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use d_engine_common::text;
 
 use crate::storage::directory::{DirectoryLock, FORMAT, copy_files, io_error, lock_directory};
-use crate::storage::{StorageError, crash_points, descriptors};
+use crate::storage::{
+    StorageError, crash_points, descriptors,
+    durable_file::{self, sync_parent},
+};
 
 const UNFINISHED: &str = "new";
 /// Holds the number that a directory was installed under, until it has the plain name.
@@ -131,10 +134,7 @@ fn remove(path: &Path) -> Result<(), StorageError> {
 }
 
 fn mark(directory: &Path, number: u64) -> io::Result<()> {
-    let mut file = File::create(directory.join(INSTALLED))?;
-    file.write_all(number.to_string().as_bytes())?;
-    file.sync_all()?;
-    File::open(directory)?.sync_all()
+    durable_file::overwrite(&directory.join(INSTALLED), number.to_string())
 }
 
 /// Whether a numbered directory was installed, and under this number.
@@ -191,10 +191,6 @@ fn parent(path: &Path) -> &Path {
         Some(parent) if parent != Path::new("") => parent,
         _ => Path::new("."),
     }
-}
-
-fn sync_parent(path: &Path) -> io::Result<()> {
-    File::open(parent(path))?.sync_all()
 }
 
 #[cfg(test)]
