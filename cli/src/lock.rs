@@ -107,7 +107,7 @@ async fn acquire(request: Lock, lock: &LockArgs) -> Result<LockGuard, Failure> {
     let was_held = match request.clone().try_acquire().await {
         Ok(Some(guard)) => return Ok(guard),
         Ok(None) => true,
-        Err(error) if is_outage(&error) && began.elapsed() < wait => false,
+        Err(error) if error.kind().is_outage() && began.elapsed() < wait => false,
         Err(error) => return Err(error.into()),
     };
     let late = match request.clone().timeout(rest(wait, began)).acquire().await {
@@ -149,7 +149,7 @@ pub(crate) async fn elect(elect: ElectArgs, args: &ClientArgs) -> Result<ExitCod
         let (limit, has_responded) = match election.leader().await {
             Ok(Some(_)) => (rest(wait, began), true),
             Ok(None) => (rest(wait, began).max(args.timeout.unwrap_or(REQUEST_TIMEOUT)), true),
-            Err(error) if is_outage(&error) && began.elapsed() < wait => (rest(wait, began), false),
+            Err(error) if error.kind().is_outage() && began.elapsed() < wait => (rest(wait, began), false),
             Err(error) => return Err(error),
         };
         let late = match election.clone().timeout(limit).campaign(value).await {
@@ -167,12 +167,6 @@ pub(crate) async fn elect(elect: ElectArgs, args: &ClientArgs) -> Result<ExitCod
     })?;
     let holding = Holding { variable: "D_ENGINE_ELECTION_NAME", name: &elect.name, ttl: elect.ttl, held: leadership };
     holding.keep(&elect.work, args, &mut signals).await
-}
-
-/// Whether a request failed because no node or no leader was available.
-fn is_outage(error: &Error) -> bool {
-    use ErrorKind::{DeadlineExceeded, LeadershipLost, NotLeader, Unavailable};
-    matches!(error.kind(), Unavailable | DeadlineExceeded | NotLeader | LeadershipLost)
 }
 
 /// What is left of --wait. It is never zero, which would mean another attempt with the request timeout.

@@ -3,9 +3,8 @@
 import { setTimeout as pause } from "node:timers/promises";
 import type { Client } from "./client.js";
 import { DEngineError } from "./error.js";
+import { isOutageCode } from "./generated/codes.js";
 
-/** The codes of a request that was retried until its timeout. */
-const OUTAGE: readonly string[] = ["Unavailable", "DeadlineExceeded", "NotLeader", "LeadershipLost", "Behind"];
 const PROBE_PAUSE_MS = 100;
 
 /** The error after which a client has had no response. */
@@ -37,5 +36,5 @@ async function probe(client: Client, key: string): Promise<void> {
 }
 
 function isOutage(error: unknown): error is DEngineError {
-  return error instanceof DEngineError && OUTAGE.includes(error.code);
+  return error instanceof DEngineError && isOutageCode(error.code);
 }

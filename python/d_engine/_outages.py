@@ -5,11 +5,6 @@ from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 from datetime import datetime, timedelta
 
-from d_engine.errors import Behind, DeadlineExceeded, Error, LeadershipLost, NotLeader, Unavailable
-
-OUTAGE: tuple[type[Error], ...] = (Unavailable, DeadlineExceeded, NotLeader, LeadershipLost, Behind)
-"""The errors of a request that was retried until its timeout."""
-
 FAILOVER_SECONDS = 5
 DELAYED = "delayed, because the claim is still waiting for the cluster"
 """The warning for a claim that outlasts a failover. Without it, wrong endpoints would show only when retries end."""

@@ -29,7 +29,8 @@ from apscheduler.job import Job
 from apscheduler.util import iscoroutinefunction_partial
 
 from d_engine import Client, Duration, Error, JobRun, Skipped, aio
-from d_engine._outages import DELAYED, FAILOVER_SECONDS, OUTAGE, claim_timeout, if_delayed
+from d_engine._codes import OUTAGE
+from d_engine._outages import DELAYED, FAILOVER_SECONDS, claim_timeout, if_delayed
 from d_engine._timetable import Due, Timetable, check, logger
 from d_engine.aio._calls import threaded_runs
 

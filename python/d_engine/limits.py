@@ -20,7 +20,7 @@ from limits.errors import ConfigurationError
 from limits.storage.base import SlidingWindowCounterSupport, Storage, TimestampedSlidingWindow
 
 from d_engine import Client, Error, LeaseNotFound, OutOfBounds, Unavailable, op
-from d_engine._outages import OUTAGE
+from d_engine._codes import OUTAGE
 
 __all__ = ["DEngineStorage"]
 

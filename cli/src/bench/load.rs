@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use bytes::Bytes;
-use d_engine_client::{Client, Consistency, Error, ErrorKind, LeaseId};
+use d_engine_client::{Client, Consistency, Error, LeaseId};
 use futures_util::future::try_join_all;
 use futures_util::stream::{FuturesUnordered, TryStreamExt};
 use hdrhistogram::Histogram;
@@ -96,7 +96,7 @@ impl<'a> Workload<'a> {
             let sent_at = Instant::now();
             match self.send(operation, sent.replace(sent.get() + 1)).await {
                 Ok(()) => {}
-                Err(error) if is_transient(&error) => errors.set(errors.get() + 1),
+                Err(error) if error.kind().is_outage() => errors.set(errors.get() + 1),
                 Err(error) => return Err(error),
             }
             latencies.borrow_mut().saturating_record(microseconds(sent_at.elapsed()));
@@ -117,11 +117,6 @@ impl<'a> Workload<'a> {
             max_us: latencies.max(),
         })
     }
-}
-
-fn is_transient(error: &Error) -> bool {
-    use ErrorKind::{DeadlineExceeded, LeadershipLost, NotLeader, Unavailable};
-    matches!(error.kind(), DeadlineExceeded | LeadershipLost | NotLeader | Unavailable)
 }
 
 pub(super) fn microseconds(time: Duration) -> u64 {

@@ -220,3 +220,14 @@ impl ErrorKind {
         Self::ALL.iter().copied().find(|known| known.number() == number)
     }
 }
+
+impl ErrorKind {
+    /// Whether the cluster could not serve the request in time, despite retries.
+    #[must_use]
+    pub fn is_outage(self) -> bool {
+        matches!(
+            self,
+            Self::NotLeader | Self::Unavailable | Self::DeadlineExceeded | Self::Behind | Self::LeadershipLost
+        )
+    }
+}

@@ -59,3 +59,8 @@ export const ERROR_NUMBERS = {
   /** The key did not have the expected value, so nothing was written. */
   Mismatch: 105,
 } as const;
+
+/** Whether the cluster could not serve the request in time, despite retries. */
+export function isOutageCode(code: string): boolean {
+  return ["NotLeader", "Unavailable", "DeadlineExceeded", "Behind", "LeadershipLost"].includes(code);
+}

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use super::NOTICE;
-use super::vocabulary::Vocabulary;
+use super::vocabulary::{OUTAGE_DOC, Vocabulary};
 
 /// `proto/d_engine/v1/error_codes.proto`
 pub(crate) fn protobuf(vocabulary: &Vocabulary) -> String {
@@ -67,7 +67,10 @@ pub(crate) fn kotlin(vocabulary: &Vocabulary) -> String {
     for row in vocabulary.of_closed_enums() {
         writeln!(out, "    /** {} */\n    {}({}),\n", row.meaning, row.screaming(), row.number).unwrap();
     }
-    out + "    ;\n\n    internal companion object {\n        \
+    let outages = vocabulary.outages(|row| row.screaming(), ", ");
+    writeln!(out, "    ;\n\n    /** {OUTAGE_DOC} */\n    internal val isOutage: Boolean").unwrap();
+    writeln!(out, "        get() = this in setOf({outages})").unwrap();
+    out + "\n    internal companion object {\n        \
            fun of(number: Int): ErrorKind = entries.find { it.number == number } ?: UNRECOGNIZED\n    }\n}\n"
 }
 
@@ -80,7 +83,21 @@ pub(crate) fn typescript(vocabulary: &Vocabulary) -> String {
     for row in &vocabulary.errors {
         writeln!(out, "  /** {} */\n  {}: {},", row.meaning, row.name, row.number).unwrap();
     }
-    out + "} as const;\n"
+    let outages = vocabulary.outages(|row| format!("{:?}", row.name), ", ");
+    format!(
+        "{out}}} as const;\n\n/** {OUTAGE_DOC} */\nexport function isOutageCode(code: string): boolean {{\n  \
+         return [{outages}].includes(code);\n}}\n"
+    )
+}
+
+/// `python/d_engine/_codes.py`
+pub(crate) fn python(vocabulary: &Vocabulary) -> String {
+    let outages = vocabulary.outages(|row| format!("    errors.{},\n", row.name), "");
+    format!(
+        "\"\"\"{}\"\"\"\n\nfrom d_engine import errors\n\nOUTAGE: tuple[type[errors.Error], ...] = (\n{outages})\n\
+         \"\"\"The errors of a request that was retried until its timeout.\"\"\"\n",
+        NOTICE.trim_start_matches('/').trim()
+    )
 }
 
 #[cfg(test)]

@@ -56,6 +56,7 @@ fn generated_files() -> Vec<(PathBuf, Vec<u8>)> {
         (root.join("swift/Sources/DEngine/ErrorKind.swift"), languages::swift(&vocabulary)),
         (root.join("kotlin/src/main/kotlin/dengine/ErrorKind.kt"), languages::kotlin(&vocabulary)),
         (root.join("node/src/generated/codes.ts"), languages::typescript(&vocabulary)),
+        (root.join("python/d_engine/_codes.py"), languages::python(&vocabulary)),
         (errors_page, errors_text),
     ];
     let mut files: Vec<_> = texts.into_iter().map(|(path, text)| (path, text.into_bytes())).collect();

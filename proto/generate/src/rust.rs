@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::vocabulary::{ErrorRow, Vocabulary};
+use super::vocabulary::{ErrorRow, OUTAGE_DOC, Vocabulary};
 use super::{NOTICE, rustfmt};
 
 /// A function of an enum that has another result for each variant.
@@ -82,7 +82,12 @@ pub(crate) fn shared(vocabulary: &Vocabulary) -> String {
 pub(crate) fn client(vocabulary: &Vocabulary) -> String {
     let rows: Vec<_> = vocabulary.errors.iter().collect();
     let doc = "What a caller acts on. The kinds are those of every language; some occur only in others than Rust.";
-    rustfmt(&format!("{NOTICE}\n{}", enumeration("ErrorKind", doc, &rows, &columns("fn"))))
+    let outages = vocabulary.outages(|row| format!("Self::{}", row.name), " | ");
+    rustfmt(&format!(
+        "{NOTICE}\n{}\nimpl ErrorKind {{\n/// {OUTAGE_DOC}\n#[must_use]\n\
+         pub fn is_outage(self) -> bool {{ matches!(self, {outages}) }}\n}}\n",
+        enumeration("ErrorKind", doc, &rows, &columns("fn"))
+    ))
 }
 
 fn enumeration(name: &str, doc: &str, rows: &[&ErrorRow], columns: &[Column]) -> String {

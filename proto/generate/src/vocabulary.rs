@@ -5,6 +5,8 @@ use std::path::Path;
 
 use serde::Deserialize;
 
+pub(crate) const OUTAGE_DOC: &str = "Whether the cluster could not serve the request in time, despite retries.";
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Vocabulary {
@@ -23,6 +25,8 @@ pub(crate) struct ErrorRow {
     /// With `retry`, of what servers send.
     pub(crate) grpc: Option<String>,
     pub(crate) retry: Option<String>,
+    #[serde(default)]
+    pub(crate) outage: bool,
     pub(crate) meaning: String,
     pub(crate) remedy: String,
 }
@@ -35,6 +39,11 @@ pub(crate) struct NumberRow {
 }
 
 impl Vocabulary {
+    /// The errors that mean an outage, each as `name` spells it.
+    pub(crate) fn outages(&self, name: impl Fn(&ErrorRow) -> String, separator: &str) -> String {
+        self.errors.iter().filter(|row| row.outage).map(name).collect::<Vec<_>>().join(separator)
+    }
+
     pub(crate) fn read(path: &Path) -> Self {
         let read: Self = toml::from_str(&std::fs::read_to_string(path).unwrap()).unwrap();
         for row in &read.errors {

@@ -6,9 +6,9 @@ use std::process::Command;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use d_engine_client::{ErrorKind, OnceResult, Outcome};
-use d_engine_tests::cluster::Cluster;
 use d_engine_tests::cluster::process::{Process, d_engine};
 use d_engine_tests::cluster::puppet::Puppet;
+use d_engine_tests::cluster::{Cluster, Shape};
 use d_engine_tests::judge::resource::{self, Fenced, Resource, Tenure};
 use d_engine_tests::wait;
 
@@ -199,4 +199,29 @@ async fn a_lock_with_a_long_name_or_a_large_value_is_acquired() {
         assert!(lock.try_acquire().await.unwrap().is_none());
         held.release().await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn lock_command_waits_while_its_node_is_behind() {
+    let mut cluster = Cluster::start_with(Shape { nodes: 1, faulty: true, ..Shape::default() }).await;
+    cluster.node_mut(1).faults().arm("before-propose/Txn", u32::MAX, "refuse Behind NotApplied").await;
+    let mut command = Command::new(d_engine());
+    command.args([
+        "lock",
+        "a",
+        "--endpoints",
+        &cluster.addresses()[0],
+        "--timeout",
+        "1s",
+        "--wait",
+        "2m",
+        "--",
+        "true",
+    ]);
+    let mut command = Process::start(command, &cluster.directory().join("lock"));
+    // This request begins later than the command's first attempt, and has a longer timeout.
+    let refused = cluster.client(Duration::from_secs(3)).lock("b").try_acquire().await.unwrap_err();
+    assert_eq!(refused.kind(), ErrorKind::Behind, "{refused}");
+    cluster.node_mut(1).faults().disarm("before-propose/Txn").await;
+    assert!(command.exit(wait::PATIENCE).await.success(), "{}", command.output());
 }

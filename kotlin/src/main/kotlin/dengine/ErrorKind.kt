@@ -93,6 +93,10 @@ public enum class ErrorKind(
 
     ;
 
+    /** Whether the cluster could not serve the request in time, despite retries. */
+    internal val isOutage: Boolean
+        get() = this in setOf(NOT_LEADER, UNAVAILABLE, DEADLINE_EXCEEDED, BEHIND, LEADERSHIP_LOST)
+
     internal companion object {
         fun of(number: Int): ErrorKind = entries.find { it.number == number } ?: UNRECOGNIZED
     }

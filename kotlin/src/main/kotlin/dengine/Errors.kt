@@ -56,18 +56,6 @@ public val CancellationException.outcome: Outcome?
         return causes.flatMap { sequenceOf(it) + it.suppressed }.filterIsInstance<DEngineException>().firstOrNull()?.outcome
     }
 
-/** Whether no node could serve the request in time. */
-internal val DEngineException.isOutage: Boolean
-    get() = when (kind) {
-        ErrorKind.NOT_LEADER,
-        ErrorKind.UNAVAILABLE,
-        ErrorKind.DEADLINE_EXCEEDED,
-        ErrorKind.BEHIND,
-        ErrorKind.LEADERSHIP_LOST,
-        -> true
-        else -> false
-    }
-
 internal fun Reader.error(): DEngineException {
     val error = OperationErrorMessage(this)
     val detail = error.detail?.let(::ErrorDetailMessage)

@@ -4,7 +4,6 @@ import dengine.Client
 import dengine.DEngineException
 import dengine.Holder
 import dengine.internal.Proxyable
-import dengine.isOutage
 import dengine.waitInterruptibly
 import dengine.waitUninterruptibly
 import java.time.Duration
@@ -84,7 +83,7 @@ public class DEngineLock internal constructor(
             try {
                 options.tryLock(client, name, Duration.ZERO, FREE_LOCK_TIMEOUT)?.let { return it }
             } catch (error: DEngineException) {
-                if (!error.isOutage) throw error
+                if (!error.kind.isOutage) throw error
             }
         }
         val left = time.minusNanos(System.nanoTime() - began)

@@ -2,7 +2,6 @@ package dengine.javaapi
 
 import dengine.Client
 import dengine.DEngineException
-import dengine.isOutage
 import java.time.Duration
 
 /** The options of a lock or a semaphore. */
@@ -44,7 +43,7 @@ public data class LockOptions private constructor(
         return try {
             lock(client, name, waitTime)
         } catch (error: DEngineException) {
-            if (error.isOutage) null else throw error
+            if (error.kind.isOutage) null else throw error
         }
     }
 

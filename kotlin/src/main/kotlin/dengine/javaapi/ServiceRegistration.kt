@@ -5,7 +5,6 @@ import dengine.DEngineException
 import dengine.Registration
 import dengine.RegistrationState
 import dengine.internal.Proxyable
-import dengine.isOutage
 import dengine.wait
 import dengine.waitUninterruptibly
 import java.time.Duration
@@ -62,7 +61,7 @@ public class ServiceRegistration internal constructor(private val registration: 
         try {
             deregister()
         } catch (failed: DEngineException) {
-            if (!failed.isOutage) throw failed
+            if (!failed.kind.isOutage) throw failed
         }
     }
 }

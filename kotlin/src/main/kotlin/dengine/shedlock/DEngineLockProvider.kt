@@ -2,7 +2,6 @@ package dengine.shedlock
 
 import dengine.Condition
 import dengine.DEngineException
-import dengine.ErrorKind
 import dengine.GetResponse
 import dengine.Operation
 import dengine.Outcome
@@ -77,7 +76,7 @@ public class DEngineLockProvider(client: DEngineClient) : ExtensibleLockProvider
                 } catch (failed: DEngineException) {
                     if (failed.outcome != Outcome.NOT_APPLIED) mayHaveWon = failed
                     val hasTime = ClockProvider.now() < config.lockAtLeastUntil && !Thread.currentThread().isInterrupted
-                    if (failed.kind !in OUTAGE || !hasTime) throw mayHaveWon ?: failed
+                    if (!failed.kind.isOutage || !hasTime) throw mayHaveWon ?: failed
                     if (!hasWarned) log("delayed, because the claim is still waiting for the cluster: ${failed.message}")
                     hasWarned = true
                 }
@@ -131,10 +130,6 @@ public class DEngineLockProvider(client: DEngineClient) : ExtensibleLockProvider
         )
     }
 }
-
-/** The errors of a request that was retried until its timeout. */
-private val OUTAGE: Set<ErrorKind> =
-    setOf(ErrorKind.UNAVAILABLE, ErrorKind.DEADLINE_EXCEEDED, ErrorKind.NOT_LEADER, ErrorKind.LEADERSHIP_LOST)
 
 /** The shortest TTL that the cluster accepts. */
 private val TTL_MIN: Duration = Duration.ofMillis(100)
