@@ -83,6 +83,10 @@ fn exit_server(result: Result<(), Failure>, report: impl FnOnce(&Failure) -> Exi
         failure.exit_code()
     });
     let _ = std::io::stdout().flush();
+    // In an instrumented build, an exit handler writes the profile.
+    if code == 0 && std::env::var_os("LLVM_PROFILE_FILE").is_some() {
+        std::process::exit(0);
+    }
     d_engine_server::node::exit_immediately(code.into())
 }
 

@@ -28,6 +28,7 @@ mod languages;
 mod librocksdb;
 mod models;
 mod package;
+mod pgo;
 mod platform;
 mod process;
 mod setup;

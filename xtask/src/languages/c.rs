@@ -103,8 +103,13 @@ fn functions(header: &str) -> BTreeSet<&str> {
 
 pub fn install(x: &Checkout, prefix: &Path) -> Result<()> {
     ensure!(prefix.is_absolute(), "PREFIX must be an absolute path, not {}", prefix.display());
+    install_built(x, &super::build_library(x, "d-engine-c", &super::profile(x))?, prefix)
+}
+
+/// Installs the library that cargo has built into the directory `built`.
+pub fn install_built(x: &Checkout, built: &Path, prefix: &Path) -> Result<()> {
     let work = tempfile::tempdir()?;
-    build(x, work.path())?;
+    assemble(x, built, work.path())?;
     install_from(x, work.path(), prefix)
 }
 

@@ -1,5 +1,6 @@
 //! The client for Go, and the other Go modules.
 
+use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -113,10 +114,22 @@ pub fn test(x: &Checkout) -> Result<()> {
     Language::Go.check_program(x)
 }
 
+/// Builds the program that trains an instrumented C library, and returns its command.
+pub fn prepare_training(x: &Checkout, library: &Path) -> Result<Vec<OsString>> {
+    let (built, prefix) = (library.with_file_name(""), library.with_file_name("training"));
+    c::install_built(&x.with("DESTDIR", ""), &built, &prefix)?;
+    let (x, program) = (x.at("go").with("PKG_CONFIG_PATH", prefix.join("lib/pkgconfig")), prefix.join("train"));
+    let search_path = format!("-r '{}/lib'", prefix.display());
+    cmd!(x, "go build -tags dengine_system -ldflags {search_path} -o {program} ../tests/training/clients/train.go")
+        .run()?;
+    Ok(vec![program.into()])
+}
+
 pub fn lint(x: &Checkout) -> Result<()> {
     prepare_tests(x)?;
     CLIENT_MODULES.iter().try_for_each(|module| lint_module(&x.at(module), &["./..."]))?;
     cmd!(x, "go -C tests/linearizability vet ./...").run()?;
+    cmd!(x, "go -C go vet ../tests/training/clients/train.go").run()?;
     let work = tempfile::tempdir()?;
     let program = work.path().join("greeting.go");
     super::write_program(x, "go", &program)?;

@@ -1,7 +1,8 @@
 //! One module per language, with how its client is built, checked and packaged. This module has what they share.
 //!
-//! Builds read two variables. PROFILE is the cargo profile. TARGET is another platform, as `rustup target list` names
-//! it. Checks run the server in D_ENGINE_PROGRAM, or else `d-engine` on the PATH.
+//! Builds read three variables. PROFILE is the cargo profile. TARGET is another platform, as `rustup target list` names
+//! it. PGO=1 makes a release build profile-guided. Checks run the server in D_ENGINE_PROGRAM, or else `d-engine` on the
+//! PATH.
 //!
 //! The test stages build nothing with cargo, which could replace a file that another stage uses. They take the native
 //! libraries of the stage `build`.
@@ -14,6 +15,7 @@ pub mod python;
 pub mod rust;
 pub mod swift;
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -24,8 +26,8 @@ use xshell::cmd;
 
 use crate::cargo::{self, Rocksdb};
 use crate::checkout::{Checkout, code_blocks};
-use crate::platform;
 use crate::process::{self, CmdExt as _};
+use crate::{pgo, platform};
 
 /// The files that `write_licences` writes.
 pub const LICENCE_FILES: [&str; 2] = ["LICENSES-linked", "sbom.cdx.json"];
@@ -151,6 +153,20 @@ pub fn build_test_libraries(x: &Checkout) -> Result<()> {
 /// Builds the library of a crate in `bindings/`, and returns the directory that it is in. For a TARGET, cargo-zigbuild
 /// builds it, on Linux for glibc 2.17 and later. For iOS, there is only a static library.
 pub fn build_library(x: &Checkout, package: &str, profile: &str) -> Result<PathBuf> {
+    if profile != "release" || !pgo::applies_to_library(x)? {
+        return compile_library(x, package, profile);
+    }
+    let (file, training): (_, fn(&Checkout, &Path) -> Result<Vec<OsString>>) = match package {
+        "d-engine-c" => ("libd_engine.so", go::prepare_training),
+        "d-engine-node" => ("libd_engine_node.so", node::prepare_training),
+        "d-engine-python" => ("libd_engine_python.so", python::prepare_training),
+        other => bail!("{other} has no training program"),
+    };
+    let compile = |x: &Checkout| Ok(compile_library(x, package, pgo::PROFILE)?.join(file));
+    Ok(pgo::build_library(x, package, compile, training)?.with_file_name(""))
+}
+
+fn compile_library(x: &Checkout, package: &str, profile: &str) -> Result<PathBuf> {
     if profile == "dev" && x.setting("TARGET").is_none() {
         build_test_libraries(x)?;
         return Ok(x.debug());
@@ -158,8 +174,11 @@ pub fn build_library(x: &Checkout, package: &str, profile: &str) -> Result<PathB
     let directory = if profile == "dev" { "debug" } else { profile };
     let Some(target) = x.setting("TARGET") else {
         let x = cargo::prepare(x, Rocksdb::Unused)?;
-        cmd!(x, "cargo build --locked --profile {profile} --package {package}").run()?;
-        return Ok(x.target.join(directory));
+        // With an explicit target, the flags of a profile-guided build do not apply to build scripts.
+        let target = (profile == pgo::PROFILE).then(|| platform::host(&x)).transpose()?;
+        let option = target.as_ref().map(|target| format!("--target={target}"));
+        cmd!(x, "cargo build --locked --profile {profile} --package {package} {option...}").run()?;
+        return Ok(x.target.join(target.unwrap_or_default()).join(directory));
     };
     platform::add_standard_library(x, &target)?;
     let x = cargo::prepare(x, Rocksdb::Unused)?;

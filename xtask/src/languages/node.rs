@@ -1,5 +1,6 @@
 //! The client for Node.js.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -13,8 +14,13 @@ use crate::platform;
 use crate::process::CmdExt as _;
 
 /// What Biome formats and lints, relative to `node/`.
-const SOURCES: [&str; 4] =
-    [".", "../examples/service-discovery-typescript", "../bench/languages/calls.mjs", "../bench/limiters/worker.mjs"];
+const SOURCES: [&str; 5] = [
+    ".",
+    "../examples/service-discovery-typescript",
+    "../bench/languages/calls.mjs",
+    "../bench/limiters/worker.mjs",
+    "../tests/training/clients/train.mjs",
+];
 
 /// The compiled tests, with a copy of the package of their own. `npm pack CHECKOUT/node` builds into `node/`, and
 /// must not replace the files of a running test.
@@ -85,6 +91,13 @@ pub fn build(x: &Checkout) -> Result<()> {
         super::write_licences(x, "bindings/node", &x.path("node"))?;
     }
     tool(x, "tsc", &[])
+}
+
+/// Builds the package with an instrumented addon, and returns the command that trains it.
+pub fn prepare_training(x: &Checkout, library: &Path) -> Result<Vec<OsString>> {
+    x.install(library, x.root.join("node").join(addon(x)?.installed), 0o755)?;
+    tool(x, "tsc", &[])?;
+    Ok(vec!["node".into(), x.root.join("tests/training/clients/train.mjs").into()])
 }
 
 /// Runs a development dependency in `node/`, after installing them if needed.

@@ -1,5 +1,6 @@
 //! The client for Python.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
@@ -10,6 +11,7 @@ use super::{LICENCE_FILES, Language, with_server};
 use crate::cargo::{self, Rocksdb};
 use crate::checkout::Checkout;
 use crate::package::Release;
+use crate::pgo;
 use crate::process::CmdExt as _;
 use crate::setup::{install_free_threaded_python, virtual_environment};
 
@@ -100,12 +102,14 @@ pub fn lint(x: &Checkout) -> Result<()> {
     let (x, tools) = (x.at("python"), tools(x));
     cmd!(x, "{tools}/ruff format --check . ../tests/adapters").run()?;
     cmd!(x, "{tools}/ruff check . ../tests/adapters").run()?;
-    cmd!(x, "{tools}/ruff check --config pyproject.toml ../examples ../bench ../scripts/docs").run()?;
+    cmd!(x, "{tools}/ruff check --config pyproject.toml ../examples ../bench ../scripts/docs ../tests/training")
+        .run()?;
     let users = [x.glob(&x.root, "examples/*-python/*.py")?, x.glob(&x.root, "bench/languages/*.py")?].concat();
     let users = &users;
     cmd!(x, "{tools}/mypy").run()?;
     cmd!(x, "{tools}/mypy ../bench/limiters").run()?;
     cmd!(x, "{tools}/mypy ../scripts/docs").run()?;
+    cmd!(x, "{tools}/mypy ../tests/training/clients").run()?;
     cmd!(x, "{tools}/mypy tests/test_types.py {users...}").run()?;
     cmd!(x, "{tools}/pyright --pythonpath {tools}/python d_engine tests/test_types.py {users...}").run()?;
     x.set_var("PYTHONPATH", x.current_dir());
@@ -130,6 +134,18 @@ pub fn write_drivers(x: &Checkout) -> Result<()> {
     Ok(())
 }
 
+/// Copies the package with an instrumented module, and returns the command that trains it.
+pub fn prepare_training(x: &Checkout, module: &Path) -> Result<Vec<OsString>> {
+    let (root, copy) = (&x.root, module.with_file_name("training"));
+    x.remove_path(&copy)?;
+    cmd!(x, "cp -r {root}/python/d_engine").arg(x.create_dir(&copy)?).run()?;
+    x.glob(&copy, "d_engine/_native*.so")?.iter().try_for_each(|other| x.remove_path(other))?;
+    x.install(module, copy.join("d_engine/_native.abi3.so"), 0o755)?;
+    // Python looks for modules beside its script.
+    x.install_into(&[root.join("tests/training/clients/train.py")], &copy)?;
+    Ok(vec!["python3".into(), copy.join("train.py").into()])
+}
+
 fn package(x: &Checkout, to: &Path, targets: &[String]) -> Result<()> {
     let x = &x.at("python");
     let build = || -> Result<()> {
@@ -137,7 +153,23 @@ fn package(x: &Checkout, to: &Path, targets: &[String]) -> Result<()> {
             // A wheel contains the licences of everything that is linked into it. Maturin adds its own SBOM.
             super::write_licences(&x.with("TARGET", target), "bindings/python", &x.current_dir())?;
             let cross: &[&str] = if target.is_empty() { &[] } else { &["--target", target, "--zig"] };
-            cmd!(x, "maturin build --release --locked {cross...} --out {to}").run()?;
+            let maturin = |x: &Checkout, profile: &str, to: &Path| {
+                cmd!(x, "maturin build --profile {profile} --locked {cross...} --out {to}").run()
+            };
+            let for_target = x.with("TARGET", target);
+            if target.is_empty() || !pgo::applies_to_library(&for_target)? {
+                maturin(x, "release", to)?;
+                continue;
+            }
+            let work = tempfile::tempdir()?;
+            let (wheel, unpacked) = (|| x.find(&work, "*.whl"), work.path().join("unpacked"));
+            let compile = |x: &Checkout| {
+                maturin(x, pgo::PROFILE, work.path())?;
+                cmd!(x, "python3 -m zipfile --extract").arg(wheel()?).arg(&unpacked).run()?;
+                x.find(&unpacked, "d_engine/_native*.so")
+            };
+            pgo::build_library(&for_target, "d-engine-python", compile, prepare_training)?;
+            x.install_into(&[wheel()?], to)?;
         }
         Ok(cmd!(x, "maturin sdist --out {to}").run()?)
     };

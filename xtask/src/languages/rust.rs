@@ -11,7 +11,7 @@ use crate::cargo::{self, Rocksdb};
 use crate::checkout::Checkout;
 use crate::process::{self, CmdExt as _};
 use crate::suite::junit;
-use crate::{librocksdb, platform};
+use crate::{librocksdb, pgo, platform};
 
 /// With the tests on x86-64 Linux with glibc, these cover every system, architecture and C library.
 const OTHER_PLATFORMS: [&str; 3] = ["aarch64-apple-darwin", "aarch64-unknown-linux-musl", "x86_64-pc-windows-gnu"];
@@ -247,8 +247,8 @@ pub fn example(x: &Checkout, name: &str, args: &[String]) -> Result<()> {
     x.at(format!("examples/{name}")).cmd(x.debug().join(binary)).args(args).exec()
 }
 
-/// Builds and installs `d-engine`. It is as fast as the binary in the packages, but links the prebuilt RocksDB, which
-/// goes into `PREFIX/lib/d-engine`.
+/// Builds and installs `d-engine`. Unlike the binary in the packages, it links the prebuilt RocksDB, which goes into
+/// `PREFIX/lib/d-engine`, and is profile-guided only with `PGO=1`.
 pub fn install(x: &Checkout, prefix: &Path) -> Result<()> {
     let (x, to, built) = (x.clone(), x.destination(prefix), x.target.join("installed"));
     let mut link: &[&str] = &[];
@@ -264,8 +264,21 @@ pub fn install(x: &Checkout, prefix: &Path) -> Result<()> {
         Err(error) => eprintln!("rocksdb: {error:#}"),
     }
     let x = cargo::prepare(&x, Rocksdb::Compiled)?;
-    cmd!(x, "cargo rustc --profile installed --package d-engine-cli --bin d-engine {link...}").run()?;
-    x.install(built.join("d-engine"), to.join("bin/d-engine"), 0o755)?;
+    let compile = |x: &Checkout, options: &[&str]| {
+        cmd!(x, "cargo rustc {options...} --package d-engine-cli --bin d-engine {link...}").run()
+    };
+    let binary = if pgo::applies_to_server(&x)? {
+        let host = platform::host(&x)?;
+        // The binary is trained before it is installed.
+        pgo::build_server(&x.with("LD_LIBRARY_PATH", built.join("rocksdb")), |x| {
+            compile(x, &["--profile", pgo::PROFILE, "--target", &host])?;
+            Ok(x.target.join(&host).join(pgo::PROFILE).join("d-engine"))
+        })?
+    } else {
+        compile(&x, &["--profile", "installed"])?;
+        built.join("d-engine")
+    };
+    x.install(binary, to.join("bin/d-engine"), 0o755)?;
     println!("installed {}", to.join("bin/d-engine").display());
     let bin = prefix.join("bin");
     if !env::split_paths(&x.var_os("PATH").unwrap_or_default()).any(|directory| directory == bin) {

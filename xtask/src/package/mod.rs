@@ -75,6 +75,7 @@ pub fn release(checkout: &Checkout, to: Option<&Path>) -> Result<()> {
     // Even what is only tested is built for a TARGET, so that it runs with old versions of glibc, too.
     let host = platform::host(x)?;
     x.set_var("TARGET", &host);
+    x.set_var("PGO", if to.is_some() { "1" } else { "0" });
     let for_both = |systems: &[&str]| -> Vec<String> {
         ["x86_64", "aarch64"]
             .iter()

@@ -11,7 +11,7 @@ use xshell::cmd;
 
 use crate::cargo::{self, Rocksdb};
 use crate::checkout::Checkout;
-use crate::{languages, platform, setup};
+use crate::{languages, pgo, platform, setup};
 
 /// The newest that Go 1.26 can build.
 const NFPM: &str = "github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.48.0";
@@ -96,9 +96,18 @@ pub fn build(x: &Checkout, to: &Path, targets: &[String]) -> Result<()> {
         for binary in &BINARIES {
             let Binary { name, directory, .. } = *binary;
             let root = work.join(name);
-            // Alone, so that it has no features of the other crates.
-            cmd!(x, "cargo zigbuild --locked --release --package d-engine-{directory} --target {target}").run()?;
-            x.install(x.target.join(target).join("release").join(name), root.join("bin").join(name), 0o755)?;
+            let compile = |x: &Checkout, profile: &str| {
+                // Alone, so that it has no features of the other crates.
+                cmd!(x, "cargo zigbuild --locked --profile {profile} --package d-engine-{directory} --target {target}")
+                    .run()?;
+                Ok(x.target.join(target).join(profile).join(name))
+            };
+            let built = if name == "d-engine" && pgo::applies_to_server(x)? {
+                pgo::build_server(x, |x| compile(x, pgo::PROFILE))?
+            } else {
+                compile(x, "release")?
+            };
+            x.install(built, root.join("bin").join(name), 0o755)?;
             let documentation = root.join("share/doc").join(name);
             x.install_into(&["LICENSE"], &documentation)?;
             languages::write_licences(x, directory, &documentation)?;
