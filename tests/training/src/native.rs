@@ -46,11 +46,11 @@ async fn frequent_requests(client: &Client, key: &str, round: usize) -> Result {
 
 async fn rarer_request(client: &Client, prefix: &str, key: &str, round: usize) -> Result {
     match round % 11 {
-        0 => drop(client.range(KeyRange::prefix(prefix)).all().await?),
-        1 => drop(client.txn(Txn::new().when(Compare::exists(key)).then(Op::put(key, "a")).then(Op::get(key))).await?),
-        2 => drop(client.compare_and_swap(key, client.get(key).await?.into_value(), "swapped").await?),
-        3 => drop(client.increment(format!("{prefix}counter"), 1).ttl(TTL).await?),
-        4 => drop(client.put(key, "expiring").ttl(TTL).await?),
+        0 => _ = client.range(KeyRange::prefix(prefix)).all().await?,
+        1 => _ = client.txn(Txn::new().when(Compare::exists(key)).then(Op::put(key, "a")).then(Op::get(key))).await?,
+        2 => _ = client.compare_and_swap(key, client.get(key).await?.into_value(), "swapped").await?,
+        3 => _ = client.increment(format!("{prefix}counter"), 1).ttl(TTL).await?,
+        4 => _ = client.put(key, "expiring").ttl(TTL).await?,
         5 => client.lock(format!("locks/{}", round % 64)).acquire().await?.release().await?,
         6 => {
             let lease = client.keep_lease(10 * TTL).await?;
@@ -58,19 +58,19 @@ async fn rarer_request(client: &Client, prefix: &str, key: &str, round: usize) -
             client.renew_lease(lease.id()).await?;
             lease.revoke().await?;
         }
-        7 => drop(client.delete(key).await?),
+        7 => _ = client.delete(key).await?,
         8 => {
             let revision = client.put(key, "past").await?.header.revision;
             client.put(key, "present").await?;
             client.get(key).revision(revision).await?;
         }
-        9 if round.is_multiple_of(4) => drop(client.put("settings/colour", round.to_string()).await?),
+        9 if round.is_multiple_of(4) => _ = client.put("settings/colour", round.to_string()).await?,
         10 if round.is_multiple_of(4) => {
             client.put(key, vec![b'v'; 256 << 10]).await?;
             client.get(key).await?;
             client.delete(key).await?;
         }
-        _ => drop(client.get_many([key, "settings/colour", "missing"]).await?),
+        _ => _ = client.get_many([key, "settings/colour", "missing"]).await?,
     }
     Ok(())
 }
