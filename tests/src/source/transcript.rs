@@ -2,6 +2,13 @@
 //!
 //! A block fenced as `console` holds commands, each after `$ `, and what they print. `...` stands for any text within a
 //! line; on a line of its own, for any number of lines. The blocks of a document are one session in one shell.
+//!
+//! Two kinds of HTML comment hold what only the test needs, so that the reader does not see it:
+//!
+//! - The lines between `<!-- test` and `-->` are part of the session, and are written like those of a block.
+//! - `<!-- terminal NAME -->` runs the next command in the background, where the reader uses another terminal. The
+//!   session continues once the command has printed the lines shown. `$NAME` is its process ID, and the file `NAME.out`
+//!   has all of its output.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -21,25 +28,58 @@ pub struct Exchange {
     pub expected: Vec<String>,
 }
 
+impl Exchange {
+    /// Makes the command run in the background, and print what it has written once that is as long as the shown output.
+    fn move_to_terminal(&mut self, name: &str) {
+        let lines = self.expected.iter().filter(|line| *line != "...").count();
+        self.command = format!(
+            ": >{name}.out; {} >>{name}.out 2>&1 & {name}=$!\n\
+             while [ $(wc -l <{name}.out) -lt {lines} ] && kill -0 ${name} 2>/dev/null; do sleep 0.1; done\n\
+             cat {name}.out",
+            self.command
+        );
+    }
+}
+
 /// The session of a document.
 #[must_use]
 pub fn session(document: &str) -> Vec<Exchange> {
-    let mut exchanges: Vec<Exchange> = Vec::new();
-    for block in document.split("```console\n").skip(1).filter_map(|rest| rest.split("```").next()) {
-        let mut continued = false;
-        for line in block.lines() {
-            if let Some(command) = line.strip_prefix("$ ") {
-                exchanges.push(Exchange { command: command.to_owned(), expected: Vec::new() });
-            } else if let Some(last) = exchanges.last_mut() {
-                if continued {
-                    last.command.push('\n');
-                    last.command.push_str(line);
-                } else {
-                    last.expected.push(line.trim_end().to_owned());
-                }
+    let mut exchanges = Vec::new();
+    let mut terminal = None;
+    let mut lines = document.lines();
+    while let Some(line) = lines.next() {
+        let end = match line.trim_start() {
+            "```console" => "```",
+            "<!-- test" => "-->",
+            other => {
+                terminal = other.strip_prefix("<!-- terminal ").and_then(|rest| rest.strip_suffix(" -->")).or(terminal);
+                continue;
             }
-            continued = line.ends_with('\\') && exchanges.last().is_some_and(|last| last.expected.is_empty());
+        };
+        let mut block = exchanges_of(lines.by_ref().take_while(|line| line.trim() != end));
+        if let (Some(name), Some(first)) = (terminal.take(), block.first_mut()) {
+            first.move_to_terminal(name);
         }
+        exchanges.append(&mut block);
+    }
+    exchanges
+}
+
+fn exchanges_of<'a>(block: impl Iterator<Item = &'a str>) -> Vec<Exchange> {
+    let mut exchanges: Vec<Exchange> = Vec::new();
+    let mut continued = false;
+    for line in block {
+        if let Some(command) = line.strip_prefix("$ ") {
+            exchanges.push(Exchange { command: command.to_owned(), expected: Vec::new() });
+        } else if let Some(last) = exchanges.last_mut() {
+            if continued {
+                last.command.push('\n');
+                last.command.push_str(line);
+            } else {
+                last.expected.push(line.trim_end().to_owned());
+            }
+        }
+        continued = line.ends_with('\\') && exchanges.last().is_some_and(|last| last.expected.is_empty());
     }
     exchanges
 }
@@ -169,17 +209,33 @@ fn matches_line(expected: &str, found: &str) -> bool {
 mod tests {
     use super::*;
 
+    fn exchange(command: &str, expected: &[&str]) -> Exchange {
+        Exchange { command: command.to_owned(), expected: expected.iter().map(|line| (*line).to_owned()).collect() }
+    }
+
     #[test]
     fn a_session_is_read_from_all_blocks() {
         let text = "a\n```console\n$ one \\\n    two\nprinted\n$ three\n```\n```sh\nfour\n```\n```console\n$ five\n6\n7\n```\n";
-        let exchange = |command: &str, expected: &[&str]| Exchange {
-            command: command.to_owned(),
-            expected: expected.iter().map(|line| (*line).to_owned()).collect(),
-        };
         assert_eq!(
             session(text),
             [exchange("one \\\n    two", &["printed"]), exchange("three", &[]), exchange("five", &["6", "7"])]
         );
+    }
+
+    #[test]
+    fn a_test_comment_is_part_of_the_session_and_other_comments_are_not() {
+        let text = "```console\n$ one\n```\n<!-- test\n$ two\n2\n-->\n<!--\n$ no\n-->\n```console\n$ three\n```\n";
+        assert_eq!(session(text), [exchange("one", &[]), exchange("two", &["2"]), exchange("three", &[])]);
+    }
+
+    #[test]
+    fn a_terminal_comment_moves_only_the_next_command_to_the_background() {
+        let text = "<!-- terminal other -->\n\n```console\n$ one\n1\n...\n$ two\n```\n```console\n$ three\n```\n";
+        let found = session(text);
+        assert!(found[0].command.contains("one >>other.out 2>&1 & other=$!\n"), "{found:?}");
+        assert!(found[0].command.contains("-lt 1 ]"), "{found:?}");
+        assert_eq!(found[0].expected, ["1", "..."]);
+        assert_eq!(found[1..], [exchange("two", &[]), exchange("three", &[])]);
     }
 
     #[test]

@@ -149,3 +149,10 @@ fn a_session_that_lies_is_seen() {
     let lie = [exchange("echo 1", "2"), exchange("exit 3", ""), exchange("echo 3", "3")];
     assert_eq!(run(&lie, directory.path()).len(), 2);
 }
+
+#[test]
+fn a_command_in_another_terminal_that_fails_is_seen_and_not_waited_for() {
+    let directory = tempfile::tempdir().unwrap();
+    let page = "<!-- terminal other -->\n```console\n$ false\nready\n```\n";
+    assert_eq!(run(&session(page), directory.path()).len(), 1);
+}
