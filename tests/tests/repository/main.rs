@@ -11,6 +11,7 @@ mod docs;
 mod formats;
 mod helm;
 mod makefile;
+mod map;
 mod sessions;
 mod tidy;
 mod troubleshooting;

@@ -269,7 +269,7 @@ pub fn release(x: &Checkout, release: &Release) -> Result<()> {
         ("a git repository", &[], format!("git+file://{root}#v{version}")),
     ] {
         let project = tempfile::TempDir::with_prefix_in("node-", work)?;
-        let x = &x.at(project.path());
+        let x = &x.at(project.path()).with("PGO", "0");
         x.write_file("package.json", "{}\n")?;
         cmd!(x, "npm install --no-audit --no-fund --loglevel=error {options...} {source}").run()?;
         run_greeting(x, project.path())?;

@@ -116,11 +116,13 @@ pub fn release(checkout: &Checkout, to: Option<&Path>) -> Result<()> {
     crates::check(x, &release)?;
     // For Swift and npm, whose package is the repository.
     cmd!(x, "git tag v{version}").run()?;
-    for step in
-        [c::release, go::release, python::release, node::release, kotlin::release, newcomer::run, swift::release]
-    {
+    for step in [c::release, go::release, python::release, node::release, kotlin::release] {
         step(x, &release)?;
     }
+    // These build as a user does. Swift on Linux uses the C package.
+    x.set_var("PGO", "0");
+    newcomer::run(x, &release)?;
+    swift::release(x, &release)?;
 
     let Some(to) = to else { return Ok(()) };
     let (x, names) = (x.at(packages), x.read_dir(packages)?.iter().map(|file| file_name(file)).collect::<Vec<_>>());
