@@ -104,6 +104,13 @@
         </exclusion>
       </exclusions>
     </dependency>
+    <!-- For the test of a Spring Boot service in docs/guides/java.md. -->
+    <dependency>
+      <groupId>org.springframework.boot</groupId>
+      <artifactId>spring-boot-test</artifactId>
+      <version>3.5.7</version>
+      <scope>test</scope>
+    </dependency>
     <!-- For the stage `adapters`. ShedLock's suite for providers was last published in this version. -->
     <dependency>
       <groupId>net.javacrumbs.shedlock</groupId>

@@ -9,6 +9,7 @@ mod deploy;
 mod doc_examples;
 mod docs;
 mod formats;
+mod guides;
 mod helm;
 mod makefile;
 mod sessions;

@@ -19,6 +19,8 @@ const SWIFT_HEADER: &str = "swift/Sources/CDEngine/CDEngine.h";
 const EXPORTED: [&str; 3] = ["d_engine_", "uniffi_d_engine_", "ffi_d_engine_"];
 /// What the static library needs from the system.
 pub const SYSTEM_LIBRARIES: [&str; 3] = ["-lpthread", "-ldl", "-lm"];
+/// Turns the guide for C, Kotlin, Java or Swift into one program, and checks what its blocks do.
+pub const GUIDES: &str = "bindings/c/tests/guides.py";
 pub const WARNINGS: [&str; 3] = ["-Wall", "-Wextra", "-Werror"];
 
 #[derive(Subcommand)]
@@ -146,7 +148,23 @@ pub fn install_from(x: &Checkout, library: &Path, prefix: &Path) -> Result<()> {
 pub fn test(x: &Checkout) -> Result<()> {
     let x = &super::for_tests(x);
     check(x, &test_library(x)?)?;
+    check_guide(x)?;
     Language::C.check_program(x)
+}
+
+/// Runs every block of docs/guides/c.md under AddressSanitizer.
+fn check_guide(x: &Checkout) -> Result<()> {
+    let (library, directory) = (test_library(x)?, tempfile::tempdir()?);
+    let work = directory.path();
+    cmd!(x, "python3 {GUIDES} write c {work}/guide.c").run()?;
+    cmd!(
+        x,
+        "cc -std=c11 -g {WARNINGS...} -fsanitize=address -I{library} {work}/guide.c {library}/libd_engine.a
+            {SYSTEM_LIBRARIES...} -o {work}/guide"
+    )
+    .run()?;
+    let x = &x.with("ASAN_OPTIONS", "detect_leaks=0");
+    with_server(x, |x| Ok(cmd!(x, "python3 {GUIDES} run c {work}/guide").run()?))
 }
 
 /// A directory like that of `build`, with the libraries of the stage `build`.

@@ -1,6 +1,6 @@
 //! The client for Kotlin and Java.
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
@@ -8,6 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 use clap::Subcommand;
 use xshell::cmd;
 
+use super::c::GUIDES;
 use super::{Language, with_server};
 use crate::checkout::Checkout;
 use crate::package::{Release, central};
@@ -120,7 +121,24 @@ pub fn test(x: &Checkout) -> Result<()> {
     let x = &super::for_tests(x);
     maven_for_tests(x, &["package"])?;
     Language::Kotlin.check_program(x)?;
+    check_guides(x)?;
     check_module(x)
+}
+
+/// Runs every block of docs/guides/kotlin.md and java.md.
+fn check_guides(x: &Checkout) -> Result<()> {
+    let libraries = libraries(x)?;
+    let inputs = ["docs/guides/java.md", GUIDES, "kotlin/pom.xml", "kotlin/src/main"].map(Path::new);
+    let java = super::cached(x, "java-guide", &inputs, |to| {
+        cmd!(x, "python3 {GUIDES} write java {to}/Guide.java").run()?;
+        Ok(cmd!(x, "javac -proc:none -Xlint:all -Werror -cp {libraries} -d {to} {to}/Guide.java").run()?)
+    })?;
+    for (language, classes, main) in [("kotlin", programs(x)?, "GuideKt"), ("java", java, "guide.Guide")] {
+        with_server(x, |x| {
+            Ok(cmd!(x, "python3 {GUIDES} run {language} java {QUICK_JVM...} -cp {classes}:{libraries} {main}").run()?)
+        })?;
+    }
+    Ok(())
 }
 
 /// Runs the Java program with the jar on the module path, and the modules that the guide says to require.
@@ -136,16 +154,25 @@ fn check_module(x: &Checkout) -> Result<()> {
 }
 
 pub fn run_program(x: &Checkout) -> Result<()> {
-    let libraries = [vec![x.path(TESTED).join("classes")], x.glob(TESTED, "dependency/*.jar")?];
-    let libraries = env::join_paths(libraries.concat())?;
-    let inputs = ["docs/guides/clients.md", "kotlin/pom.xml", "kotlin/src/main"].map(Path::new);
-    let classes = super::cached(x, "kotlin-program", &inputs, |to| compile_program(x, &libraries, to))?;
+    let (classes, libraries) = (programs(x)?, libraries(x)?);
     with_server(x, |x| cmd!(x, "java {QUICK_JVM...} -cp {classes}:{libraries} GreetingKt").prints("hello"))
 }
 
+/// The class path of the client and the dependencies of its tests.
+fn libraries(x: &Checkout) -> Result<OsString> {
+    Ok(env::join_paths([vec![x.path(TESTED).join("classes")], x.glob(TESTED, "dependency/*.jar")?].concat())?)
+}
+
+/// The classes of the first program and of the Kotlin guide, which share one start of the compiler.
+fn programs(x: &Checkout) -> Result<PathBuf> {
+    let inputs = ["docs/guides/clients.md", "docs/guides/kotlin.md", GUIDES, "kotlin/pom.xml", "kotlin/src/main"];
+    super::cached(x, "kotlin-program", &inputs.map(Path::new), |to| compile_programs(x, &libraries(x)?, to))
+}
+
 /// Calls the compiler that Maven has downloaded, without a project.
-fn compile_program(x: &Checkout, libraries: &OsStr, work: &Path) -> Result<()> {
+fn compile_programs(x: &Checkout, libraries: &OsStr, work: &Path) -> Result<()> {
     super::write_program(x, "kotlin", work.join("Greeting.kt"))?;
+    cmd!(x, "python3 {GUIDES} write kotlin {work}/Guide.kt").run()?;
     let project = x.read_file("kotlin/pom.xml")?;
     let project = roxmltree::Document::parse(&project)?;
     let version = project.descendants().find(|node| node.has_tag_name("kotlin.version")).and_then(|node| node.text());
@@ -157,7 +184,7 @@ fn compile_program(x: &Checkout, libraries: &OsStr, work: &Path) -> Result<()> {
     cmd!(
         x,
         "java {QUICK_JVM...} -cp {compiler}:{libraries} org.jetbrains.kotlin.cli.jvm.K2JVMCompiler
-            -no-stdlib -no-reflect -Werror -cp {libraries} -d {work} {work}/Greeting.kt"
+            -no-stdlib -no-reflect -Werror -jvm-target 17 -cp {libraries} -d {work} {work}/Greeting.kt {work}/Guide.kt"
     )
     .run()?;
     Ok(())

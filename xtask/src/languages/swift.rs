@@ -5,15 +5,14 @@
 //! the PATH.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Subcommand;
 use xshell::{Cmd, cmd};
 
-use super::{Language, c, with_server};
+use super::c::{self, GUIDES};
+use super::{Language, with_server};
 use crate::checkout::{Checkout, code_blocks};
 use crate::package::Release;
 use crate::process::{self, CmdExt as _, Reported};
@@ -115,7 +114,7 @@ pub fn test(x: &Checkout) -> Result<()> {
     let tested = &super::for_tests(x);
     build(tested, &[])?;
     check(tested)?;
-    check_leader(tested)?;
+    check_guide(tested)?;
     Language::Swift.check_program(tested)?;
     Ok(conformance::command(x, &["--built", "--language", "swift"].map(str::to_owned))?.run()?)
 }
@@ -165,30 +164,17 @@ fn check_example(x: &Checkout, work: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The leader of the guide exits with 0 after SIGTERM, and has resigned by then.
-fn check_leader(x: &Checkout) -> Result<()> {
+/// Runs every block of docs/guides/swift.md. Its manifest is only loaded, because the example builds one like it.
+fn check_guide(x: &Checkout) -> Result<()> {
     let directory = super::shared_temp_dir()?;
-    let blocks = code_blocks(&x.read_file("docs/guides/swift.md")?, "swift");
-    let source = blocks.iter().find(|block| block.contains("SIGTERM")).context("the Swift guide shows no leader")?;
-    // With a TTL that is longer than the test, only a resignation removes the leader's key.
-    x.write_file(directory.path().join("main.swift"), source.replace("ttl: .seconds(10)", "ttl: .seconds(3600)"))?;
-    let program = compile(x, directory.path())?;
-    let server = super::server(x)?;
+    let work = directory.path();
+    cmd!(x, "python3 {GUIDES} write swift {work}/main.swift").run()?;
+    inside(x, cmd!(x, "swift package --package-path {work}/package dump-package"))?.ignore_stdout().run()?;
+    let program = compile(x, work)?;
+    let program = std::process::Command::from(command(x)?.arg(program));
     with_server(x, |x| {
-        let keys = || cmd!(x, "{server} kv range --count-only").read();
-        let mut leader = std::process::Command::from(command(x)?.arg(&program)).stdout(Stdio::piped()).spawn()?;
-        let mut output = BufReader::new(leader.stdout.take().context("the leader has no output")?);
-        output.read_line(&mut String::new())?;
-        let (before, id) = (keys(), leader.id().to_string());
-        cmd!(x, "kill -TERM {id}").run()?;
-        let status = leader.wait()?;
-        ensure!(status.success(), "the Swift guide's leader ended with {status} after SIGTERM");
-        let counts = [before?, keys()?];
-        ensure!(counts == ["1", "0"], "the election had {counts:?} candidates before and after SIGTERM");
-        Ok(())
-    })?;
-    println!("the guide's leader resigns at SIGTERM");
-    Ok(())
+        Ok(cmd!(x, "python3 {GUIDES} run swift").arg(program.get_program()).args(program.get_args()).run()?)
+    })
 }
 
 pub fn run_program(x: &Checkout, work: &Path) -> Result<()> {
@@ -203,7 +189,7 @@ fn compile(x: &Checkout, work: &Path) -> Result<PathBuf> {
     let objects = [x.glob(&package, "DEngine.build/*.o")?, x.glob(&package, "DEngineNative.build/*.o")?].concat();
     let compile = cmd!(
         x,
-        "swiftc -swift-version 6 -I {package}/Modules
+        "swiftc -swift-version 6 -warnings-as-errors -I {package}/Modules
             -Xcc -fmodule-map-file={root}/swift/Sources/CDEngine/module.modulemap
             -Xcc -I{library}/include {work}/main.swift {objects...} {library}/lib/libd_engine.a -o {work}/program"
     );

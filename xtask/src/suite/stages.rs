@@ -68,11 +68,12 @@ const RELEASES: &[&str] = &["tests/released", "tests/tests/released"];
 const SIMULATED: Inputs = &[COMMON, SERVER, HARNESS, RELEASES, &["tests/simulation", "tests/linearizability"]];
 /// What all clients share. The server is not among it: `conformance` tests the clients against each new server.
 const CLIENT: &[&str] = &["client-rust", "bindings", "docs/guides/clients.md", "tests/released"];
+const C: &[&str] = &["docs/guides/c.md"];
 const GO: &[&str] = &["go", "examples/*-go/*", "docs/guides/go.md"];
 const PYTHON: &[&str] = &["*python*"];
 const NODE: &[&str] = &["node", "package.json", "examples/*-typescript/*", "docs/guides/node.md"];
-const KOTLIN: &[&str] = &["*kotlin*", "*java*"];
-const SWIFT: &[&str] = &["*swift*", "tests/conformance"];
+const KOTLIN: &[&str] = &["*kotlin*", "*java*", "docs/guides/kotlin.md", "docs/guides/java.md"];
+const SWIFT: &[&str] = &["*swift*", "docs/guides/swift.md", "tests/conformance"];
 const ADAPTERS: Inputs = &[COMMON, CLIENT, GO, PYTHON, NODE, KOTLIN, &["tests/adapters", "docs/guides"]];
 const LINTED: Inputs = &[COMMON, CLIENT, GO, PYTHON, NODE, KOTLIN, &["*.go", "*.mjs", "*.py", "scripts/docs"]];
 
@@ -101,7 +102,7 @@ pub const STAGES: &[Stage] = &[
     alone("client_lint", OnChange(LINTED), languages::lint),
     alone("uniffi", OnChange(&[COMMON, &["bindings/uniffi", "kotlin/src", "swift"]]), kotlin::check_generated),
     Stage { name: "go_client", set: OnChange(&[COMMON, CLIENT, GO]), start: After(&[]), run: go::test },
-    Stage { name: "c_client", set: OnChange(&[COMMON, CLIENT]), start: After(&["go_client"]), run: c::test },
+    Stage { name: "c_client", set: OnChange(&[COMMON, CLIENT, C]), start: After(&["go_client"]), run: c::test },
     Stage { name: "python", set: OnChange(&[COMMON, CLIENT, PYTHON]), start: After(&[]), run: python::test },
     Stage { name: "node", set: OnChange(&[COMMON, CLIENT, NODE]), start: After(&["python"]), run: node::test },
     Stage {

@@ -2,24 +2,20 @@ package dengine
 
 import dengine.testing.DEngineCluster
 import dengine.testing.DEngineExtension
-import java.io.File
 import java.util.concurrent.TimeUnit
 import kotlinx.coroutines.runBlocking
 import org.junit.jupiter.api.Assertions.assertEquals
-import org.junit.jupiter.api.Assertions.assertFalse
-import org.junit.jupiter.api.Assertions.assertTrue
 import org.junit.jupiter.api.Test
 import org.junit.jupiter.api.Timeout
 import org.junit.jupiter.api.extension.ExtendWith
-import org.junit.jupiter.api.io.TempDir
 
 /** The examples do what their pages say, each in a process of its own. */
 @ExtendWith(DEngineExtension::class)
 @Timeout(value = 5, unit = TimeUnit.MINUTES, threadMode = Timeout.ThreadMode.SEPARATE_THREAD)
 class ExamplesTest {
-    private fun DEngineCluster.run(vararg program: String, errors: File? = null, use: (Process) -> Unit) {
+    private fun DEngineCluster.run(vararg program: String, use: (Process) -> Unit) {
         val process = ProcessBuilder(javaCommand(*program))
-            .redirectError(errors?.let(ProcessBuilder.Redirect::to) ?: ProcessBuilder.Redirect.INHERIT)
+            .redirectError(ProcessBuilder.Redirect.INHERIT)
             .apply { environment()["D_ENGINE_ENDPOINTS"] = endpoints.joinToString(",") }
             .start()
         try {
@@ -82,41 +78,6 @@ class ExamplesTest {
             assertEquals(setOf("settings/color = blue", "settings/size is gone"), setOf(said.readLine(), said.readLine()))
         }
     }
-
-    @Test
-    fun `the examples of the guide for Java run`(cluster: DEngineCluster, @TempDir directory: File) {
-        val examples = javaExamples().filterNot { "class " in it }
-        val program = directory.resolve("Guide.java")
-        program.writeText(
-            """
-            import dengine.*; import dengine.javaapi.*; import java.time.*; import java.util.*;
-            class Guide {
-                public static void main(String[] arguments) {
-                    var client = DEngineClient.builder().callTimeout(Duration.ofMinutes(1)).build();
-                    ${examples.joinToString("")}
-                }
-            }
-            """,
-        )
-        cluster.run(program.path) { assertEquals(0, it.waitFor()) }
-    }
-
-    @Test
-    fun `the leader of the guide for Java hands over at SIGTERM`(cluster: DEngineCluster, @TempDir directory: File) {
-        val program = directory.resolve("Leader.java")
-        // With a TTL that is longer than the test, only a resignation lets the successor lead.
-        program.writeText(javaExamples().single { "class Leader" in it }.replace("ttl(Duration.ofSeconds", "ttl(Duration.ofHours"))
-        cluster.run(program.path, errors = directory.resolve("errors")) { leader ->
-            assertTrue(leader.inputReader().readLine().startsWith("leading"))
-            leader.toHandle().destroy()
-            assertEquals(EXIT_AFTER_SIGTERM, leader.waitFor())
-        }
-        assertFalse("Exception" in directory.resolve("errors").readText())
-        cluster.javaClient().campaign("relay", "successor").close()
-    }
-
-    private fun javaExamples(): List<String> =
-        File("../docs/guides/java.md").readText().split("```java").drop(1).map { it.substringBefore("```") }
 
     private fun execute(vararg command: String) {
         val process = ProcessBuilder(*command)
