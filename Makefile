@@ -146,14 +146,14 @@ bench-engine: setup-install ## Measures the Rust client, failovers and the embed
 figures: bench-engine
 
 # With ARGS, such as "--churn-seconds 3600", these two run only the comparison on loopback.
-bench: setup-bench ## Runs bench-peers and bench-production; writes bench/report.json and a chart
+bench: setup-bench ## Measures all published results, and writes them to bench/report.json, the README and the docs
 	@$(XTASK) bench compare $(ARGS)
 
-bench-quick: setup-bench ## Runs a shorter `make bench` in about four minutes, only against etcd
+bench-quick: setup-bench ## Runs a short bench-peers and bench-production in about four minutes, only against etcd
 	@$(XTASK) bench quick $(ARGS)
 
 # SERVER is a d-engine binary to measure instead of a new release build. The Go client then uses the library of the last
-# `make go`.
+# `make go`. PLAIN is a build without PGO, for one more column.
 bench-peers: setup-bench ## Benchmarks against etcd, ZooKeeper and NATS, or against the d-engine binary BEFORE=...; ARGS="-only put", SERVER=...
 	@$(XTASK) bench peers $(ARGS)
 
@@ -175,7 +175,7 @@ bench-dns: setup-bench ## Benchmarks examples/dns-go against CoreDNS with its et
 	@$(XTASK) bench dns
 
 # ARGS="5 3 put" measures only puts.
-bench-etcd-api: setup-bench ## Benchmarks the etcd API, and a kube-apiserver on it, against etcd
+bench-etcd-api: setup-bench ## Benchmarks one shared client, the etcd API and a kube-apiserver against etcd
 	@$(XTASK) bench etcd-api $(ARGS)
 
 guard-update: setup-guard ## Updates the instruction counts of the hot paths, see CONTRIBUTING.md

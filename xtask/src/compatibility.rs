@@ -43,9 +43,9 @@ fn with_server_on_path(x: &Checkout) -> Result<Checkout> {
 
 /// The binary in ETCD, or else a build of the newest etcd.
 pub fn newest_etcd(x: &Checkout) -> Result<PathBuf> {
-    let (x, etcd) = (x.at("bench/etcd"), cached(x, "ETCD", "etcd/etcd"));
-    if x.setting("ETCD").is_none() && is_stale(&x, &etcd, &["main.go", "go.mod", "go.sum"]) {
-        cmd!(x, "go build -mod=readonly -o {etcd} .").run()?;
+    let (x, etcd) = (x.at("bench/compare"), cached(x, "ETCD", "etcd/etcd"));
+    if x.setting("ETCD").is_none() && is_stale(&x, &etcd, &["etcd/main.go", "go.mod", "go.sum"]) {
+        cmd!(x, "go build -mod=readonly -o {etcd} ./etcd").run()?;
     }
     Ok(etcd)
 }

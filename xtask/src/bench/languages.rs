@@ -42,7 +42,7 @@ pub fn measure(x: &Checkout, seconds: u32, mut languages: Vec<Language>) -> Resu
     eprintln!("building the clients ...");
     // The program for Go also tells when the servers are ready.
     go::build(x)?;
-    cmd!(x, "go build -C bench/etcd -mod=readonly -o {work}/go ./calls").run()?;
+    cmd!(x, "go build -C bench/compare -mod=readonly -o {work}/go .").run()?;
     let mut clients = Vec::new();
     for language in languages {
         clients.extend(build_clients(x, language, work)?);
@@ -68,7 +68,7 @@ pub fn measure(x: &Checkout, seconds: u32, mut languages: Vec<Language>) -> Resu
     x.set_var("D_ENGINE_ENDPOINTS", "127.0.0.1:27081,127.0.0.1:27082,127.0.0.1:27083");
     x.set_var("ETCD_ENDPOINTS", "127.0.0.1:27091,127.0.0.1:27092,127.0.0.1:27093");
     for store in ["d-engine", "etcd"] {
-        process::wait_for(store, || Ok(cmd!(x, "{work}/go {store} put 1 0").succeeds().then_some(())))?;
+        process::wait_for(store, || Ok(cmd!(x, "{work}/go calls {store} put 1 0").succeeds().then_some(())))?;
     }
 
     println!("| | in flight | {} |", clients.iter().map(|client| client.title).collect::<Vec<_>>().join(" | "));
@@ -105,7 +105,10 @@ fn build_clients(x: &Checkout, language: Language, work: &Path) -> Result<Vec<Cl
             vec![client("C", cmd!(x, "{work}/c"))]
         }
         Language::Go => {
-            vec![client("Go", cmd!(x, "{work}/go d-engine")), client("etcd's Go client", cmd!(x, "{work}/go etcd"))]
+            vec![
+                client("Go", cmd!(x, "{work}/go calls d-engine")),
+                client("etcd's Go client", cmd!(x, "{work}/go calls etcd")),
+            ]
         }
         Language::Kotlin => {
             kotlin::maven(x, &["install", "-DskipTests"])?;

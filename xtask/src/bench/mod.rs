@@ -16,8 +16,9 @@ use crate::compatibility::{kubernetes_binaries, newest_etcd};
 use crate::languages::{Language, go, rust};
 use crate::process::{self, CmdExt as _};
 
-/// Not in `bench/etcd/go.mod`, where it could change the dependencies that etcd is built with.
+/// Not in `bench/compare/go.mod`, where it could change the dependencies that etcd is built with.
 const NATS_SERVER: &str = "github.com/nats-io/nats-server/v2@v2.15.3";
+const REPORT: &str = "-report=bench/report.json";
 
 #[derive(Subcommand)]
 pub enum Task {
@@ -25,11 +26,14 @@ pub enum Task {
     Build,
     /// Measures the Rust client, failovers and the embedded engine; or runs `d-engine-bench` with the arguments
     Figures(Forwarded),
-    /// Runs `peers` and `production`, and writes bench/report.json and a chart; with arguments, only `peers`
+    /// Measures all that the documentation shows, and runs `publish`; with arguments, only `peers` into bench/report.json
     Compare(Forwarded),
-    /// The same, but shorter, only with etcd and without the chart
+    /// Runs a short `peers` and `production`, only with etcd; with arguments, only `peers`
     Quick(Forwarded),
-    /// Compares with etcd, ZooKeeper and NATS, or with the binary in BEFORE. SERVER names a binary to measure, and skips cargo
+    /// Rewrites the tables in README.md and docs/reference/performance.md from bench/report.json
+    Publish,
+    /// Compares with etcd, ZooKeeper and NATS, or with the binary in BEFORE. SERVER names a binary to measure, and
+    /// skips cargo. PLAIN names a build without PGO, for one more column
     Peers(Forwarded),
     /// Compares with etcd under production conditions, and with BEFORE in `stalls`. SERVER names a binary to measure, and
     /// skips cargo
@@ -56,7 +60,7 @@ pub enum Task {
         #[arg(default_value_t = 3)]
         seconds: u32,
     },
-    /// Compares the etcd API, and a kube-apiserver on it, with etcd
+    /// Compares with etcd when all callers share one client, or a kube-apiserver
     EtcdApi(Forwarded),
     /// Updates the instruction counts of the hot paths
     GuardUpdate,
@@ -75,22 +79,25 @@ impl Task {
                 }
                 Ok(())
             }
-            Self::Compare(Forwarded { args }) => compare(x, &rivals(x)?, "-picture=docs/images/latency.svg", &args),
+            Self::Compare(Forwarded { args }) if args.is_empty() => measure_and_publish(x),
+            Self::Compare(Forwarded { args }) => peers(x, &Compare::new(x)?)?.arg(REPORT).args(args).exec(),
             Self::Quick(Forwarded { args }) => {
-                compare(x, &["-rounds=2", "-seconds=0.5", "-rest=1s"].map(str::to_owned), "-quick", &args)
+                let compare = Compare::new(x)?;
+                compare.run("peers").args([REPORT, "-rounds=2", "-seconds=0.5", "-rest=1s"]).args(&args).run()?;
+                if args.is_empty() { compare.run("production").arg("-quick").exec() } else { Ok(()) }
             }
-            Self::Peers(Forwarded { args }) => with_go_client(x, "peers")?.args(rivals(x)?).args(args).exec(),
-            Self::Production(Forwarded { args }) => with_go_client(x, "production")?.args(before(x)).args(args).exec(),
-            Self::Growth(Forwarded { args }) => beside_etcd(x, "growth")?.args(args).exec(),
+            Self::Publish => x.cmd(build_compare(x)?).arg("publish").exec(),
+            Self::Peers(Forwarded { args }) => peers(x, &Compare::new(x)?)?.args(args).exec(),
+            Self::Production(Forwarded { args }) => {
+                Compare::new(x)?.run("production").args(flag(x, "BEFORE")).args(args).exec()
+            }
+            Self::Growth(Forwarded { args }) => Compare::new(x)?.run("growth").args(args).exec(),
             Self::Languages { seconds, languages } => languages::measure(x, seconds, languages),
             Self::Limiters { seconds } => limiters::measure(x, seconds),
             Self::Dns { rounds, seconds } => dns::measure(x, rounds, seconds),
             Self::EtcdApi(Forwarded { args }) => {
-                build_server(x)?;
-                let (etcd, kubernetes) = (newest_etcd(x)?, kubernetes_binaries(x)?);
-                let x =
-                    x.at("bench/etcd").with_path(kubernetes)?.with_path(etcd.with_file_name(""))?.with_path(release)?;
-                cmd!(x, "go run -mod=readonly ./api {args...}").exec()
+                let api_server = kubernetes_binaries(x)?.join("kube-apiserver");
+                Compare::new(x)?.run("shared").arg("-kube-apiserver").arg(api_server).args(args).exec()
             }
             Self::GuardUpdate => rust::guard(x, &["--update"]),
         }
@@ -112,20 +119,69 @@ fn server(x: &Checkout, variable: &str) -> Result<PathBuf> {
     x.setting(variable).map_or_else(|| build_server(x), |path| Ok(x.which(&path).unwrap_or_else(|| path.into())))
 }
 
-fn compare(x: &Checkout, on_loopback: &[String], in_production: &str, args: &[String]) -> Result<()> {
-    with_go_client(x, "peers")?.arg("-report=bench/report.json").args(on_loopback).args(args).run()?;
-    if args.is_empty() { beside_etcd(x, "production")?.arg(in_production).exec() } else { Ok(()) }
+/// The program in bench/compare, and the servers that it compares.
+struct Compare<'a> {
+    x: &'a Checkout,
+    program: PathBuf,
+    server: PathBuf,
+    etcd: PathBuf,
 }
 
-/// The flag for the binary in BEFORE.
-fn before(x: &Checkout) -> Option<String> {
-    x.setting("BEFORE").map(|binary| format!("-before={binary}"))
+impl<'a> Compare<'a> {
+    fn new(x: &'a Checkout) -> Result<Self> {
+        // With SERVER, the Go client uses the library of the last `make go`.
+        if x.setting("SERVER").is_none() {
+            go::build(x)?;
+        }
+        Ok(Self { x, program: build_compare(x)?, server: server(x, "SERVER")?, etcd: newest_etcd(x)? })
+    }
+
+    fn run(&self, subcommand: &str) -> Cmd<'a> {
+        let Self { x, program, server, etcd } = self;
+        x.cmd(program).args([subcommand, "-d-engine"]).arg(server).arg("-etcd").arg(etcd)
+    }
 }
 
-/// The flags of `peers` for the binary in BEFORE, or else for the servers other than etcd, which it installs.
-fn rivals(x: &Checkout) -> Result<Vec<String>> {
-    if let Some(flag) = before(x) {
-        return Ok(vec![flag]);
+/// Builds bench/compare, and the library of the Go client if there is none.
+fn build_compare(x: &Checkout) -> Result<PathBuf> {
+    if !go::library_directory(x)?.join("libd_engine.a").exists() {
+        go::build(x)?;
+    }
+    let program = x.cache.join("bench/compare");
+    cmd!(x, "go build -C bench/compare -mod=readonly -o {program} .").run()?;
+    Ok(program)
+}
+
+fn measure_and_publish(x: &Checkout) -> Result<()> {
+    let compare = Compare::new(x)?;
+    let peers = peers(x, &compare)?;
+    build(x)?;
+    // No table of another version or machine may stay.
+    x.remove_path("bench/report.json")?;
+    peers.arg(REPORT).run()?;
+    // BEFORE replaces the peers, whose results the documentation needs.
+    if x.setting("BEFORE").is_some() {
+        return compare.run("production").exec();
+    }
+    let Compare { program, server, .. } = &compare;
+    let benchmark = x.release().join("d-engine-bench");
+    cmd!(x, "{program} embedded {REPORT} -d-engine {server} -bench {benchmark} -- --readers 1,1000").run()?;
+    compare.run("shared").args([REPORT, "-rounds=3"]).run()?;
+    compare.run("production").args([REPORT, "-picture=docs/images/latency.svg"]).run()?;
+    compare.run("growth").args([REPORT, "pods=200000"]).run()?;
+    cmd!(x, "{program} publish").exec()
+}
+
+/// The flag for the binary that a variable names.
+fn flag(x: &Checkout, variable: &str) -> Option<String> {
+    x.setting(variable).map(|binary| format!("-{}={binary}", variable.to_lowercase()))
+}
+
+/// `peers` with the binary in BEFORE, or else with the servers other than etcd, which it installs.
+fn peers<'a>(x: &Checkout, compare: &Compare<'a>) -> Result<Cmd<'a>> {
+    let command = compare.run("peers").args(flag(x, "PLAIN"));
+    if let Some(before) = flag(x, "BEFORE") {
+        return Ok(command.arg(before));
     }
     let directory = x.cache.join("bench");
     cmd!(x, "go install {NATS_SERVER}").env("GOBIN", &directory).run()?;
@@ -134,23 +190,7 @@ fn rivals(x: &Checkout) -> Result<Vec<String>> {
     x.remove_path(&jars)?;
     cmd!(x, "mvn --batch-mode --quiet --file bench/zookeeper dependency:copy-dependencies -DoutputDirectory={jars}")
         .run()?;
-    Ok(vec![format!("-nats={}/nats-server", directory.display()), format!("-zookeeper={}", jars.display())])
-}
-
-/// Like [`beside_etcd`], for a benchmark that links the Go client.
-fn with_go_client<'a>(x: &'a Checkout, name: &str) -> Result<Cmd<'a>> {
-    // With SERVER, the Go client uses the library of the last `make go`.
-    if x.setting("SERVER").is_none() {
-        go::build(x)?;
-    }
-    beside_etcd(x, name)
-}
-
-/// Builds a benchmark in `bench/etcd`, and returns its command with the binaries of both servers.
-fn beside_etcd<'a>(x: &'a Checkout, name: &str) -> Result<Cmd<'a>> {
-    let (etcd, server, binary) = (newest_etcd(x)?, server(x, "SERVER")?, x.cache.join("bench").join(name));
-    cmd!(x, "go build -C bench/etcd -mod=readonly -o {binary} ./{name}").run()?;
-    Ok(cmd!(x, "{binary} -d-engine {server} -etcd {etcd}"))
+    Ok(command.arg("-nats").arg(directory.join("nats-server")).arg("-zookeeper").arg(jars))
 }
 
 /// The end of the line below a table: the machine and the version of etcd.

@@ -123,9 +123,9 @@ pub fn lint(x: &Checkout) -> Result<()> {
     Ok(cmd!(x, "go -C go vet {program}").run()?)
 }
 
-/// The stage `go_benchmarks`, which links the library of `go_client`. It compiles etcd's and Kubernetes' clients.
+/// The stage `go_benchmarks`, which links the library of `go_client`. It compiles the clients of the other systems.
 pub fn test_benchmarks(x: &Checkout) -> Result<()> {
-    let (x, packages) = (super::for_tests(x).at("bench/etcd"), ["./api", "./internal/...", "./peers", "./production"]);
+    let (x, packages) = (super::for_tests(x).at("bench/compare"), [".", "./internal/..."]);
     lint_module(&x, &packages)?;
     Ok(cmd!(x, "go test -vet=off {packages...}").run()?)
 }

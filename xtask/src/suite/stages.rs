@@ -69,6 +69,8 @@ const SIMULATED: Inputs = &[COMMON, SERVER, HARNESS, RELEASES, &["tests/simulati
 /// What all clients share. The server is not among it: `conformance` tests the clients against each new server.
 const CLIENT: &[&str] = &["client-rust", "bindings", "docs/guides/clients.md", "tests/released"];
 const GO: &[&str] = &["go", "examples/*-go/*", "docs/guides/go.md"];
+/// With the pages whose tables the benchmarks write.
+const BENCHMARKS: &[&str] = &["bench/compare", "bench/report.json", "README.md", "docs/reference/performance.md"];
 const PYTHON: &[&str] = &["*python*"];
 const NODE: &[&str] = &["node", "package.json", "examples/*-typescript/*", "docs/guides/node.md"];
 const KOTLIN: &[&str] = &["*kotlin*", "*java*"];
@@ -114,7 +116,7 @@ pub const STAGES: &[Stage] = &[
     alone("adapters", OnChange(ADAPTERS), adapters::test),
     alone("exhaustive", Rotating(&[COMMON, SERVER, HARNESS, &["tests/tests"]]), rust::test_exhaustively),
     alone("python_free_threaded", Rotating(&[COMMON, CLIENT, PYTHON]), python::test_free_threaded),
-    alone("go_benchmarks", Rotating(&[COMMON, SERVER, GO, &["bench/etcd"]]), go::test_benchmarks),
+    alone("go_benchmarks", Rotating(&[COMMON, SERVER, GO, BENCHMARKS]), go::test_benchmarks),
     alone("released_tests", Rotating(&[COMMON, SERVER, HARNESS, CLIENT, GO, NODE, PYTHON]), |x| {
         released_tests::run(x, &[])
     }),
