@@ -1,4 +1,4 @@
-/* A member restarts from an older image of its disk (consensus/election/set_back.rs).
+/* A member restarts from an older image of its disk (consensus/election/rolled_back.rs).
  *
  * Invariants: those of raft.pml.
  *

@@ -13,7 +13,7 @@ use d_engine_proto::{LogIndex, Term};
 use super::restore::{UNFINISHED, sync};
 use super::{Archive, BackupError, NewNode, io_error};
 use crate::consensus::{
-    ReplayError, begin_with_snapshot, latest_membership, newest_sound, remember_survivor, replay_onto_snapshot,
+    ReplayError, begin_with_snapshot, latest_membership, newest_intact, remember_survivor, replay_onto_snapshot,
 };
 use crate::state_machine::{AppliedState, KEY_VALUE, StateMachine, StoreTime, are_compatible, check_applied};
 use crate::storage::layout::{LOG_DIRECTORY, SNAPSHOT_DIRECTORY, WorkingCopy};
@@ -74,7 +74,7 @@ impl Target<'_> {
             mismatch(survivor, "the log is empty or another node's: pass the survivor's to `Restore::survivor_log`")
         })?;
         owner.map_or(Ok(()), |owner| self.check_name(survivor, &owner.state_machine))?;
-        if let Some(snapshot) = newest_sound(&snapshots, None)? {
+        if let Some(snapshot) = newest_intact(&snapshots, None)? {
             self.machine.restore(&snapshot)?;
         }
         replay_onto_snapshot(log, self.machine).map_err(|error| match error {

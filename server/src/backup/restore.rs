@@ -17,7 +17,7 @@ use d_engine_proto::{Epoch, NodeId, Revision};
 use super::{Archive, BackupError, io_error};
 use crate::clock::unix_time;
 use crate::consensus::{
-    Member, Membership, ReplayError, begin_alone, latest_membership, newest_sound, remember_survivor, replay,
+    Member, Membership, ReplayError, begin_alone, latest_membership, newest_intact, remember_survivor, replay,
     replay_onto_snapshot, was_restored,
 };
 use crate::state_machine::kv::{KvStateMachine, VERSIONS};
@@ -133,7 +133,7 @@ pub fn force_recover(survivor: &Path, node: &NewNode) -> Result<Restored, Backup
         let copy = WorkingCopy::of_log(survivor, &unfinished)?.with_state()?;
         // Releases up to 0.4.0 record no owner. The store would reject each of an application's commands, and stay empty.
         let may_be_custom = owner.is_none() && !versions::is_history(state);
-        if may_be_custom && newest_sound(&snapshots, None)?.is_some_and(|saved| !saved.join(VERSIONS).exists()) {
+        if may_be_custom && newest_intact(&snapshots, None)?.is_some_and(|saved| !saved.join(VERSIONS).exists()) {
             return Err(custom(""));
         }
         let copied_log = unfinished.join(LOG_DIRECTORY);
@@ -161,7 +161,7 @@ fn catch_up(
 ) -> Result<(KvStateMachine, Option<Identity>, Membership), ReplayError> {
     let engine = open_log(None, log)?;
     let held = VersionStore::open_newest(state)?.recovered().position;
-    let newer = newest_sound(snapshots, held)?;
+    let newer = newest_intact(snapshots, held)?;
     if let Some(newer) = &newer {
         reached!("restore/survivor-snapshot");
         // It gets the plain name when the state is opened.

@@ -1,4 +1,4 @@
-//! The cluster's wall clock: the median of its voters' clocks, so that no single machine decides what time it is.
+//! The cluster's wall clock: the median of its voters' clocks, so that no single machine decides the time.
 
 use d_engine_common::quorum::Quorum;
 
@@ -6,10 +6,10 @@ use super::handle::Consensus;
 use crate::clock::{Moment, milliseconds, unix_time};
 
 impl Consensus {
-    /// The median as Unix time in milliseconds; `None` until this node has heard the clocks of a quorum.
+    /// The median as Unix time in milliseconds; `None` until this node knows the clocks of a quorum.
     ///
-    /// Another voter's clock is the one in its last response to the regular hello, advanced by the monotonic clock. So
-    /// this sends no request, and a voter that is down still counts.
+    /// Another voter's clock is taken from its last response to the periodic hello request, and advanced by the
+    /// monotonic clock. So this method sends no request, and a voter that is down still counts.
     pub(crate) fn cluster_time_ms(&self) -> Option<u64> {
         let members = self.reported_members();
         let voters = members.iter().filter(|(_, reported)| reported.is_voter);
@@ -28,7 +28,7 @@ impl Consensus {
 fn median_of_quorum(clocks: &[Option<u64>]) -> Option<u64> {
     let mut known: Vec<u64> = clocks.iter().flatten().copied().collect();
     known.sort_unstable();
-    // Of two clocks the earlier one counts: a scheduled time that is wrongly rejected does no lasting harm.
+    // Of two middle clocks, the earlier counts: a scheduled time that is wrongly rejected does no lasting harm.
     Quorum::of(clocks.len()).is_reached_by(known.len()).then(|| known[(known.len() - 1) / 2])
 }
 

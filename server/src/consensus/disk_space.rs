@@ -1,4 +1,4 @@
-//! What the engine needs of consensus to keep the disks from filling.
+//! The part of the facade that the engine uses to keep the disks from filling up.
 
 use std::sync::atomic::Ordering;
 
@@ -9,14 +9,14 @@ use super::handle::Consensus;
 use super::log::SnapshotError;
 
 impl Consensus {
-    /// As [`trigger_snapshot`](Self::trigger_snapshot), to free disk space: retains no entries for members that are
-    /// behind, and does nothing unless that may free `bytes_min`. While a member catches up by a snapshot, it acts only
-    /// if the disk is full or the next snapshot is overdue.
+    /// As [`trigger_snapshot`](Self::trigger_snapshot), but to free disk space: retains no entries for lagging members,
+    /// and does nothing unless the snapshot may free `bytes_min`. While a member catches up from a snapshot, this
+    /// method acts only if the disk is full or the next snapshot is overdue.
     pub(crate) async fn reclaim_log(&self, bytes_min: u64, is_disk_full: bool) -> Result<(), SnapshotError> {
         self.inner.compactor.reclaim(bytes_min, is_disk_full).await
     }
 
-    /// While its disk is full, this node does not get leadership for its leader priority.
+    /// Records whether the disk is full. While it is, this node does not get leadership because of its leader priority.
     pub(crate) fn note_disk_full(&self, is_full: bool) {
         self.inner.peers.priorities.is_disk_full.store(is_full, Ordering::Relaxed);
     }

@@ -12,13 +12,13 @@ use crate::state_machine::StoreTime;
 use crate::storage::LogPosition;
 
 impl Consensus {
-    /// Whether this node takes itself for a copy that is not meant for the cluster in its log.
+    /// Whether this node may be a clone that must stay out of the cluster in its log: see `peers::confinement`.
     #[must_use]
     pub fn is_confined(&self) -> bool {
-        self.may_be_copy()
+        self.may_be_clone()
     }
 
-    /// Whether this node is Raft's leader. [`role`](Self::role) follows that with a delay.
+    /// Whether openraft is in the leader state. [`role`](Self::role) lags behind this value.
     #[must_use]
     pub fn leads(&self) -> bool {
         self.inner.raft.metrics().borrow_watched().state == ServerState::Leader
@@ -30,7 +30,7 @@ impl Consensus {
         self.inner.applied.borrow().store_time
     }
 
-    /// The last applied entry. [`progress`](Self::progress) follows that with a delay.
+    /// The last applied entry. [`progress`](Self::progress) lags behind this value.
     #[must_use]
     pub fn applied_index(&self) -> LogIndex {
         self.inner.applied.borrow().position.map_or(LogIndex(0), |position| position.index)
@@ -38,7 +38,7 @@ impl Consensus {
 
     /// The entry that a linearizable read would wait for; `None` if no leader confirms the read.
     pub async fn read_index(&self) -> Option<LogIndex> {
-        Some(self.inner.read_index.anywhere().await.ok()?.index)
+        Some(self.inner.read_index.via_leader().await.ok()?.index)
     }
 
     /// Sets whether this node asks for pre-votes before it campaigns.

@@ -1,6 +1,6 @@
-//! For the program in `bench` that counts instructions: the way of a batch to a follower, through the very functions
-//! that `proposer`, `network`, `peer_service` and `applier` call. No part of the API; it must do nothing that those do
-//! not.
+//! Entry points for the instruction count benchmark in `bench`. They take a batch to a follower through the same
+//! functions that `proposer`, `network`, `peer_service` and `applier` call, and must do nothing else. Not part of the
+//! API.
 
 use bytes::Bytes;
 use d_engine_proto::{LogIndex, NodeId, Term, v1};
@@ -11,7 +11,7 @@ use super::types::{Batch, Entry, Payload, entry, from_position, from_vote, to_po
 use crate::state_machine::{CommittedEntry, StoreTime};
 use crate::storage::{LogPosition, Vote};
 
-/// What the leader of term 1 sends for an entry of these commands.
+/// The append request that the leader of term 1 sends for an entry with these commands.
 #[must_use]
 pub fn append(index: LogIndex, commands: &[Bytes]) -> v1::AppendRequest {
     let batch = Batch::encode(StoreTime::default(), commands.iter());

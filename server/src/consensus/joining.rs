@@ -1,5 +1,5 @@
-//! A member that starts empty serves no read until it has applied what was committed when it joined. Before that, its
-//! state passes through the cluster's past:
+//! Keeps a member that starts empty from serving reads until it has applied everything that was committed when it
+//! joined. Until then, its state machine passes through the cluster's history:
 //!
 //! ```text
 //! put secret ── enable authentication ── delete secret ── add this member ── …
@@ -7,8 +7,8 @@
 //!             any client could read the secret                              joined
 //! ```
 //!
-//! The entry that records this data directory's incarnation comes after everything that was committed by then. So the
-//! state itself tells whether the member has joined, also after a restart.
+//! The membership entry that records this data directory's incarnation comes after everything that was committed by
+//! then. So the applied state shows whether the member has joined, also after a restart.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -17,13 +17,13 @@ use d_engine_common::guard;
 use d_engine_proto::v1;
 use prost::Message;
 
-use super::handle::{Consensus, Joined};
+use super::handle::{Consensus, JoinIndex};
 use crate::limits::FORWARD_RETRY_PAUSE;
 use crate::storage::LogPosition;
 
 const NOT_YET: u64 = u64::MAX;
 
-impl Default for Joined {
+impl Default for JoinIndex {
     fn default() -> Self {
         Self(AtomicU64::new(NOT_YET))
     }
@@ -36,7 +36,7 @@ impl Consensus {
             || self.is_listed_in(self.inner.state_machine.applied().membership.as_ref())
     }
 
-    /// The same for a copy of the state, which may be older.
+    /// As [`has_joined`](Self::has_joined), for a read view of the state, which may be older.
     #[inline(always)] // Every read passes here.
     pub(crate) fn has_joined_at(&self, applied: Option<LogPosition>, members: Option<&(LogPosition, Bytes)>) -> bool {
         let joined = self.inner.joined.0.load(Ordering::Acquire);

@@ -1,7 +1,7 @@
-//! Raft, behind a facade: proposes batches of opaque commands, confirms reads, publishes leadership.
+//! The Raft layer, behind a facade: proposes batches of opaque commands, confirms reads, and publishes leadership.
 //!
-//! The only module that names openraft. It knows nothing of keys and values: commands are bytes for a
-//! [`StateMachine`](crate::state_machine::StateMachine), entries are bytes for a
+//! This is the only module that uses openraft. It knows nothing of keys and values: commands are bytes for a
+//! [`StateMachine`](crate::state_machine::StateMachine), and log entries are bytes for a
 //! [`StorageEngine`](crate::storage::StorageEngine).
 //!
 //! ```text
@@ -12,25 +12,25 @@
 //!                                                  └► snapshots ──► peers that need entries the log no longer has
 //! ```
 //!
-//! Its parts stand in a row, and each knows only those before it:
+//! The modules are layered, and each uses only those above it in this list:
 //!
 //! ```text
-//! failure                what ends a node
+//! failure                fatal errors of a node
 //! types                  entries and members, as Raft sees them
-//! snapshots              the state after one entry, on disk
-//! log                    entries on disk: how they are written, applied and purged
-//! election               who leads, and who may vote
-//! peers                  what this node tells and asks the other members
-//! requests               what clients propose and read
-//! membership             who belongs to the cluster
+//! snapshots              snapshots of the state machine, on disk
+//! log                    the Raft log: writing, applying and purging entries
+//! election               elections, the leader lease and leadership transfer
+//! peers                  connections and outgoing requests to the other members
+//! requests               proposals, ReadIndex and forwarding to the leader
+//! membership             bootstrap and membership changes
 //! handle                 the facade
-//! disk_space             more of the facade: what it takes to keep the disks from filling
+//! disk_space             more of the facade: reclaiming disk space
 //! state_check            more of the facade: the consistency check of an application's state machine
 //! joining                more of the facade: whether a new member has the cluster's data
 //! roles                  more of the facade: which members are reported as voters
 //! cluster_time           more of the facade: the median of the voters' wall clocks
-//! inspection             more of the facade, only in the simulation: what its invariants look at
-//! peer_service  start    what the peers may ask, and all of it put together
+//! inspection             more of the facade, only in the simulation: the state that its invariants check
+//! peer_service  start    the gRPC service for the peers, and startup
 //! offline                work on the data directory of a stopped node
 //! ```
 
@@ -80,14 +80,14 @@ pub use offline::{Beginning, ReplayError, begin_alone, replay};
 pub(crate) use offline::{begin_cluster, begin_with_snapshot, latest_membership, replay_onto_snapshot};
 #[doc(hidden)]
 pub use peer_service::Server as PeerServer;
-pub(crate) use peers::{AddressBook, Inquiry};
+pub(crate) use peers::{AddressBook, DiscoveryClient};
 #[doc(hidden)]
 pub use peers::{ForwardError, StateHash};
 #[doc(hidden)]
 pub use requests::{Answer, ForwardHandler, Gathering, ProposeError, ReadIndexError, Ticket};
 pub(crate) use requests::{EntryNeeds, Flow, Load, Proposed};
 pub(crate) use roles::{ReportedMember, ReportedMembers};
-pub(crate) use snapshots::{newest_sound, was_restored};
+pub(crate) use snapshots::{newest_intact, was_restored};
 #[doc(hidden)]
 pub use start::ConsensusConfig;
 pub(crate) use start::ExtraConfig;

@@ -9,7 +9,7 @@ use d_engine_common::{reached, without};
 use d_engine_proto::{LogIndex, NodeId};
 
 use super::election::{RESTORED_POSITION, term_of_restore};
-use super::snapshots::{Snapshots, holds};
+use super::snapshots::{Snapshots, log_contains};
 use super::types::{Member, Membership, Payload, RaftMembership, StoredMembership, entry};
 use crate::state_machine::{AppliedState, CommittedEntry, EntryContent, StateMachine};
 use crate::storage::owner_file::Owner;
@@ -20,16 +20,16 @@ use crate::storage::{
 /// Payload bytes read at once.
 const READ_BYTES: usize = 8 << 20;
 
-/// The first state of a new cluster.
+/// The initial state of a new cluster.
 #[derive(Debug)]
 pub struct Beginning {
-    /// The new cluster.
+    /// The ID of the new cluster.
     pub cluster_id: u64,
-    /// The last entry that its state covers; the log is empty after it.
+    /// The last entry that the state covers. The log is empty after it.
     pub position: LogPosition,
-    /// The membership at that entry. Opaque, for the state machine.
+    /// The encoded membership at that entry, which the state machine stores as opaque bytes.
     pub membership: Bytes,
-    /// The writes that make an empty log that of this node.
+    /// The writes that initialize an empty log for this node.
     pub operations: Vec<StorageOperation>,
 }
 
@@ -39,7 +39,7 @@ pub fn begin_alone(node_id: NodeId, member: Member, position: Option<LogPosition
     begin_cluster(fastrand::u64(1..), node_id, BTreeMap::from([(node_id, member)]), position)
 }
 
-/// As [`begin_alone`], with all of `voters`, among which this node is. Each of them must begin with the same state.
+/// As [`begin_alone`], with all of `voters`, which include this node. All voters must begin with the same state.
 pub(crate) fn begin_cluster(
     cluster_id: u64,
     node_id: NodeId,
@@ -47,7 +47,8 @@ pub(crate) fn begin_cluster(
     position: Option<LogPosition>,
 ) -> Beginning {
     let position = position.unwrap_or(RESTORED_POSITION);
-    // Several voters have no random cluster ID, so their term must set them apart: see `election::restored`.
+    // Several voters cannot have a random cluster ID, so the term must distinguish their cluster: see
+    // `election::restored`.
     let needs_new_term = voters.len() > 1 && !without!("restore-term");
     let term = if needs_new_term { position.term.max(term_of_restore()) } else { position.term };
     let incarnation = voters.get(&node_id).map_or(0, |member| member.incarnation);
@@ -68,9 +69,9 @@ pub(crate) fn begin_cluster(
     }
 }
 
-/// As [`begin_alone`], for any state machine that has applied the entries up to `last`. It applies the new membership
-/// as the next entry. Members that join later need the state before the log's beginning, so a snapshot of it is built in
-/// the directory `snapshots`. Blocks.
+/// As [`begin_alone`], for any state machine that has applied the entries up to `last`. Applies the new membership as
+/// the next entry. Members that join later need the state from before the log's first entry, so this function builds a
+/// snapshot in the directory `snapshots`. Blocks.
 pub(crate) fn begin_with_snapshot(
     node_id: NodeId,
     member: Member,
@@ -90,8 +91,8 @@ pub(crate) fn begin_with_snapshot(
     Ok(beginning)
 }
 
-/// The last membership in the log, or else in the state, which lags behind the log after a crash. An entry that cannot be
-/// decoded is skipped: the node reports it when it starts. Blocks.
+/// The last membership in the log, or else in the state, which lags behind the log after a crash. An entry that cannot
+/// be decoded is skipped: the node reports it when it starts. Blocks.
 pub(crate) fn latest_membership(
     engine: &dyn StorageEngine,
     applied: &AppliedState,
@@ -118,12 +119,12 @@ pub enum ReplayError {
     /// The log or the state cannot be read or written.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// An entry is missing, or of a newer version.
+    /// An entry is missing, or was written by a newer version.
     #[error("entry {index}: {message}")]
     Entry {
-        /// Which one.
+        /// The entry's index.
         index: LogIndex,
-        /// What is wrong.
+        /// A description of the problem.
         message: String,
     },
 }
@@ -131,7 +132,7 @@ pub enum ReplayError {
 /// Applies every entry that the log holds beyond what the state machine has applied, committed or not.
 ///
 /// # Errors
-/// [`ReplayError`], also when the log begins later.
+/// [`ReplayError`], also when the log's first entry comes after the next entry to apply.
 pub fn replay(engine: &dyn StorageEngine, state_machine: &dyn StateMachine) -> Result<(), ReplayError> {
     let StorageState { last, purged, .. } = engine.state()?;
     let mut applied = state_machine.applied();
@@ -163,7 +164,7 @@ pub fn replay(engine: &dyn StorageEngine, state_machine: &dyn StateMachine) -> R
 }
 
 /// As [`replay`], onto a snapshot that was just installed. A log that lacks the snapshot's last entry does not continue
-/// it, and is not replayed: see `snapshots::recovery`.
+/// the snapshot, and is not replayed: see `snapshots::recovery`.
 ///
 /// # Errors
 /// As [`replay`].
@@ -174,7 +175,7 @@ pub(crate) fn replay_onto_snapshot(
     let purged = engine.state()?.purged.map(|purged| purged.index);
     if let Some(position) = state_machine.applied().position
         && purged < Some(position.index)
-        && !holds(engine, position)?
+        && !log_contains(engine, position)?
     {
         reached!("restore/overruled-log");
         return Ok(());

@@ -1,9 +1,9 @@
 //! The members and their roles, as every API reports them.
 //!
 //! A change is reported only once it is committed, because until then the next leader may discard it. A change of the
-//! voters takes two log entries: one into joint consensus, and one out of it. Until the second is committed, the cluster
-//! still needs a quorum of the previous voters. An operator who sees three voters may stop one of them, so the previous
-//! voters are reported until then.
+//! voters takes two log entries: one into joint consensus, and one out of it. Until the second is committed, the
+//! cluster still needs a quorum of the previous voters. An operator who sees three voters may stop one of them, so the
+//! previous voters are reported until then.
 
 use std::collections::BTreeMap;
 
@@ -18,25 +18,26 @@ use super::types::{Member, StoredMembership};
 /// A member, as clients see it.
 #[derive(Clone, Debug)]
 pub(crate) struct ReportedMember {
-    /// What the membership records. `promotable` is not set by a promotion that an operator has requested.
+    /// The member's record. A promotion that an operator has requested does not set `promotable`.
     pub(crate) member: Member,
     pub(crate) is_voter: bool,
     /// Whether it is a learner that becomes a voter without a further request.
-    pub(crate) awaits_vote: bool,
+    pub(crate) awaits_promotion: bool,
 }
 
 /// The members, as clients see them.
 pub(crate) type ReportedMembers = BTreeMap<NodeId, ReportedMember>;
 
 impl Consensus {
-    /// Whether this node may be a copy, which must not send its clients to the cluster in its log: see `peers::confinement`.
-    pub(crate) fn may_be_copy(&self) -> bool {
+    /// Whether this node may be a clone, which must not direct its clients to the cluster in its log: see
+    /// `peers::confinement`.
+    pub(crate) fn may_be_clone(&self) -> bool {
         self.inner.peers.addresses.current().is_confined()
     }
 
-    /// The members, by the changes that this node knows to be complete.
+    /// The members, as of the last membership change that this node knows to be complete.
     pub(crate) fn reported_members(&self) -> ReportedMembers {
-        if self.may_be_copy() {
+        if self.may_be_clone() {
             return ReportedMembers::new();
         }
         let metrics = self.inner.raft.metrics();
@@ -75,9 +76,9 @@ impl Consensus {
     }
 
     /// Whether this node is about to become a voter, even if its addition is not committed yet.
-    pub(crate) fn awaits_vote(&self) -> bool {
+    pub(crate) fn awaits_promotion(&self) -> bool {
         match self.reported_members().get(&self.node_id()) {
-            Some(own) => own.awaits_vote,
+            Some(own) => own.awaits_promotion,
             None => self.membership().get(self.node_id()).is_some_and(|own| own.promotable),
         }
     }
@@ -97,7 +98,10 @@ fn reported(latest: &StoredMembership, committed: &StoredMembership) -> Reported
             voted && !will_vote && latest.membership().get_node(id).is_some_and(|member| member.promotable);
         let is_voter = voted && !is_demoted_for_now;
         let member = Member { promotable: member.promotable || is_demoted_for_now, ..member.clone() };
-        (NodeId(*id), ReportedMember { is_voter, awaits_vote: !is_voter && (member.promotable || will_vote), member })
+        (
+            NodeId(*id),
+            ReportedMember { is_voter, awaits_promotion: !is_voter && (member.promotable || will_vote), member },
+        )
     };
     committed.nodes().map(report).collect()
 }
@@ -135,7 +139,7 @@ mod tests {
         for (latest, committed) in [(&joint, &before), (&joint, &joint), (&after, &joint)] {
             assert_eq!(voters(latest, committed), [1, 2]);
             let third = &reported(latest, committed)[&NodeId(3)];
-            assert!(third.awaits_vote && !third.member.promotable, "{third:?}");
+            assert!(third.awaits_promotion && !third.member.promotable, "{third:?}");
         }
         assert_eq!(voters(&after, &after), [1, 2, 3]);
     }
@@ -155,7 +159,7 @@ mod tests {
         let joint = RaftMembership::new(vec![[1, 2, 3].into(), [1, 2].into()], members.collect::<BTreeMap<_, _>>());
         let (before, joint) = (stored(&[&[1, 2, 3]]), StoredMembership::new(None, joint.unwrap()));
         assert_eq!(voters(&joint, &before), [1, 2]);
-        assert!(reported(&joint, &before)[&NodeId(3)].awaits_vote);
+        assert!(reported(&joint, &before)[&NodeId(3)].awaits_promotion);
     }
 
     #[test]

@@ -1,7 +1,7 @@
-//! Has all members hash an application's state machine after the same log entry.
+//! The consistency check of an application's state machine: all members hash their state after the same log entry.
 //!
-//! Every command belongs to the application, so that entry is a batch without commands. Nothing else proposes one, and it
-//! changes nothing on a member of an earlier release.
+//! Every command belongs to the application, so that entry is a batch without commands. No other code proposes an empty
+//! batch, and it changes nothing on a member of an earlier release.
 
 use d_engine_proto::LogIndex;
 use tokio::sync::oneshot;
@@ -12,7 +12,8 @@ use super::types::{Batch, Callback, WriteResult};
 use crate::state_machine::{StateDigest, StoreTime};
 
 impl Consensus {
-    /// Proposes the entry, and returns its index once it is applied here. `None` if this node does not lead until then.
+    /// Proposes the empty batch, and returns its index once it is applied here. `None` unless this node leads until
+    /// then.
     pub(crate) async fn propose_check(&self) -> Option<LogIndex> {
         if !self.is_leader() {
             return None;
@@ -27,7 +28,7 @@ impl Consensus {
         applied.await.ok()?
     }
 
-    /// Offers each digest to the leader. Never ends.
+    /// Publishes each digest, so that the leader can fetch it. Never returns.
     pub(crate) async fn publish_digests(self) {
         let mut digests = self.inner.state_hashes.digests.subscribe();
         digests.mark_changed();

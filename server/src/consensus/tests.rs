@@ -1,5 +1,5 @@
-//! Clusters of real nodes in one process: real openraft, real gRPC on loopback; storage in memory, and a state machine
-//! that is a list. Whatever needs processes that die is tested on the real binary.
+//! Clusters of real nodes in one process, with real openraft and real gRPC on loopback. Storage is in memory, and the
+//! state machine is a list. Tests that need to kill processes use the real binary instead.
 
 mod disks;
 mod forwarding;
@@ -52,16 +52,16 @@ const STABLE: Timings = Timings {
     heartbeat: Duration::from_secs(1),
 };
 
-/// A command that may block. It is answered with the thread that applied it, and not remembered.
+/// A command that may block. Its answer is the ID of the thread that applied it, and the list does not store it.
 const MAY_BLOCK: &[u8] = b"may block";
 
-/// Remembers every command, and answers with how many there are.
+/// A state machine that stores every command, and answers with the number of commands.
 #[derive(Default)]
 struct List {
     applied: Mutex<(AppliedState, Vec<Bytes>)>,
     /// If set, only the entries up to this one are durable.
     durable_to: Mutex<Option<LogPosition>>,
-    /// If set, the next entry that may block does so until the other end of the channel is gone.
+    /// If set, the next entry that may block waits until the channel's sender is dropped.
     blocked_by: Mutex<Option<Receiver<()>>>,
 }
 
@@ -123,7 +123,7 @@ impl StateMachine for List {
         Ok(())
     }
 
-    /// A file for each command, and what they stand for.
+    /// Writes a file for each command, and files for the applied position and the membership.
     fn save(&self, directory: &Path) -> Result<AppliedState, StorageError> {
         let (applied, list) = self.applied.lock().clone();
         for (number, command) in list.iter().enumerate() {
@@ -154,7 +154,7 @@ impl StateMachine for List {
     }
 }
 
-/// What outlives a node.
+/// The storage that survives a node's restart.
 #[derive(Clone)]
 struct Disk {
     log: Arc<dyn StorageEngine>,
@@ -233,7 +233,7 @@ impl Node {
 
 struct Cluster {
     nodes: Vec<Node>,
-    /// Those of all nodes that were started, by ascending id.
+    /// The logs of all nodes that were started, by ascending ID.
     engines: Vec<Arc<MemoryStorageEngine>>,
 }
 
@@ -256,7 +256,7 @@ impl Cluster {
         Self { nodes: start_on(&engines, timings, voters).await, engines }
     }
 
-    /// How another node finds these.
+    /// The `initial_cluster` entries of these nodes.
     fn members(&self) -> Vec<v1::InitialMember> {
         let member = |node: &Node| {
             let (id, address) = (node.consensus.node_id().get(), node.address.clone());
@@ -266,7 +266,7 @@ impl Cluster {
     }
 
     async fn leader(&self) -> &Node {
-        // It leads a moment before it says who leads.
+        // A node has its lease a moment before it publishes the leader.
         let leads = |node: &&Node| node.consensus.is_leader() && node.consensus.leader().is_some();
         until_some("a leader", || self.nodes.iter().find(leads)).await
     }
@@ -297,7 +297,7 @@ impl Cluster {
     }
 }
 
-/// Starts a node for each of `timings`, with the log at the same place; ids ascending, voters first.
+/// Starts a node for each of `timings`, on the log at the same index; IDs ascending, voters first.
 async fn start_on<E: StorageEngine + 'static>(logs: &[Arc<E>], timings: &[Timings], voters: usize) -> Vec<Node> {
     let mut listeners = Vec::new();
     for _ in logs {
@@ -350,8 +350,8 @@ async fn a_write_on_a_follower_is_refused_and_every_node_names_the_leader() {
         let known = *within(changes.wait_for(Option::is_some)).await.unwrap();
         assert_eq!(known, Some(leader));
         if node.consensus.node_id() != NodeId(leader.leader_id) {
-            let refused = within(node.consensus.propose(Bytes::from_static(b"x"))).await.unwrap_err();
-            assert_eq!(refused, ProposeError::NotLeader);
+            let rejected = within(node.consensus.propose(Bytes::from_static(b"x"))).await.unwrap_err();
+            assert_eq!(rejected, ProposeError::NotLeader);
         }
     }
 }
@@ -361,7 +361,7 @@ async fn a_transfer_ends_the_lease_for_good_and_the_successor_has_every_write() 
     let cluster = Cluster::start_stable(3).await;
     let old = cluster.leader().await;
     within(old.consensus.propose(Bytes::from_static(b"before"))).await.unwrap();
-    let reign = old.consensus.leader().unwrap();
+    let leader_info = old.consensus.leader().unwrap();
     let lease_seen = {
         let consensus = old.consensus.clone();
         tokio::spawn(async move {
@@ -372,7 +372,7 @@ async fn a_transfer_ends_the_lease_for_good_and_the_successor_has_every_write() 
     assert!(!within(lease_seen).await.unwrap(), "a lease survived its transfer");
     let new = cluster.leader().await;
     assert_ne!(new.consensus.node_id(), old.consensus.node_id());
-    assert!(new.consensus.leader().unwrap().term > reign.term);
+    assert!(new.consensus.leader().unwrap().term > leader_info.term);
     assert_eq!(new.list.commands(), ["before"]);
     within(new.consensus.propose(Bytes::from_static(b"after"))).await.unwrap();
     within(old.consensus.leader_changes().wait_for(Option::is_some)).await.unwrap();
@@ -387,7 +387,7 @@ async fn the_only_voter_serves_again_after_a_failed_transfer() {
     cluster.write(&Bytes::from_static(b"before")).await;
     let node = &cluster.leader().await.consensus;
     let term = node.term();
-    let transfer = node.inner.leadership.renounce(term.get());
+    let transfer = node.inner.leadership.suspend_lease(term.get());
     node.inner.raft.trigger().transfer_leader(2).await.unwrap();
     drop(transfer);
     until("it leads in a later term", || node.term() > term && node.is_leader()).await;
@@ -426,7 +426,7 @@ async fn store_time_goes_on_under_the_next_leader_from_what_was_applied() {
     old.consensus.transfer_leadership(None).await.unwrap();
     let new = cluster.leader().await;
     assert_ne!(new.consensus.node_id(), old.consensus.node_id());
-    within(old.consensus.reigning().wait_for(|reigning| !reigning)).await.unwrap();
+    within(old.consensus.leading_changes().wait_for(|is_leading| !is_leading)).await.unwrap();
     assert_eq!(old.consensus.store_time(), None);
     let now = new.consensus.store_time().unwrap();
     assert!(now >= before, "{now:?} is before {before:?}");
@@ -443,12 +443,12 @@ async fn a_restarted_node_goes_on_where_it_was_and_store_time_has_stood_still() 
     for run in 1..=3 {
         let started = Moment::now();
         let node = Node::start(1, &members, engine.clone(), listener).await;
-        within(node.consensus.reigning().wait_for(|reigning| *reigning)).await.unwrap();
+        within(node.consensus.leading_changes().wait_for(|is_leading| *is_leading)).await.unwrap();
         let (cluster, term) = (node.consensus.cluster_id(), node.consensus.progress().term);
         let now = node.consensus.store_time().unwrap();
         if let Some((same, former, StoreTime(last))) = last {
             assert_eq!(cluster, same);
-            assert!(term > former, "every reign has a term of its own");
+            assert!(term > former, "each election starts a new term");
             // Since the last entry, store time can only have run during this run of the node.
             assert!(now.0 >= last && now.0 - last <= Moment::now().since(started), "{last:?} became {now:?}");
         }
@@ -472,8 +472,8 @@ async fn a_leader_without_a_quorum_stops_believing_in_itself() {
     }
     within(changes.wait_for(Option::is_none)).await.unwrap();
     assert!(!leader.consensus.is_leader());
-    let refused = within(leader.consensus.confirm_read()).await.unwrap_err();
-    assert!(!matches!(refused, ReadIndexError::Overloaded { .. }), "{refused}");
+    let rejected = within(leader.consensus.confirm_read()).await.unwrap_err();
+    assert!(!matches!(rejected, ReadIndexError::Overloaded { .. }), "{rejected}");
 }
 
 /// No lease can be renewed meanwhile, so none may come closer to its expiry.
@@ -497,7 +497,7 @@ async fn store_time_stops_on_a_leader_without_a_quorum() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_graceful_stop_hands_leadership_over_without_losing_a_write() {
+async fn a_graceful_stop_transfers_leadership_without_losing_a_write() {
     let mut cluster = Cluster::start_stable(3).await;
     let leader = cluster.leader().await.consensus.node_id();
     let index = cluster.nodes.iter().position(|node| node.consensus.node_id() == leader).unwrap();
@@ -534,19 +534,22 @@ async fn another_nodes_directory_is_refused() {
     let directory = tempfile::tempdir().unwrap();
     let config = consensus_config(2, &[], &RaftNodeConfig::default(), directory.path());
     let engine: Arc<dyn StorageEngine> = engine;
-    let refused = Consensus::start(config, engine, Arc::<List>::default(), Arc::default(), None).await.err().unwrap();
-    assert!(matches!(refused, StartError::OtherNodesDirectory { expected: NodeId(2), found: NodeId(1) }), "{refused}");
+    let rejected = Consensus::start(config, engine, Arc::<List>::default(), Arc::default(), None).await.err().unwrap();
+    assert!(
+        matches!(rejected, StartError::OtherNodesDirectory { expected: NodeId(2), found: NodeId(1) }),
+        "{rejected}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn proposals_past_the_bound_are_refused_at_once() {
     let cluster = Cluster::start_stable(1).await;
     let leader = cluster.leader().await;
-    let refused = leader.consensus.propose(Bytes::from(vec![0; 1 << 20])).await.unwrap_err();
-    assert_eq!(refused, ProposeError::Overloaded { pending_bytes_max: 1 << 20 });
+    let rejected = leader.consensus.propose(Bytes::from(vec![0; 1 << 20])).await.unwrap_err();
+    assert_eq!(rejected, ProposeError::Overloaded { pending_bytes_max: 1 << 20 });
     let bytes = crate::limits::COMMAND_BYTES_MAX + 1;
-    let refused = leader.consensus.propose(Bytes::from(vec![0; bytes])).await.unwrap_err();
-    assert_eq!(refused, ProposeError::TooLarge { bytes });
+    let rejected = leader.consensus.propose(Bytes::from(vec![0; bytes])).await.unwrap_err();
+    assert_eq!(rejected, ProposeError::TooLarge { bytes });
     leader.consensus.propose(Bytes::from(vec![0; 600 << 10])).await.unwrap();
 }
 
@@ -579,7 +582,7 @@ async fn a_member_that_was_away_is_ready_once_it_has_what_was_written_meanwhile(
         node
     };
     start().await.stop().await;
-    // So many that no message from before the first one is still under way after the last.
+    // So many writes that no message from before the first write is still in flight after the last.
     for _ in 0..100 {
         within(leader.consensus.propose(Bytes::from_static(MAY_BLOCK))).await.unwrap();
     }
@@ -599,28 +602,31 @@ async fn a_member_that_was_away_is_ready_once_it_has_what_was_written_meanwhile(
 async fn a_state_without_its_log_is_refused() {
     // The log's directory was replaced: it does not even have a vote, which it would under every policy.
     for persistence in [Persistence::DiskFirst, Persistence::MemFirst { entries: 1, interval: Duration::ZERO }] {
-        let refused = start_ahead(&[], persistence).await.unwrap_err();
-        assert!(matches!(refused, StartError::StateWithoutLog { .. }), "{refused}");
+        let rejected = start_ahead(&[], persistence).await.unwrap_err();
+        assert!(matches!(rejected, StartError::StateWithoutLog { .. }), "{rejected}");
     }
-    // The end of the log is missing, and nothing that was acknowledged may be.
-    let refused = start_ahead(&used_log(&[(3, 15), (3, 16)]), Persistence::DiskFirst).await.unwrap_err();
-    assert!(matches!(refused, StartError::StateWithoutLog { last: LogIndex(16), .. }), "{refused}");
-    assert!(refused.to_string().contains("start the node with MemFirst once"), "{refused}");
+    // The end of the log is missing, although `DiskFirst` may lose no acknowledged entry.
+    let rejected = start_ahead(&used_log(&[(3, 15), (3, 16)]), Persistence::DiskFirst).await.unwrap_err();
+    assert!(matches!(rejected, StartError::StateWithoutLog { last: LogIndex(16), .. }), "{rejected}");
+    assert!(rejected.to_string().contains("start the node with MemFirst once"), "{rejected}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_state_of_another_log_is_refused() {
     for persistence in [Persistence::DiskFirst, Persistence::MemFirst { entries: 1, interval: Duration::ZERO }] {
-        let refused = start_ahead(&used_log(&[(2, 16), (2, 17), (4, 18)]), persistence).await.unwrap_err();
-        assert!(matches!(refused, StartError::StateOfAnotherLog { applied: Term(3), found: Term(2), .. }), "{refused}");
+        let rejected = start_ahead(&used_log(&[(2, 16), (2, 17), (4, 18)]), persistence).await.unwrap_err();
+        assert!(
+            matches!(rejected, StartError::StateOfAnotherLog { applied: Term(3), found: Term(2), .. }),
+            "{rejected}"
+        );
     }
     // The log ends before the state, and yet with an entry of a later term.
     let persistence = Persistence::MemFirst { entries: 1, interval: Duration::ZERO };
-    let refused = start_ahead(&used_log(&[(3, 15), (4, 16)]), persistence).await.unwrap_err();
-    assert!(matches!(refused, StartError::StateOfAnotherLog { applied: Term(3), found: Term(4), .. }), "{refused}");
+    let rejected = start_ahead(&used_log(&[(3, 15), (4, 16)]), persistence).await.unwrap_err();
+    assert!(matches!(rejected, StartError::StateOfAnotherLog { applied: Term(3), found: Term(4), .. }), "{rejected}");
 }
 
-/// Starts a node whose state machine has applied entry 17 of term 3, over a log that holds what is given.
+/// Starts a node whose state machine has applied entry 17 of term 3, on a log that these operations have written.
 async fn start_ahead(log: &[StorageOperation], persistence: Persistence) -> Result<(), StartError> {
     let list = Arc::new(List::default());
     list.applied.lock().0.position = Some(LogPosition { term: 3.into(), index: 17.into() });

@@ -11,7 +11,7 @@ pub(super) fn leader_hint(consensus: &Consensus) -> Option<v1::LeaderHint> {
 
 pub(super) fn hint_of(consensus: &Consensus, leader: LeaderInfo) -> Option<v1::LeaderHint> {
     let membership = consensus.membership();
-    let member = membership.get(NodeId(leader.leader_id)).filter(|_| !consensus.may_be_copy())?;
+    let member = membership.get(NodeId(leader.leader_id)).filter(|_| !consensus.may_be_clone())?;
     Some(v1::LeaderHint {
         node_id: leader.leader_id,
         client_address: member.client_address.clone(),
@@ -104,7 +104,7 @@ fn first_problem(consensus: &Consensus, replication_problem: Option<String>) -> 
     if replication_problem.is_some() {
         return replication_problem;
     }
-    if consensus.may_be_copy() {
+    if consensus.may_be_clone() {
         return Some("no leader is known: this node may be a copy, because it lists no member's address".to_owned());
     }
     if consensus.leader().is_none() {
@@ -116,5 +116,5 @@ fn first_problem(consensus: &Consensus, replication_problem: Option<String>) -> 
     if !consensus.is_fresh() {
         return Some("this node is behind: it is catching up with the leader".to_owned());
     }
-    consensus.awaits_vote().then(|| "this node is a learner that is about to be promoted to voter".to_owned())
+    consensus.awaits_promotion().then(|| "this node is a learner that is about to be promoted to voter".to_owned())
 }

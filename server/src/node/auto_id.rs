@@ -22,7 +22,7 @@ use super::NodeError;
 use crate::config::{
     ETCD_PEER_ADDRESS_DEFAULT, InitialClusterState, InitialMember, MemberRole, MemberStatus, Profile, RaftNodeConfig,
 };
-use crate::consensus::{AddressBook, Inquiry, Membership, MembershipRefused, StartError};
+use crate::consensus::{AddressBook, DiscoveryClient, Membership, MembershipRefused, StartError};
 use crate::storage::layout::FORMER_MEMBER_FILE;
 use crate::storage::{FileAccess, StorageState, durable_file};
 use crate::tls::Tls;
@@ -62,7 +62,7 @@ pub(super) async fn assign(
         }
         _ if is_new && !marker.exists() => return,
         _ => {
-            let inquiry = Inquiry::new(AddressBook::load(&cluster.db_root_dir).await, tls);
+            let discovery = DiscoveryClient::new(AddressBook::load(&cluster.db_root_dir).await, tls);
             let addresses: Vec<_> = others.into_iter().map(|other| other.address).collect();
             let way_out = match is_new {
                 true if !addresses.is_empty() => None,
@@ -71,7 +71,7 @@ pub(super) async fn assign(
                     Some("restart this node with the initial cluster state `new` and all members listed".to_owned())
                 }
             };
-            let Some((member, members)) = find(&inquiry, &addresses, &own.address, way_out).await else { return };
+            let Some((member, members)) = find(&discovery, &addresses, &own.address, way_out).await else { return };
             let voters = members.into_iter().filter(|other| !other.learner && other.id != member.id);
             let (role, status) = (MemberRole::Voter, MemberStatus::Active);
             let voters = voters.map(|voter| InitialMember { id: voter.id, address: voter.address, role, status });
@@ -108,14 +108,14 @@ pub(super) async fn remember(failure: &NodeError, data_directory: PathBuf, acces
 /// Returns the member at `own_address`, and all members. `way_out` says how the operator can form a new cluster instead.
 /// Without one, this returns `None` as soon as no cluster responds.
 async fn find(
-    inquiry: &Inquiry,
+    discovery: &DiscoveryClient,
     addresses: &[String],
     own_address: &str,
     way_out: Option<String>,
 ) -> Option<(v1::InitialMember, Vec<v1::InitialMember>)> {
     let mut round = 0;
     loop {
-        let members = inquiry.members(addresses).await;
+        let members = discovery.members(addresses).await;
         let own = members.iter().flatten().find(|member| member.address == own_address).cloned();
         match (own, members) {
             (Some(own), Ok(members)) => return Some((own, members)),

@@ -8,7 +8,7 @@ use d_engine_common::{reached, without};
 
 use super::NodeError;
 use crate::config::RaftNodeConfig;
-use crate::consensus::{AddressBook, FormerCluster, Inquiry};
+use crate::consensus::{AddressBook, DiscoveryClient, FormerCluster};
 use crate::storage::layout::node_directory;
 use crate::tls::Tls;
 
@@ -78,8 +78,8 @@ async fn check_address(
     attempt: Attempt,
 ) -> Result<(), NodeError> {
     let cluster = &config.cluster;
-    let inquiry = Inquiry::new(AddressBook::load(&node_directory(&cluster.db_root_dir)).await, tls);
-    let Some(running) = inquiry.running_quorum(former.id, address, &former.peer_addresses).await else {
+    let discovery = DiscoveryClient::new(AddressBook::load(&node_directory(&cluster.db_root_dir)).await, tls);
+    let Some(running) = discovery.running_quorum(former.id, address, &former.peer_addresses).await else {
         return Ok(());
     };
     reached!("restore/beside-quorum");

@@ -15,7 +15,7 @@ use futures_util::future::BoxFuture;
 use super::{Node, NodeError, Parts, Presence, blocking};
 use crate::clock::Moment;
 use crate::config::{MemberStatus, RaftNodeConfig};
-use crate::consensus::{AddressBook, Inquiry, StartError};
+use crate::consensus::{AddressBook, DiscoveryClient, StartError};
 use crate::limits::QUARANTINE_WAIT;
 use crate::metrics::Metrics;
 use crate::storage::layout::{LOG_CONFLICT_FILE, node_directory};
@@ -154,11 +154,14 @@ async fn wait_until_spare(config: &RaftNodeConfig, presence: &Presence) -> Resul
         (tls.transpose(), read_log_state(&loaded.cluster.db_root_dir).and_then(|log| log.identity))
     })
     .await?;
-    let inquiry =
-        Inquiry::new(AddressBook::load(&node_directory(&cluster.db_root_dir)).await, tls?.and_then(|tls| tls.peers));
+    let discovery = DiscoveryClient::new(
+        AddressBook::load(&node_directory(&cluster.db_root_dir)).await,
+        tls?.and_then(|tls| tls.peers),
+    );
     let deadline = Moment::now() + QUARANTINE_WAIT;
     loop {
-        let hellos = inquiry.survey(&addresses).await.map_err(|reasons| format!("no leader is known ({reasons})"));
+        let hellos =
+            discovery.query_all_members(&addresses).await.map_err(|reasons| format!("no leader is known ({reasons})"));
         let spare = hellos.and_then(|hellos| check_spare(cluster.node_id, own_address, identity, &hellos));
         if spare.is_ok() || Moment::now() >= deadline {
             return Ok(spare);

@@ -7,7 +7,8 @@ use d_engine_tests::source::root;
 /// The directories in `parent` that have sources, as the map writes them.
 fn directories(parent: &str) -> BTreeSet<String> {
     let entries = std::fs::read_dir(root().join(parent)).unwrap().map(|entry| entry.unwrap().path());
-    let names = entries.filter(|path| path.is_dir()).map(|path| path.file_name().unwrap().to_string_lossy().into_owned());
+    let names =
+        entries.filter(|path| path.is_dir()).map(|path| path.file_name().unwrap().to_string_lossy().into_owned());
     let is_generated = |name: &String| name.starts_with('.') || ["target", "node_modules"].contains(&name.as_str());
     names.filter(|name| !is_generated(name)).map(|name| name + "/").collect()
 }

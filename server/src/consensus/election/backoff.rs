@@ -1,4 +1,4 @@
-//! A node gives an election the time that it needs, before it starts the next one.
+//! Election backoff: a node gives an election enough time to finish before it starts the next election.
 //!
 //! openraft's election timeout is fixed, and runs while a vote is being synced:
 //! ```text
@@ -6,9 +6,10 @@
 //! stores its vote for term 5 ────────────► stores the vote
 //! times out, campaigns for term 6          times out, campaigns for term 6
 //! ```
-//! So after a node has stored a vote, it asks for no pre-vote until it knows a leader or a pause has passed. The pause
-//! allows for what the node has measured, and doubles with each failed election for what it cannot measure, such as the
-//! other members' disks. The first election after a leader has failed never waits, and no vote is granted any sooner.
+//! So after a node has stored a vote, it requests no pre-vote until it knows a leader or a pause has passed. The pause
+//! allows for the latencies that the node has measured. It doubles with each failed election, to allow for what the
+//! node cannot measure, such as the other members' disks. The first election after a leader failure never waits, and
+//! the backoff makes no node grant a vote sooner.
 
 use std::time::Duration;
 
@@ -18,42 +19,42 @@ use crate::clock::Moment;
 use crate::config::consensus::Timings;
 use crate::consensus::log::StoredVote;
 
-/// The longest pause, before up to as much again is added at random.
+/// The longest pause, before a random jitter of up to 100% is added.
 const PAUSE_MAX: Duration = Duration::from_secs(16);
 
-/// How long a candidate waits for a vote. A late one still counts, unless the next election has begun.
+/// How long a candidate waits for a vote. A late vote still counts, unless the next election has begun.
 pub(crate) const VOTE_TIMEOUT: Duration = PAUSE_MAX.saturating_mul(2);
 
-/// From this many elections in a row, the log entry is a warning.
+/// After this many consecutive elections, the backoff is logged as a warning.
 const WARNING_ELECTIONS: u32 = 3;
 
-/// What a node remembers of the elections since it last knew a leader.
+/// The backoff state for the elections since this node last knew a leader.
 #[derive(Debug, Default)]
 pub(super) struct ElectionBackoff {
     /// The vote for which the pause was chosen, and the end of that pause.
     pause: Option<(StoredVote, Moment)>,
     elections: u32,
-    /// The last term that this node has left to another candidate, and until when.
+    /// The last term in which this node has let another candidate go first, and until when.
     deferred: (u64, Moment),
 }
 
 impl ElectionBackoff {
-    /// From when this node may campaign for `term`. `vote` is the last that it has stored, and `led_term` the last term
-    /// in which it knew a leader.
+    /// The earliest time at which this node may campaign for `term`. `vote` is its last stored vote, and
+    /// `last_leader_term` is the last term in which it knew a leader.
     pub(super) fn ends(
         &mut self,
         term: u64,
         vote: Option<StoredVote>,
-        led_term: u64,
+        last_leader_term: u64,
         round_trip: Duration,
         timings: Timings,
     ) -> Moment {
         let deferred = if self.deferred.0 == term { self.deferred.1 } else { Moment::default() };
-        let Some(vote) = vote.filter(|vote| vote.term > led_term) else { return deferred };
+        let Some(vote) = vote.filter(|vote| vote.term > last_leader_term) else { return deferred };
         match self.pause {
             Some((last, until)) if last == vote => return until.max(deferred),
             Some((last, _)) if last.term == vote.term => {}
-            Some((last, _)) if last.term > led_term => self.elections = self.elections.saturating_add(1),
+            Some((last, _)) if last.term > last_leader_term => self.elections = self.elections.saturating_add(1),
             _ => self.elections = 1,
         }
         let pause = pause(self.elections, vote.took, round_trip, timings).mul_f64(1.0 + fastrand::f64());
@@ -71,8 +72,8 @@ impl ElectionBackoff {
         (vote.at + pause).max(deferred)
     }
 
-    /// Lets another candidate go first. Over slow links, all voters ask for pre-votes before any response arrives, and
-    /// would split the vote. Only once for a term, because that candidate may be unable to win.
+    /// Lets another candidate go first. Over slow links, all voters request pre-votes before any response arrives, and
+    /// would split the vote. A node defers only once in a term, because that candidate may be unable to win.
     pub(super) fn defer(&mut self, term: u64, until: Moment) {
         if term > self.deferred.0 {
             self.deferred = (term, until);
@@ -80,7 +81,7 @@ impl ElectionBackoff {
     }
 }
 
-/// The pause after a vote in the last of so many elections in a row.
+/// The pause after the vote in the last of this many consecutive elections.
 fn pause(elections: u32, sync: Duration, round_trip: Duration, timings: Timings) -> Duration {
     let doubled = timings.election_max.saturating_mul(2_u32.saturating_pow(elections.saturating_sub(1)));
     let unmeasured = if elections > 1 { doubled / 2 } else { Duration::ZERO };
@@ -115,9 +116,9 @@ mod tests {
     const TIMINGS: Timings =
         Timings { lease: ms(250), election_min: ms(250), election_max: ms(375), heartbeat: ms(83) };
 
-    fn pause_after(backoff: &mut ElectionBackoff, term: u64, led_term: u64, sync_ms: u64) -> u128 {
+    fn pause_after(backoff: &mut ElectionBackoff, term: u64, last_leader_term: u64, sync_ms: u64) -> u128 {
         let vote = StoredVote { term, at: Moment::default(), took: ms(sync_ms) };
-        backoff.ends(term + 1, Some(vote), led_term, Duration::ZERO, TIMINGS).since(vote.at).as_millis()
+        backoff.ends(term + 1, Some(vote), last_leader_term, Duration::ZERO, TIMINGS).since(vote.at).as_millis()
     }
 
     #[test]

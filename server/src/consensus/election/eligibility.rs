@@ -1,7 +1,9 @@
-//! Which voter may lead: what a node reports about itself, and what its leader checks. Reads no clock and sends nothing.
+//! Decides which voters are eligible to lead, from what each node reports about itself and what the leader checks.
+//! Reads no clock and sends nothing.
 //!
-//! A leader with an obstacle prefers an eligible successor. A healthy leader gives way only to an eligible voter of higher
-//! priority, and only after [`ELIGIBLE_FOR`], because a transfer that fails pauses writes for a whole election.
+//! A leader with an [`Obstacle`] prefers an eligible successor. A healthy leader transfers leadership only to an
+//! eligible voter of higher priority, and only after [`ELIGIBLE_FOR`], because a failed transfer pauses writes for a
+//! whole election.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +18,7 @@ use crate::limits::LEARNER_LAG_ENTRIES_MAX;
 /// How long a voter has to be eligible before it gets leadership.
 const ELIGIBLE_FOR: Duration = Duration::from_secs(10);
 
-/// Why a node should not lead. Its text goes to the leader, which logs it.
+/// A health problem that makes a node a poor leader. Its text is sent to the leader, which logs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub(crate) enum Obstacle {
     #[error("its state machine is hung")]
@@ -59,16 +61,17 @@ pub(crate) enum Ineligible {
     Backoff(Duration),
 }
 
-/// What a leader expects of its successor.
+/// The conditions that a leader's successor must meet.
 #[derive(Clone, Debug)]
 pub(crate) struct Requirements {
-    /// The leader's last and last committed entry, as of so long ago as a transfer waits for the successor to store
-    /// the last entry.
+    /// The leader's last index and commit index a short while ago: as long ago as a transfer would wait for the
+    /// successor to store the last entry.
     pub(crate) last_index: u64,
     pub(crate) committed_index: u64,
-    /// The voters that respond to the leader, including itself. A transfer must not leave any without a leader.
+    /// The voters that respond to the leader, including the leader. A transfer must not leave any of them without a
+    /// leader.
     pub(crate) voters: BTreeSet<u32>,
-    /// The leader's own disk is slow, so only the indexes tell whether the successor's is worse.
+    /// Set if the leader's own disk is slow. Then only the indexes show whether the successor's disk is worse.
     pub(crate) allows_slow_disk: bool,
 }
 
@@ -76,15 +79,15 @@ pub(crate) struct Requirements {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Candidate {
     pub(crate) id: u32,
-    /// Changes when it restarts.
+    /// The voter's process ID, which changes when it restarts.
     pub(crate) process: u64,
     pub(crate) report: v1::Candidacy,
-    /// Up to which index it has the log, and how many entries it lacks now; `None`: it does not respond.
+    /// The voter's match index, and how many entries it lacks now; `None`: it does not respond.
     pub(crate) log: Option<(u64, u64)>,
 }
 
 impl Candidate {
-    /// The greatest is the best successor.
+    /// A sort key. The candidate with the greatest key is the best successor.
     pub(crate) fn rank(&self, required: &Requirements) -> impl Ord + use<> {
         let has_caught_up = self.log.is_some_and(|(_, behind)| behind <= LEARNER_LAG_ENTRIES_MAX);
         (has_caught_up, self.check(required).is_ok(), self.report.priority, self.report.applied_index)
@@ -116,16 +119,16 @@ pub(crate) struct Decision {
     pub(crate) ineligible: BTreeMap<u32, Ineligible>,
 }
 
-/// What a leader remembers between two checks of the voters of higher priority.
+/// Selects a successor among the voters of higher priority, and tracks for how long each has been eligible.
 #[derive(Debug, Default)]
-pub(crate) struct Preference {
+pub(crate) struct PrioritySelector {
     /// The process of each eligible voter, and since when it has been eligible.
     eligible: BTreeMap<u32, (u64, Moment)>,
 }
 
-impl Preference {
-    /// Chooses the eligible candidate with the highest priority, once it has been eligible for long enough. One of lower
-    /// priority does not get leadership meanwhile, which would take two transfers.
+impl PrioritySelector {
+    /// Chooses the eligible candidate with the highest priority, once it has been eligible for long enough. A candidate
+    /// of lower priority does not get leadership meanwhile, because that would take two transfers.
     pub(crate) fn decide(
         &mut self,
         now: Moment,
@@ -153,7 +156,7 @@ impl Preference {
     }
 
     /// Makes every voter wait for the whole delay again.
-    pub(crate) fn start_over(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.eligible.clear();
     }
 }
@@ -162,7 +165,7 @@ impl Preference {
 mod tests {
     use super::*;
 
-    /// Those of leader 1.
+    /// The requirements of leader 1.
     fn required() -> Requirements {
         Requirements { last_index: 500, committed_index: 490, voters: [1, 2, 3].into(), allows_slow_disk: false }
     }
@@ -180,11 +183,11 @@ mod tests {
     /// Checks once a second, and returns the second and the successor of each transfer. The leader stays the same, as
     /// if every transfer failed or was undone.
     fn transfers(seconds: u64, candidates: impl Fn(u64) -> Vec<Candidate>) -> Vec<(u64, u32)> {
-        let (mut preference, mut backoff) = (Preference::default(), TransferBackoff::default());
+        let (mut selector, mut backoff) = (PrioritySelector::default(), TransferBackoff::default());
         let check = |second| {
             let now = Moment::default() + Duration::from_secs(second);
-            let successor = preference.decide(now, &required(), &candidates(second), &backoff).successor?;
-            preference.start_over();
+            let successor = selector.decide(now, &required(), &candidates(second), &backoff).successor?;
+            selector.reset();
             backoff.note_transfer(now, Reason::Priority(successor));
             Some((second, successor))
         };

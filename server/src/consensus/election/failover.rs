@@ -1,20 +1,22 @@
-//! When a leader is given up: by its followers, which campaign, and by itself, which falls silent.
+//! Leader failure detection: when followers campaign, and when a leader without a quorum stops sending.
 //!
-//! A follower waits for the leader timeout, so that a pause costs no election. Until then it neither asks for a pre-vote
-//! nor grants one. But the system closes the connections of a process that has exited, while one that is paused or
-//! partitioned keeps them. So if all of the leader's streams have ended, a follower only keeps its [promise](super::promise):
+//! A follower waits for the leader timeout, so that a paused leader causes no election. Until then, the follower
+//! neither requests nor grants a pre-vote. But the operating system closes the connections of a process that has
+//! exited, while a paused or partitioned process keeps them. So if all of the leader's streams have closed, a follower
+//! waits only for the end of its [promise](super::promise) not to vote:
 //! ```text
 //! leader 1 is killed ─── promise ──┬─ 2 campaigns ─ a heartbeat later ─ 3 campaigns ─ ...
 //! leader 1 hangs ───────────────── leader timeout ──────────────────┬─ 2 campaigns ─ ...
 //! ```
 //! A follower's own pause does not count: the leader's heartbeats may be waiting in its socket.
 //!
-//! The voters take turns, so that they do not split the vote. If that elects no leader, openraft's random timer takes
-//! over. That timer cannot be delayed by itself, so its pre-votes are held back where they leave the node.
+//! The voters campaign in turn, so that they do not split the vote. If that elects no leader, openraft's randomized
+//! election timer takes over. That timer cannot be delayed, so its pre-vote requests are blocked in the network layer.
 //!
-//! A leader that reaches only a minority, or can only send, would keep those followers from voting. So once a quorum has
-//! left its heartbeats without a response, it sends nothing for as long as an election takes, and then tries again.
-//! Any late response of a quorum ends that silence. A leader that was paused has asked nothing meanwhile, and so goes on.
+//! A leader that reaches only a minority, or can only send, would keep those followers from voting. So once a quorum
+//! has stopped responding to its heartbeats, the leader goes *silent*: it sends nothing for as long as an election
+//! takes, and then tries again. A late response from a quorum ends the silence. A leader that was paused has sent no
+//! heartbeats meanwhile, so it does not go silent.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -37,14 +39,15 @@ use crate::config::consensus::Timings;
 use crate::consensus::log::Raft;
 use crate::consensus::types::{Types, server_state};
 
-/// So many times in a heartbeat interval, a follower of a silent leader checks that it is running itself. In its turn, it
-/// asks for pre-votes as often, because the others give the leader up at slightly different moments.
+/// How often in a heartbeat interval a follower of a silent leader checks whether it was paused itself. In its turn,
+/// the follower requests pre-votes at the same rate, because the other voters time out at slightly different moments.
 const CHECKS_PER_HEARTBEAT: u32 = 4;
 
-/// A timer that is no later than this shows no pause.
+/// A timer that fires at most this late does not indicate a pause.
 const TIMER_JITTER: Duration = Duration::from_millis(20);
 
-/// How long a leader goes on without a lease although a quorum responds, as when no member extends it on slow links.
+/// How long a leader keeps sending without a lease although a quorum responds, as when no member extends the lease on
+/// slow links.
 const LEASELESS_MAX: Duration = Duration::from_secs(10);
 
 /// Decides when this node may campaign, grant a pre-vote, and send as a leader.
@@ -70,7 +73,7 @@ struct Streams {
 #[derive(Default)]
 struct Pauses {
     wakes_at: Moment,
-    /// When the leader was last heard, and for how long this process has been paused since.
+    /// When this node last heard from the leader, and for how long this process has been paused since.
     heard: Moment,
     total: Duration,
 }
@@ -86,8 +89,8 @@ impl Pauses {
     }
 }
 
-/// How long a follower waits for its leader.
-struct Wait {
+/// A follower's timeout for its current leader.
+struct LeaderWait {
     term: u64,
     heard: Moment,
     ends: Moment,
@@ -101,11 +104,11 @@ impl Failover {
         Self { latency, leadership, priorities, may_campaign, backoff, streams, pauses }
     }
 
-    /// Whether this node may campaign from now on. To be called again whenever its role changes.
-    pub(crate) fn allow(&self, raft: &Raft, may_campaign: bool) {
+    /// Sets whether this node may campaign. Call it again whenever the node's role changes.
+    pub(crate) fn set_may_campaign(&self, raft: &Raft, may_campaign: bool) {
         self.may_campaign.store(may_campaign, Ordering::Release);
         // openraft lets a leader campaign once its transfer has taken an election timeout. If that leader won, it would
-        // serve nothing in the new term either: see `transfer`.
+        // serve no requests in the new term either: see `transfer`.
         let leads = server_state(raft).borrow_watched().state == ServerState::Leader;
         raft.runtime_config().elect(may_campaign && !leads);
     }
@@ -114,13 +117,14 @@ impl Failover {
         self.may_campaign.load(Ordering::Acquire)
     }
 
-    /// Returns what has to be dropped together with a stream from the leader of `term`.
-    pub(crate) fn follow(self: &Arc<Self>, term: u64) -> StreamOfLeader {
+    /// Counts a stream from the leader of `term` as open, until the returned guard is dropped.
+    pub(crate) fn track_stream(self: &Arc<Self>, term: u64) -> LeaderStreamGuard {
         self.change_streams(term, |streams| streams.open += 1);
-        StreamOfLeader { failover: Arc::clone(self), term }
+        LeaderStreamGuard { failover: Arc::clone(self), term }
     }
 
-    /// To be called when the leader of `term` transfers leadership. It has given up its lease, and is not waited for.
+    /// Records that the leader of `term` transfers leadership. It has given up its lease, so this node does not wait
+    /// for it.
     pub(crate) fn note_transfer(&self, term: u64) {
         self.leadership.promise.release(term);
         self.change_streams(term, |streams| streams.is_transferring = true);
@@ -154,13 +158,13 @@ impl Failover {
                     }
                     step
                 }
-                // No wait for a leader that is heard from now on is shorter.
+                // If a leader makes contact from now on, the wait for that leader is at least this long.
                 _ => election_max,
             };
             self.pauses.lock().wakes_at = Moment::now() + pause;
             tokio::select! {
                 () = tokio::time::sleep(pause) => {}
-                // Its sender lives as long as this task.
+                // The sender lives as long as this task.
                 _ = streams.changed() => {}
                 changed = WatchReceiver::changed(&mut node) => if changed.is_err() {
                     return;
@@ -170,7 +174,7 @@ impl Failover {
     }
 
     /// `None` unless this node follows a leader.
-    fn wait(&self) -> Option<Wait> {
+    fn wait(&self) -> Option<LeaderWait> {
         let (me, leader, heard, membership) = self.latency.with_metrics(|metrics| {
             let heard = metrics.last_leader_contact?.into_inner().0;
             Some((metrics.id, *metrics.vote.leader_id(), heard, Arc::clone(&metrics.membership_config)))
@@ -186,11 +190,11 @@ impl Failover {
         let paused = self.pauses.lock().since(heard, Moment::now()).min(self.latency.leader_timeout);
         let ends = (heard + timeout + paused).max(self.leadership.promise.ends());
         let before = voters_before(leader.voted_for, me, membership.voter_ids(), |id| self.priorities.of(id));
-        Some(Wait { term: leader.term, heard, ends, turn: before.map(|before| ends + heartbeat * before) })
+        Some(LeaderWait { term: leader.term, heard, ends, turn: before.map(|before| ends + heartbeat * before) })
     }
 
-    /// Whether this node must not ask for this pre-vote now, nor count one that was granted.
-    pub(crate) fn delays(&self, request: &VoteRequest<Types>) -> bool {
+    /// Whether this node must neither send this pre-vote request now, nor count a granted response.
+    pub(crate) fn must_delay_campaign(&self, request: &VoteRequest<Types>) -> bool {
         let (now, term) = (Moment::now(), request.vote.leader_id().term);
         if self.leadership.promise.forbids(now, request)
             || self.wait().is_some_and(|wait| now < wait.turn.unwrap_or(wait.ends))
@@ -198,23 +202,24 @@ impl Failover {
             return true;
         }
         let (vote, round_trip) = (self.latency.writes.lock().vote, self.latency.quorum_round_trip());
-        let ends = self.backoff.lock().ends(term, vote, self.leadership.led_term(), round_trip, self.latency.timings);
+        let ends =
+            self.backoff.lock().ends(term, vote, self.leadership.last_leader_term(), round_trip, self.latency.timings);
         now < ends && !without!("election-backoff")
     }
 
-    /// Whether this node denies a pre-vote because it still counts on its leader, or on itself as the leader.
-    pub(crate) fn keeps_leader(&self, request: &VoteRequest<Types>) -> bool {
+    /// Whether this node denies a pre-vote because its leader has not timed out, or because it still leads itself.
+    pub(crate) fn still_trusts_leader(&self, request: &VoteRequest<Types>) -> bool {
         let (now, own_term) = (Moment::now(), self.leadership.term().get());
         let term = match self.wait() {
             Some(wait) => (now < wait.ends).then_some(wait.term),
-            None if self.leadership.role() != Role::Leader || self.leadership.lease_was_given_up(own_term) => None,
+            None if self.leadership.role() != Role::Leader || self.leadership.is_lease_suspended(own_term) => None,
             None => self.silence_begins().is_none_or(|begins| now < begins).then_some(own_term),
         };
-        // A candidate that is in a later term already deposes the leader as soon as it hears from it.
+        // A candidate that is already in a later term deposes the leader at their first contact anyway.
         term.is_some_and(|term| request.vote.leader_id().term <= term.saturating_add(1))
     }
 
-    /// To be called when this node, `me`, has granted a pre-vote. Over a slow link, the lower ID campaigns first.
+    /// Records that this node, `me`, has granted a pre-vote. Over a slow link, the lower ID campaigns first.
     pub(crate) fn note_pre_vote(&self, me: u32, candidate: u32, term: u64) {
         if let Some(round_trip) = self.latency.slow_round_trip(candidate).filter(|_| candidate < me) {
             let sync = self.latency.writes.lock().last.min(self.latency.leader_timeout);
@@ -234,7 +239,7 @@ impl Failover {
         is_silent && !without!("leader-silence")
     }
 
-    /// `None` unless this node leads and has lost its quorum.
+    /// When this leader goes silent; `None` unless this node leads and has lost its quorum.
     fn silence_begins(&self) -> Option<Moment> {
         let lost = self.leadership.quorum_lost_at()?;
         let timeout = self.latency.timings.election_max + 2 * self.latency.quorum_round_trip();
@@ -243,8 +248,9 @@ impl Failover {
     }
 }
 
-/// How many voters come before `node_id` when they take turns after `leader`: the highest priority first. Among equals,
-/// the next larger id is first, and after the largest the smallest. `None` for a node that is not a voter.
+/// How many voters campaign before `node_id` after `leader` has failed. The highest priority goes first. Among equal
+/// priorities, the order is by ID, starting after the leader's ID and wrapping around. `None` if the node is not a
+/// voter.
 fn voters_before(
     leader: u32,
     node_id: u32,
@@ -261,12 +267,12 @@ fn voters_before(
 }
 
 /// Lives as long as a stream on which a leader sends entries or heartbeats.
-pub(crate) struct StreamOfLeader {
+pub(crate) struct LeaderStreamGuard {
     failover: Arc<Failover>,
     term: u64,
 }
 
-impl Drop for StreamOfLeader {
+impl Drop for LeaderStreamGuard {
     fn drop(&mut self) {
         self.failover.change_streams(self.term, |streams| streams.open -= 1);
     }

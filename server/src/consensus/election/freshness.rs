@@ -1,25 +1,25 @@
 //! Decides whether a member's data is recent enough for it to be ready, and to serve watches.
 //!
-//! The age of the data is the time since the leader reported a commit index that is applied here. It is a time, not a
-//! number of entries, so that a burst of writes does not count as lag. It also grows while no leader is heard, so a
-//! member that returns from a partition is behind until it has shown otherwise.
+//! The age of the data is the time since the leader reported a commit index that is applied here. The age is a time and
+//! not a number of entries, so that a burst of writes does not count as lag. It also grows while no leader is in
+//! contact, so a member that returns from a partition counts as behind until it has shown otherwise.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::clock::Moment;
 
-/// A member becomes ready once its data is younger than this. On a busy cluster something is always under way, and busy
+/// A member becomes ready once its data is younger than this. A busy cluster always has entries in flight, and busy
 /// disks stall for a second or two.
 const CAUGHT_UP_AGE: Duration = Duration::from_secs(2);
-/// It stays ready until its data is this old, or two election timeouts if that is longer.
+/// A member stays ready until its data is this old, or two election timeouts if that is longer.
 const STALE_AGE: Duration = Duration::from_secs(5);
-/// For this long after a silence, messages may be old ones that waited in a socket, with an old commit index.
+/// For this long after a silence, messages may have been buffered in a socket, and have a stale commit index.
 const BACKLOG_TIME: Duration = Duration::from_millis(500);
-/// The least time between two reports that are kept.
+/// The minimum time between two stored reports.
 const RESOLUTION: Duration = Duration::from_millis(50);
 
-/// What a member last heard from its leader.
+/// The leader's commit index, and when this member received it.
 #[derive(Clone, Copy)]
 pub(super) struct Report {
     pub(super) heard: Moment,
@@ -33,7 +33,7 @@ pub(super) struct Freshness {
     last: Option<Report>,
     /// Earlier reports are ignored.
     trusted_from: Moment,
-    /// Reports that are not applied yet, the oldest first. None is older than the age at which data is stale.
+    /// Reports that are not applied yet, oldest first. Reports are dropped once their data would be stale.
     unapplied: VecDeque<Report>,
     /// `None` until the member has caught up for the first time.
     fresh_until: Option<Moment>,
@@ -53,7 +53,7 @@ impl Freshness {
         self.fresh_until.unwrap_or(now).since(now).max(RESOLUTION)
     }
 
-    /// Records that this member leads, so that no other has newer data.
+    /// Records that this member leads, so no other member has newer data.
     pub(super) fn lead(&mut self, now: Moment, election_timeout: Duration) {
         self.fresh_until = Some(now + stale_age(election_timeout));
     }

@@ -1,8 +1,9 @@
-//! What this node measures: one estimate for each peer, and the time of its own disk. Timeouts grow with these
-//! measurements, and only liveness depends on them.
+//! Latency estimates: one for each peer, and one for this node's disk. Timeouts grow with these estimates, and only
+//! liveness depends on them.
 //!
-//! A pause must not look like a slow link. A request that waited for a paused peer is followed by one that is fast. So
-//! only round trips count that began after the previous one had ended, and it takes several slow ones in a row.
+//! A pause must not look like a slow link. A request that waited for a paused peer is followed by a fast request. So a
+//! round trip counts only if it began after the previous one had ended, and a link is slow only after several slow
+//! round trips in a row.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};
@@ -20,16 +21,16 @@ use crate::config::consensus::Timings;
 use crate::consensus::log::{Raft, WriteTimes};
 use crate::consensus::types::Types;
 
-/// How many times as long a timeout can get.
+/// The maximum factor by which a timeout grows.
 pub(crate) const GROWTH_MAX: u32 = 16;
 
 /// A link counts as slow after this many slow round trips in a row.
 const SLOW_IN_A_ROW: usize = 3;
-/// How many round trips are remembered. A link is fast again once all of them were.
+/// How many round trips are kept. A link counts as fast again once all of them were fast.
 const SAMPLES_MAX: usize = 8;
-/// A busy machine delays responses by this much, so it is never slow, however short the lease is.
+/// A busy machine delays responses by this much, so such a round trip never counts as slow, however short the lease is.
 const SLOW_ROUND_TRIP_MIN: Duration = Duration::from_millis(50);
-/// The extension for a link whose round trip is not known yet. It suffices for round trips of a second.
+/// The lease extension for a link whose round trip is not known yet. It suffices for round trips of a second.
 const FIRST_EXTENSION: Duration = Duration::from_secs(2);
 /// After this long without a timeout, new append streams have the shortest timeout again.
 const APPENDS_QUIET: Duration = Duration::from_secs(60);
@@ -54,17 +55,17 @@ impl Latency {
         self.metrics.get_or_init(|| raft.metrics());
     }
 
-    /// Reads openraft's metrics, which blocks its core meanwhile. `None` until openraft runs.
+    /// Reads openraft's metrics, which blocks openraft's core task meanwhile. `None` until openraft runs.
     pub(super) fn with_metrics<T>(&self, read: impl FnOnce(&RaftMetrics<Types>) -> T) -> Option<T> {
         Some(read(&self.metrics.get()?.borrow_watched()))
     }
 
-    /// The longest round trip that is not slow: the lease lasts for two of them and one heartbeat interval.
+    /// The longest round trip that is not slow: the lease lasts for two such round trips and one heartbeat interval.
     pub(crate) fn fast_round_trip_max(&self) -> Duration {
         (self.timings.lease.saturating_sub(self.timings.heartbeat) / 2).max(SLOW_ROUND_TRIP_MIN)
     }
 
-    /// Records the round trip of a request that needs no disk, and that ends now.
+    /// Records the round trip of a request that ends now, and that involved no disk.
     pub(crate) fn note_round_trip(&self, id: u32, sent: Moment) {
         self.estimate(id, |peer| peer.note_round_trip(sent, Moment::now(), self.fast_round_trip_max()));
     }
@@ -77,8 +78,8 @@ impl Latency {
         self.estimate(id, |peer| peer.waiting_since = peer.waiting_since.or(Some(sent)));
     }
 
-    /// Forgets the heartbeats of an earlier term or membership, which get no response any more.
-    pub(crate) fn forget_heartbeats(&self, id: u32) {
+    /// Clears the pending heartbeats of an earlier term or membership, which will get no response.
+    pub(crate) fn clear_heartbeats(&self, id: u32) {
         self.estimate(id, |peer| (peer.waiting_since, peer.fast_quorum_reports) = (None, 0));
     }
 
@@ -94,7 +95,7 @@ impl Latency {
         });
     }
 
-    /// Records that the last acknowledgement says that its sender has fast links to a quorum without this leader.
+    /// Records that the member's last acknowledgement reports fast links to a quorum that excludes this leader.
     pub(crate) fn note_fast_quorum(&self, id: u32) {
         self.estimate(id, |peer| peer.fast_quorum_reports = peer.fast_quorum_reports.saturating_add(1));
     }
@@ -128,7 +129,7 @@ impl Latency {
         self.peers.lock().get(&id)?.slow()
     }
 
-    /// The round trip within which a quorum responds; zero if that needs no slow link, or if none responds.
+    /// The round trip within which a quorum responds; zero if the quorum needs no slow link, or if no quorum responds.
     pub(crate) fn quorum_round_trip(&self) -> Duration {
         let slow: Vec<Duration> = self.peers.lock().values().filter_map(Estimate::slow).collect();
         let suffices = |limit: &Duration| self.is_quorum(|_, peer| peer.responds && peer.slow() <= Some(*limit));
@@ -138,13 +139,14 @@ impl Latency {
         slow.into_iter().filter(suffices).min().unwrap_or_default()
     }
 
-    /// Since when so many voters have left this leader's heartbeats without a response that the rest are no quorum.
+    /// Since when so many voters have not responded to this leader's heartbeats that the remaining voters are not a
+    /// quorum.
     pub(super) fn quorum_overdue_since(&self) -> Option<Moment> {
         let waits: Vec<Moment> = self.peers.lock().values().filter_map(|peer| peer.waiting_since).collect();
         waits.into_iter().filter(|at| !self.is_quorum(|_, peer| peer.waiting_since.is_none_or(|own| own > *at))).min()
     }
 
-    /// By how much a member is to extend the leader lease. That can delay a failover, so it is zero unless the quorum
+    /// The lease extension to request from a member. An extension can delay a failover, so it is zero unless the quorum
     /// needs that member.
     pub(crate) fn extension(&self, id: u32) -> Duration {
         let (now, heartbeat) = (Moment::now(), self.timings.heartbeat);
@@ -153,14 +155,14 @@ impl Latency {
         let is_prompt =
             |peer: &Estimate| peer.responds && peer.slow().is_none() && guard!("prompt-quorum", !is_late(peer));
         let (late, slow, latest) = self.estimate(id, |peer| (is_late(peer), peer.slow(), peer.latest()));
-        // It has to last until the next response arrives. The rest is for jitter.
+        // The extension has to last until the next response arrives. The rest is for jitter.
         let covering = |round_trip: Duration| 3 * round_trip + heartbeat;
         let extension = match slow {
             _ if late && !self.is_quorum(|_, peer| !is_late(peer)) => covering(latest).max(FIRST_EXTENSION),
             Some(round_trip) if !self.is_quorum(|_, peer| is_prompt(peer)) => covering(round_trip),
             _ => return Duration::ZERO,
         };
-        // A leader without a quorum must not keep the members that it reaches from electing another.
+        // A leader without a quorum must not keep the members that it reaches from electing another leader.
         if self.quorum_responds() && !without!("lease-extension") { extension } else { Duration::ZERO }
     }
 
@@ -169,7 +171,8 @@ impl Latency {
         self.has_quorum_only_with(|peer| peer.slow_in_a_row >= SLOW_IN_A_ROW) || !self.faster_voters().is_empty()
     }
 
-    /// If round trips to a quorum outlast this leader's lease, the members that have a fast quorum without it.
+    /// If round trips to a quorum take longer than this leader's lease: the members that have a fast quorum without
+    /// this leader.
     pub(crate) fn faster_voters(&self) -> Vec<u32> {
         // A single report may have been delayed by a pause.
         let faster = self.peers_that(|peer| peer.responds && peer.fast_quorum_reports >= 2 && self.exceeds_lease(peer));
@@ -185,17 +188,17 @@ impl Latency {
         self.peers_that(Estimate::may_be_fast)
     }
 
-    /// Whether this node is known to have no fast links to a quorum without that member.
+    /// Whether this node is known to have no fast links to a quorum without the member `excluded`.
     pub(crate) fn is_slow_without(&self, excluded: u32) -> bool {
         !self.is_quorum(|id, peer| id != excluded && peer.may_be_fast())
     }
 
-    /// Whether the last round trips to a quorum without that member were fast.
+    /// Whether the last round trips to a quorum without the member `excluded` were fast.
     pub(crate) fn has_fast_quorum_without(&self, excluded: u32) -> bool {
         self.is_quorum(|id, peer| id != excluded && peer.is_fast_now())
     }
 
-    /// Whether the links to a quorum without that member are fast, and have been for a while.
+    /// Whether the links to a quorum without the member `excluded` are fast, and have been for a while.
     pub(crate) fn has_steady_quorum_without(&self, excluded: u32) -> bool {
         self.is_quorum(|id, peer| id != excluded && peer.is_fast_now() && !peer.is_slow)
     }
@@ -222,7 +225,7 @@ impl Latency {
         !self.is_quorum(|_, peer| peer.responds && !is_slow(peer)) && self.quorum_responds()
     }
 
-    /// Whether this node and the members that count are a quorum.
+    /// Whether this node and the members for which `counts` returns true are a quorum.
     fn is_quorum(&self, counts: impl Fn(u32, &Estimate) -> bool) -> bool {
         let Some((me, membership)) = self.with_metrics(|metrics| (metrics.id, Arc::clone(&metrics.membership_config)))
         else {
@@ -238,20 +241,20 @@ impl Latency {
     }
 }
 
-/// How fast one peer is.
+/// The latency estimate for one peer.
 #[derive(Default)]
 struct Estimate {
     responds: bool,
-    /// The latest round trips that did not overlap, the newest first, and when that one ended.
+    /// The latest non-overlapping round trips, newest first, and when the newest ended.
     samples: VecDeque<Duration>,
     sampled: Moment,
     slow_in_a_row: usize,
     is_slow: bool,
     /// When the last response to a heartbeat arrived, and how long it took.
     acknowledged: Option<(Moment, Duration)>,
-    /// Since when heartbeats have had no response, while any needs one.
+    /// Since when heartbeats have had no response; `None` if no heartbeat is pending.
     waiting_since: Option<Moment>,
-    /// How often it has reported a fast quorum since an acknowledgement last arrived within the lease.
+    /// How often the peer has reported a fast quorum since an acknowledgement last arrived within the lease.
     fast_quorum_reports: u32,
     /// The last append timeout that was too short, and when.
     exceeded: Option<(Duration, Moment)>,
@@ -271,7 +274,8 @@ impl Estimate {
             || (self.is_slow && self.samples.iter().any(|sample| *sample > fast_max));
     }
 
-    /// The third longest, because longer ones may include a pause or the setup of a connection.
+    /// The round trip of a slow link: the third longest sample, because longer samples may include a pause or a
+    /// connection setup.
     fn slow(&self) -> Option<Duration> {
         let mut samples: Vec<_> = self.is_slow.then(|| self.samples.iter().copied().collect())?;
         samples.sort_unstable();

@@ -1,10 +1,10 @@
 //! Decides whether a leader keeps lagging behind its own quorum: see `peers::transfer_monitor`.
 //!
-//! The leader lags while an entry takes it several times as long, from append to apply, as it took another voter. Members
-//! that are equally slow differ by a factor of two at most, when an entry has just missed an fsync. Lag adds up, and
-//! each entry without lag takes some away, so the brief stalls of a busy machine are forgotten.
+//! The leader lags while it takes several times as long as another voter to get an entry from append to apply. Equally
+//! slow members differ by a factor of two at most, when an entry has just missed an fsync. Lag accumulates, and each
+//! entry without lag reduces it, so the brief stalls of a busy machine have no lasting effect.
 //!
-//! Time is counted in rounds, so that a pause of the whole process does not count.
+//! Time is counted in sampling rounds, so that a pause of the whole process does not count.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,9 +12,9 @@ use std::time::Duration;
 use crate::limits::LOG_STALL_MAX;
 
 /// The time between two observations.
-pub(crate) const LAG_ROUND: Duration = Duration::from_millis(100);
+pub(crate) const LAG_SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// An entry lags once it has taken longer than this, and so many times as long as on another voter.
+/// An entry lags once it has taken longer than this, and [`LAG_FACTOR`] times as long as on another voter.
 const SLOW_ENTRY: Duration = Duration::from_millis(400);
 const LAG_FACTOR: u32 = 3;
 
@@ -33,7 +33,7 @@ pub(crate) struct LeaderLag {
     samples: VecDeque<Sample>,
     last_index: u64,
     lag: Duration,
-    /// Up to when `lag` has been counted, so that entries that overlap count once.
+    /// The time up to which `lag` has been counted, so that overlapping entries count once.
     counted_until: Duration,
     last_entry_was_slow: bool,
     was_ever_overdue: bool,
@@ -43,7 +43,7 @@ pub(crate) struct LeaderLag {
 struct Sample {
     index: u64,
     appended: Duration,
-    /// How long the fastest other voter took to apply it.
+    /// How long the fastest other voter took to apply the entry.
     elsewhere: Option<Duration>,
 }
 
@@ -60,12 +60,12 @@ impl Sample {
 }
 
 impl LeaderLag {
-    /// Clients wait no longer for a leader's disk than they would for a leader that hangs as a whole.
+    /// Clients wait no longer for a leader's disk than they would for a leader whose whole process hangs.
     pub(crate) fn new(leader_timeout: Duration) -> Self {
         Self { stall_max: leader_timeout.clamp(STALL_MIN, LOG_STALL_MAX), ..Self::default() }
     }
 
-    /// To be called once in each round.
+    /// Takes a sample. Call it once in each round.
     pub(crate) fn observe(&mut self, last_index: u64, applied: u64) {
         // A follower's log may have been truncated.
         self.samples.retain(|sample| sample.index <= last_index);
@@ -82,7 +82,7 @@ impl LeaderLag {
         if any_applied && !any_lagged {
             self.lag = self.lag.saturating_sub(SLOW_ENTRY);
         }
-        self.now += LAG_ROUND;
+        self.now += LAG_SAMPLE_INTERVAL;
         let lags_since = self.lagging().map(|sample| sample.appended.max(self.counted_until));
         if let Some(since) = lags_since {
             self.lag += self.now.saturating_sub(since);
@@ -91,15 +91,16 @@ impl LeaderLag {
         self.was_ever_overdue |= self.overdue_entry().is_some();
     }
 
-    /// Whether it is worth asking the other voters what they have applied.
+    /// Whether it is worth asking the other voters for their applied indexes.
     pub(crate) fn needs_reports(&self, committed: u64) -> bool {
-        let is_late =
-            self.last_entry_was_slow || self.samples.front().is_some_and(|oldest| oldest.age(self.now) > LAG_ROUND);
+        let is_late = self.last_entry_was_slow
+            || self.samples.front().is_some_and(|oldest| oldest.age(self.now) > LAG_SAMPLE_INTERVAL);
         is_late && self.samples.iter().any(|sample| sample.index <= committed && sample.elsewhere.is_none())
     }
 
-    /// Records that another voter has applied the log up to `applied`. Two round trips to that voter do not count:
-    /// the commit has to reach it and its report has to return, and it would wait for neither as the leader.
+    /// Records that another voter has applied the log up to `applied`. Two round trips to that voter are subtracted:
+    /// the commit index has to reach the voter and its report has to return, and as the leader it would wait for
+    /// neither.
     pub(crate) fn note_report(&mut self, applied: u64, round_trip: Duration) {
         for sample in self.samples.iter_mut().take_while(|sample| sample.index <= applied) {
             sample.elsewhere = sample.elsewhere.or(Some(sample.age(self.now).saturating_sub(2 * round_trip)));
@@ -112,12 +113,12 @@ impl LeaderLag {
         (oldest.age(self.now) > self.stall_max || self.lag >= LOG_STALL_MAX).then_some(oldest.index)
     }
 
-    /// To be called while this node does not lead.
-    pub(crate) fn start_over(&mut self) {
+    /// Clears the accumulated lag. Call it while this node does not lead.
+    pub(crate) fn reset(&mut self) {
         (self.lag, self.counted_until) = (Duration::ZERO, self.now);
     }
 
-    /// Whether this node is too slow to lead, or was, and nothing shows that it has recovered.
+    /// Whether this node is too slow to lead, or was too slow and has not shown that it has recovered.
     pub(crate) fn is_slow(&self) -> bool {
         self.overdue_entry().is_some() || (self.was_ever_overdue && self.last_entry_was_slow)
     }

@@ -1,43 +1,44 @@
-//! Who leads, and for how long that may be believed.
+//! The current leader, the leader lease, and the store clock.
 //!
-//! The read lease runs from the *send* time of the last append a quorum acknowledged. A voter that acknowledges one
-//! grants no other vote for `election_timeout_max`, and the configuration keeps the lease shorter than that by more
-//! than clocks may drift apart (Raft dissertation, section 6.4.1).
+//! The leader lease runs from the *send* time of the last append that a quorum acknowledged. A voter that acknowledges
+//! an append promises to grant no vote for `election_timeout_max`. The configuration keeps the lease shorter than that,
+//! by more than clocks may drift apart (Raft dissertation, section 6.4.1).
 //!
-//! That is the voter's own `election_timeout_max`, which differs from the leader's while members are restarted with
-//! other timeouts. So each acknowledgement says for how long the voter keeps its promise, and the leader goes by the
-//! shortest. A learner says it too: for that long it believes in a leader that it does not hear.
+//! The promise lasts for the voter's own `election_timeout_max`, which differs from the leader's during a rolling
+//! restart with new timeouts. So each acknowledgement includes the duration of the promise, and the leader uses the
+//! shortest. A learner reports the duration too: for that long, it trusts a silent leader. Without this rule:
 //!
 //! ```text
 //! leader A, lease 5 s             voters B and C, restarted with a lease of 250 ms
 //! heartbeat ────────────────────► acknowledge: no other vote for 375 ms
-//! cut off                         B is elected by C, acknowledges a write
+//! is partitioned                  B is elected by C, acknowledges a write
 //! reads under its lease: stale
 //! ```
 //!
-//! The lease is zero until the first entry of the reign is applied here: until then, memory may lack writes that an
-//! earlier leader acknowledged. Once a transfer has been asked for, it stays zero for the rest of the reign, because
-//! the successor is elected without waiting for it to expire. (A reign is the time for which one node leads in one
-//! term.)
+//! There is no lease until the first entry of the leader's term is applied here, because until then the state may lack
+//! writes that an earlier leader acknowledged. Once a transfer has been requested, there is no lease for the rest of
+//! the term, because the successor is elected without waiting for the lease to expire. Without this rule:
 //!
 //! ```text
-//! leader A                        voter B                        A without the first rule of transfers
-//! ask B to take over, lease kept  campaign, elected in T+1       "lease valid": answers a read from T
+//! leader A                        voter B                        reads on A
+//! ask B to take over, lease kept  campaign, elected in T+1       "lease valid": serves a read in term T
 //!                                 acknowledges a write in T+1    stale
 //! ```
 //!
-//! The only voter has no rival, so its lease has no end. It gets one before any membership change is proposed.
+//! No other node can be elected beside a sole voter, so its lease does not expire. The lease gets an expiry before any
+//! membership change is proposed.
 //!
-//! Store time runs only while this node leads and has applied the first entry of its reign. It starts from the last
-//! store time applied and advances by this node's own clock. Nothing is carried over from an earlier reign: a deposed
-//! leader keeps counting until it notices, and a lease granted meanwhile by the next leader would end too early by that
-//! much. For the same reason, a batch stamped in one reign is proposed in that reign or not at all. Time that no entry
-//! recorded is lost, so a lease may last longer, never shorter.
+//! *Store time* is the clock by which clients' leases expire. It runs only while this node leads and has applied the
+//! first entry of its term. It starts from the last applied store time, and advances by this node's own clock. Nothing
+//! is carried over from an earlier term: a deposed leader keeps counting until it notices, and a client lease that the
+//! next leader granted meanwhile would expire too early by that much. For the same reason, a batch that was stamped in
+//! one term is proposed in that term or not at all. Time that no entry recorded is lost, so a client lease may last
+//! longer than its TTL, but never shorter.
 //!
-//! Within a reign, store time stops `election_timeout_max` after the last append that a quorum acknowledged, which is
-//! when the followers stop believing in a silent leader. It resumes from there with the next acknowledgement. A leader
-//! that is paused or has no quorum renews no lease, but may keep its term: if it kept counting, its first entry after
-//! the outage would expire them all.
+//! Within a term, store time stops `election_timeout_max` after the last append that a quorum acknowledged, which is
+//! when the followers stop trusting a silent leader. It resumes from there with the next acknowledgement. A leader that
+//! is paused or has no quorum renews no client lease, but may keep its term. If it kept counting, its first entry after
+//! the outage would expire all client leases.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -53,7 +54,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::freshness::{Freshness, Report};
-use super::promise::Promise;
+use super::promise::VotePromise;
 use crate::clock::Moment;
 use crate::config::consensus::Timings;
 use crate::consensus::log::{Applied, Raft};
@@ -62,10 +63,10 @@ use crate::limits::{LEASE_MS_MIN, lease_ms_below};
 use crate::metrics::Metrics;
 use crate::state_machine::StoreTime;
 
-/// How often a leader without a valid lease is checked for a renewal, which nothing announces.
+/// The polling interval for the renewal of an expired leader lease, because a renewal sends no notification.
 const RENEWAL_CHECK_PERIOD: Duration = Duration::from_millis(5);
 
-/// The leader of a reign. Every reign has its own term.
+/// A leader and its term. Each term has at most one leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct LeaderInfo {
     /// The leading node.
@@ -88,47 +89,49 @@ pub enum Role {
 }
 
 impl Role {
-    /// In the order of their declaration, so that `role as u8` is the place of a role.
+    /// In declaration order, so that `role as u8` is an index into this array.
     const ALL: [Self; 4] = [Self::Learner, Self::Follower, Self::Candidate, Self::Leader];
 }
 
-/// Lease, leader and store clock of this node, kept up to date by [`Monitor`].
+/// The leader lease, known leader and store clock of this node, kept up to date by [`LeadershipMonitor`].
 pub(crate) struct Leadership {
     info: watch::Sender<Option<LeaderInfo>>,
     role: AtomicU8,
     term: AtomicU64,
-    /// End of the read lease as nanoseconds of [`Moment`]; 0: none. Read without a lock on every lease read.
+    /// End of the leader lease as nanoseconds of [`Moment`]; 0: no lease. Read without a lock on every lease read.
     lease_end: AtomicU64,
     /// Notified when the lease is given up or shortened.
-    lease_cut: Notify,
-    /// Store time minus [`Moment`], in nanoseconds. Read without a lock on every read; changed under `reign`.
+    lease_shortened: Notify,
+    /// Store time minus [`Moment`], in nanoseconds. Read without a lock on every read; changed under `leader_term`.
     store_clock: AtomicI64,
-    /// The store time at which the clock stops without a further acknowledgement, in nanoseconds; [`NO_REIGN`] outside
-    /// of a reign. Like the end of the lease, it holds even if the whole process is paused. Written after `store_clock`
-    /// and read before it, so that no reader counts a pause that has just ended.
+    /// The store time at which the clock stops without a further acknowledgement, in nanoseconds; [`NOT_LEADING`] while
+    /// there is no store time. Like the end of the lease, this limit holds even if the whole process is paused. Written
+    /// after `store_clock` and read before it, so that no reader counts a pause that has just ended.
     store_time_max: AtomicU64,
-    /// Whether there is a store time; for tasks that wait for it.
-    reigning: watch::Sender<bool>,
-    reign: Mutex<Reign>,
-    /// When a leader that has a quorum was last heard, as nanoseconds of [`Moment`].
+    /// Whether this node leads and has applied the first entry of its term, and so has a store time.
+    is_leading: watch::Sender<bool>,
+    leader_term: Mutex<LeaderTerm>,
+    /// When this node last heard from a leader that has a quorum, as nanoseconds of [`Moment`].
     heard: AtomicU64,
     /// When this leader lost its quorum, as nanoseconds of [`Moment`]; 0: it has not.
     quorum_lost_at: AtomicU64,
-    pub(crate) promise: Arc<Promise>,
+    pub(crate) promise: Arc<VotePromise>,
     /// The last term in which a leader was published.
-    led_term: AtomicU64,
+    last_leader_term: AtomicU64,
     freshness: Mutex<Freshness>,
 }
 
+/// The state of this node's own term of leadership.
 #[derive(Default)]
-struct Reign {
-    /// The term whose lease was given up for a transfer.
-    renounced: Option<u64>,
-    /// Transfers under way. openraft hands over whichever term it is in, so there is no lease in any term meanwhile.
+struct LeaderTerm {
+    /// The term whose lease is suspended for a transfer, until that term ends.
+    suspended_term: Option<u64>,
+    /// The number of transfers in progress. openraft transfers whichever term is current, so there is no lease in any
+    /// term meanwhile.
     transfers: u32,
     /// The term whose store clock runs.
     clock_term: Option<u64>,
-    /// Set while the lease has no end.
+    /// Set while the lease has no expiry.
     sole_voter: Option<SoleVoter>,
     /// The log index of the last membership to which this node has proposed a change.
     changed_membership: Option<u64>,
@@ -137,15 +140,15 @@ struct Reign {
 /// A leader that is the only voter.
 #[derive(Clone, Copy)]
 struct SoleVoter {
-    /// The log index of the membership that says so.
+    /// The log index of the membership in which it is the only voter.
     membership: Option<u64>,
     /// How long its lease would last with other voters.
     lease: Duration,
 }
 
-const NO_REIGN: u64 = u64::MAX;
+const NOT_LEADING: u64 = u64::MAX;
 
-/// A store time, and the term in which it was counted. It means something only in that term.
+/// A store time, and the term in which it was counted. It is valid only in that term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp {
     /// Store time.
@@ -161,15 +164,15 @@ impl Leadership {
             role: AtomicU8::new(0),
             term: AtomicU64::new(0),
             lease_end: AtomicU64::new(0),
-            lease_cut: Notify::new(),
+            lease_shortened: Notify::new(),
             store_clock: AtomicI64::new(0),
-            store_time_max: AtomicU64::new(NO_REIGN),
-            reigning: watch::Sender::new(false),
-            reign: Mutex::default(),
+            store_time_max: AtomicU64::new(NOT_LEADING),
+            is_leading: watch::Sender::new(false),
+            leader_term: Mutex::default(),
             heard: AtomicU64::new(0),
             quorum_lost_at: AtomicU64::new(0),
             promise: Arc::default(),
-            led_term: AtomicU64::new(0),
+            last_leader_term: AtomicU64::new(0),
             freshness: Mutex::default(),
         }
     }
@@ -182,12 +185,13 @@ impl Leadership {
         *self.info.borrow()
     }
 
-    /// Whether this node leads and may answer reads from memory, by the clock of this very moment.
+    /// Whether this node leads and may serve lease reads. Reads the clock on every call.
     pub(crate) fn lease_is_valid(&self) -> bool {
         nanoseconds(Moment::now()) < self.lease_end.load(Ordering::Acquire)
     }
 
-    /// Zero without a lease. At most an hour, because timers cannot wait for a lease without an end.
+    /// The remaining time of the lease; zero without a lease. At most an hour, because a timer cannot wait for an
+    /// unbounded lease.
     fn lease_left(&self) -> Duration {
         let end = self.lease_end.load(Ordering::Acquire);
         Duration::from_nanos(end.saturating_sub(nanoseconds(Moment::now()))).min(Duration::from_secs(3600))
@@ -195,82 +199,83 @@ impl Leadership {
 
     fn set_lease_end(&self, end: u64) {
         if self.lease_end.swap(end, Ordering::AcqRel) > end {
-            self.lease_cut.notify_waiters();
+            self.lease_shortened.notify_waiters();
         }
     }
 
     /// Waits until [`lease_is_valid`](Self::lease_is_valid) may differ from `was_valid`.
     pub(crate) async fn lease_may_have_changed(&self, was_valid: bool) {
-        let cut = self.lease_cut.notified();
-        let _ = tokio::time::timeout(if was_valid { self.lease_left() } else { RENEWAL_CHECK_PERIOD }, cut).await;
+        let shortened = self.lease_shortened.notified();
+        let _ = tokio::time::timeout(if was_valid { self.lease_left() } else { RENEWAL_CHECK_PERIOD }, shortened).await;
     }
 
     pub(crate) fn term(&self) -> Term {
         Term(self.term.load(Ordering::Relaxed))
     }
 
-    pub(crate) fn led_term(&self) -> u64 {
-        self.led_term.load(Ordering::Relaxed)
+    pub(crate) fn last_leader_term(&self) -> u64 {
+        self.last_leader_term.load(Ordering::Relaxed)
     }
 
     pub(crate) fn role(&self) -> Role {
         Role::ALL.get(usize::from(self.role.load(Ordering::Relaxed))).copied().unwrap_or(Role::Learner)
     }
 
-    /// Gives up the lease for the rest of `term`, and any other lease until the result is dropped. Once this returns,
-    /// no read is served by lease.
+    /// Suspends the lease for the rest of `term`, and the lease of any other term until the guard is dropped.
+    /// Once this method returns, no lease read is served.
     #[must_use]
-    pub(crate) fn renounce(self: &Arc<Self>, term: u64) -> Renounced {
-        let mut reign = self.reign.lock();
-        reign.renounced = Some(term);
-        reign.transfers += 1;
+    pub(crate) fn suspend_lease(self: &Arc<Self>, term: u64) -> LeaseSuspension {
+        let mut leader_term = self.leader_term.lock();
+        leader_term.suspended_term = Some(term);
+        leader_term.transfers += 1;
         self.set_lease_end(0);
-        Renounced(self.clone())
+        LeaseSuspension(self.clone())
     }
 
-    /// Sets the end of the lease of this node, `me`. If it has given up its lease, it is not to be published as the
-    /// leader either. Returns the leader to publish.
-    fn grant(
+    /// Sets the end of the lease of this node, `me`, and returns the leader to publish. A node that has given up its
+    /// lease is not published as the leader.
+    fn update_lease(
         &self,
         me: u32,
         info: Option<LeaderInfo>,
         lease_end: u64,
         sole_voter: Option<SoleVoter>,
     ) -> Option<LeaderInfo> {
-        let mut reign = self.reign.lock();
-        let given_up = |info: &LeaderInfo| reign.transfers > 0 || reign.renounced == Some(info.term);
+        let mut leader_term = self.leader_term.lock();
+        let given_up = |info: &LeaderInfo| leader_term.transfers > 0 || leader_term.suspended_term == Some(info.term);
         let info = info.filter(|info| info.leader_id != me || !given_up(info));
-        reign.sole_voter = sole_voter.filter(|sole_voter| sole_voter.membership > reign.changed_membership);
-        let lease_end = if reign.sole_voter.is_some() { u64::MAX } else { lease_end };
+        leader_term.sole_voter = sole_voter.filter(|sole_voter| sole_voter.membership > leader_term.changed_membership);
+        let lease_end = if leader_term.sole_voter.is_some() { u64::MAX } else { lease_end };
         self.set_lease_end(if info.is_some() { lease_end } else { 0 });
         info
     }
 
-    /// Gives the lease of a sole voter an end, until a membership after the log index `current` shows that it still is
-    /// one. That cannot be left to the monitor, which may not run again before another voter is elected.
+    /// Gives a sole voter's lease an expiry, until a membership after the log index `current` shows that the node is
+    /// still the sole voter. This cannot be left to the monitor, which may not run again before another voter is
+    /// elected.
     pub(crate) fn before_membership_change(&self, current: Option<u64>) {
-        let mut reign = self.reign.lock();
-        reign.changed_membership = reign.changed_membership.max(current);
-        if let Some(SoleVoter { lease, .. }) = reign.sole_voter.take() {
+        let mut leader_term = self.leader_term.lock();
+        leader_term.changed_membership = leader_term.changed_membership.max(current);
+        if let Some(SoleVoter { lease, .. }) = leader_term.sole_voter.take() {
             self.set_lease_end(nanoseconds(Moment::now() + lease).min(self.lease_end.load(Ordering::Acquire)));
         }
     }
 
-    /// Whether the lease of `term` was given up for a transfer that is over. If this node still leads in that term, the
-    /// transfer has failed.
+    /// Whether the lease of `term` was suspended for a transfer that has ended. If this node still leads in that term,
+    /// the transfer has failed.
     pub(crate) fn transfer_has_failed(&self, term: u64) -> bool {
-        let reign = self.reign.lock();
-        reign.transfers == 0 && reign.renounced == Some(term)
+        let leader_term = self.leader_term.lock();
+        leader_term.transfers == 0 && leader_term.suspended_term == Some(term)
     }
 
-    /// Whether the lease of `term` was given up for a transfer. openraft then refuses writes and reads, but it does not
-    /// answer at all while it waits for a hanging disk, so callers check this first.
-    pub(crate) fn lease_was_given_up(&self, term: u64) -> bool {
-        self.reign.lock().renounced == Some(term)
+    /// Whether the lease of `term` is suspended for a transfer. openraft then rejects writes and reads, but it does not
+    /// respond at all while it waits for a hung disk, so callers check this first.
+    pub(crate) fn is_lease_suspended(&self, term: u64) -> bool {
+        self.leader_term.lock().suspended_term == Some(term)
     }
 
-    /// How long ago a leader was last heard; the time since the machine's boot, if none was. The silence that a leader
-    /// has announced for a slow link does not count.
+    /// The time since this node last heard from a leader, or since the machine's boot if it never has. A lease
+    /// extension that the leader requested for a slow link is subtracted.
     pub(crate) fn leader_silent_for(&self) -> Duration {
         let now = Moment::now();
         let silence = Duration::from_nanos(nanoseconds(now).saturating_sub(self.heard.load(Ordering::Relaxed)));
@@ -289,18 +294,18 @@ impl Leadership {
         (at > 0).then(|| Moment::default() + Duration::from_nanos(at))
     }
 
-    /// To be called when an append was accepted from a leader that has not lost its quorum.
+    /// Records that an append was accepted from a leader that has not lost its quorum.
     pub(crate) fn leader_was_heard(&self) {
         self.heard.fetch_max(nanoseconds(Moment::now()), Ordering::Relaxed);
     }
 
-    /// Whether this node has caught up since it started: it once had everything that had been committed a moment
-    /// before.
+    /// Whether this node has caught up since it started: at some point, it had applied everything that had been
+    /// committed a moment before.
     pub(crate) fn has_caught_up(&self) -> bool {
         self.freshness.lock().has_caught_up()
     }
 
-    /// Whether the data of this node is [recent](super::freshness), by the clock of this very moment.
+    /// Whether this node's data is [recent](super::freshness). Reads the clock on every call.
     pub(crate) fn is_fresh(&self) -> bool {
         self.lease_is_valid() || self.freshness.lock().is_fresh(Moment::now())
     }
@@ -310,48 +315,51 @@ impl Leadership {
         self.freshness.lock().check_pause(Moment::now())
     }
 
-    /// Store time at this moment; `None` unless this node leads and has applied the first entry of its reign. Within a
-    /// reign it never goes back, and batches that are stamped later carry no earlier time. It stops without a quorum.
+    /// The current store time; `None` unless this node leads and has applied the first entry of its term. Within a
+    /// term, store time never goes back, and batches that are stamped later carry no earlier time. It stops without a
+    /// quorum.
     pub(crate) fn store_time(&self) -> Option<StoreTime> {
         let max = self.store_time_max.load(Ordering::Acquire);
         let ahead = self.store_clock.load(Ordering::Acquire);
-        (max != NO_REIGN)
+        (max != NOT_LEADING)
             .then(|| StoreTime(Duration::from_nanos(nanoseconds(Moment::now()).saturating_add_signed(ahead).min(max))))
     }
 
-    /// As [`store_time`](Self::store_time), but gives a leader that was just elected the time to apply its first entry.
-    pub(crate) async fn store_time_within(&self, patience: Duration) -> Option<StoreTime> {
+    /// As [`store_time`](Self::store_time), but waits up to `timeout` for a newly elected leader to apply its first
+    /// entry.
+    pub(crate) async fn store_time_within(&self, timeout: Duration) -> Option<StoreTime> {
         if let Some(now) = self.store_time() {
             return Some(now);
         }
-        let mut reigning = self.reigning.subscribe();
-        // In time or not, the clock decides.
-        let _ = tokio::time::timeout(patience, reigning.wait_for(|reigning| *reigning)).await;
+        let mut is_leading = self.is_leading.subscribe();
+        // After a timeout too, `store_time` gives the result.
+        let _ = tokio::time::timeout(timeout, is_leading.wait_for(|is_leading| *is_leading)).await;
         self.store_time()
     }
 
-    /// Follows whether there is a [`store_time`](Self::store_time).
-    pub(crate) fn reigning(&self) -> watch::Receiver<bool> {
-        self.reigning.subscribe()
+    /// Watches whether there is a [`store_time`](Self::store_time).
+    pub(crate) fn leading_changes(&self) -> watch::Receiver<bool> {
+        self.is_leading.subscribe()
     }
 
     /// The stamp of a new batch. `None` before the store clock runs: the batch then carries no time, and store time
     /// does not move when it is applied.
     pub(crate) fn stamp(&self) -> Option<Stamp> {
-        let reign = self.reign.lock();
-        Some(Stamp { store_time: self.store_time()?, term: reign.clock_term? })
+        let leader_term = self.leader_term.lock();
+        Some(Stamp { store_time: self.store_time()?, term: leader_term.clock_term? })
     }
 
-    /// Lets the store clock run until the moment `until`: from `applied` if the reign is a new one, and otherwise from
-    /// where it is. Without a reign, there is no store time.
-    fn keep_store_clock(&self, reign_of: Option<u64>, applied: StoreTime, until: Moment) {
-        let mut reign = self.reign.lock();
-        let is_same_reign = reign.clock_term == reign_of;
-        if reign_of.is_some() {
-            // Read after `applied` was: everything in that was proposed before this moment. And under the lock that
-            // stamps take, so that no two stamps are further apart than the moments at which they were taken.
+    /// Lets the store clock run until the moment `until`: from `applied` if `term` is new, and otherwise from its
+    /// current value. `term` is `None` unless this node leads, and then there is no store time.
+    fn update_store_clock(&self, term: Option<u64>, applied: StoreTime, until: Moment) {
+        let mut leader_term = self.leader_term.lock();
+        let is_same_term = leader_term.clock_term == term;
+        if term.is_some() {
+            // The clock is read after `applied`, so every applied entry was proposed before this moment. It is read
+            // under the lock that `stamp` takes, so that no two stamps are further apart than the moments at which they
+            // were taken.
             let (now, until) = (nanoseconds(Moment::now()), nanoseconds(until));
-            let (time, max) = if is_same_reign {
+            let (time, max) = if is_same_term {
                 let max = self.store_time_max.load(Ordering::Acquire);
                 (now.saturating_add_signed(self.store_clock.load(Ordering::Acquire)).min(max), max)
             } else if without!("store-clock") {
@@ -362,28 +370,27 @@ impl Leadership {
             self.store_clock.store(time.cast_signed().saturating_sub(now.cast_signed()), Ordering::Release);
             self.store_time_max.store(max.max(time.saturating_add(until.saturating_sub(now))), Ordering::Release);
         } else {
-            self.store_time_max.store(NO_REIGN, Ordering::Release);
+            self.store_time_max.store(NOT_LEADING, Ordering::Release);
         }
-        if is_same_reign {
+        if is_same_term {
             return;
         }
-        reign.clock_term = reign_of;
-        drop(reign);
-        self.reigning
-            .send_if_modified(|reigning| std::mem::replace(reigning, reign_of.is_some()) != reign_of.is_some());
+        leader_term.clock_term = term;
+        drop(leader_term);
+        self.is_leading.send_if_modified(|is_leading| std::mem::replace(is_leading, term.is_some()) != term.is_some());
     }
 }
 
-/// While this exists, the node has no lease in any term.
-pub(crate) struct Renounced(Arc<Leadership>);
+/// While this guard exists, the node has no lease in any term.
+pub(crate) struct LeaseSuspension(Arc<Leadership>);
 
-impl Drop for Renounced {
+impl Drop for LeaseSuspension {
     fn drop(&mut self) {
         let term = self.0.term().get();
-        let mut reign = self.0.reign.lock();
-        reign.transfers -= 1;
-        // The current reign may be the one that was to be handed over.
-        reign.renounced = reign.renounced.max(Some(term));
+        let mut leader_term = self.0.leader_term.lock();
+        leader_term.transfers -= 1;
+        // openraft may have begun the transfer in the current term.
+        leader_term.suspended_term = leader_term.suspended_term.max(Some(term));
     }
 }
 
@@ -391,25 +398,26 @@ fn nanoseconds(moment: Moment) -> u64 {
     u64::try_from(moment.since(Moment::default()).as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// For how many milliseconds each peer votes for nobody else after it has acknowledged this node, as it last said.
-/// These are not the promises of Paxos.
+/// For how many milliseconds each peer promises to vote for no other node after it has acknowledged this leader, by the
+/// peer's latest response. These are not the promises of Paxos.
 #[derive(Debug, Default)]
-pub(crate) struct Promises(watch::Sender<HashMap<u32, u64>>);
+pub(crate) struct PromiseDurations(watch::Sender<HashMap<u32, u64>>);
 
-impl Promises {
-    /// To be called before openraft learns of the answer: no acknowledgement may count for longer than its promise.
+impl PromiseDurations {
+    /// Records a response. Call it before openraft sees the response: no acknowledgement may count for longer than its
+    /// promise.
     pub(crate) fn note(&self, peer: u32, answer: &v1::AppendResponse) {
         let promise_ms = answer.promise_ms;
         if promise_ms > 0 && !without!("shorter-promise") {
-            self.0.send_if_modified(|said| said.insert(peer, promise_ms) != Some(promise_ms));
+            self.0.send_if_modified(|durations| durations.insert(peer, promise_ms) != Some(promise_ms));
         }
     }
 
-    /// `lease`, or less if any of these members promises less. One that has said nothing is taken to have this node's
-    /// timeouts.
+    /// `lease`, or less if any of these members promises less. A member that has not responded is assumed to have this
+    /// node's timeouts.
     fn bound(&self, lease: Duration, members: impl Iterator<Item = u32>) -> Duration {
-        let promises = self.0.borrow();
-        let shortest = members.filter_map(|member| promises.get(&member).copied()).min();
+        let promise_durations = self.0.borrow();
+        let shortest = members.filter_map(|member| promise_durations.get(&member).copied()).min();
         shortest.map_or(lease, |promise_ms| lease.min(Duration::from_millis(lease_ms_below(promise_ms))))
     }
 
@@ -422,10 +430,10 @@ impl Promises {
 }
 
 /// The task that watches openraft and keeps [`Leadership`] up to date.
-pub(crate) struct Monitor {
+pub(crate) struct LeadershipMonitor {
     pub(crate) raft: Raft,
     pub(crate) leadership: Arc<Leadership>,
-    pub(crate) promises: Arc<Promises>,
+    pub(crate) promise_durations: Arc<PromiseDurations>,
     pub(crate) applied: watch::Receiver<Applied>,
     pub(crate) timings: Timings,
     pub(crate) metrics: Arc<Metrics>,
@@ -433,7 +441,8 @@ pub(crate) struct Monitor {
     pub(crate) elected: Option<(u64, Moment)>,
 }
 
-/// What the monitor needs of openraft's metrics, copied out quickly: holding them blocks the core.
+/// The fields of openraft's metrics that the monitor needs. They are copied, because holding the metrics blocks
+/// openraft's core task.
 struct Observed {
     role: Role,
     term: u64,
@@ -442,18 +451,18 @@ struct Observed {
     sole_voter: bool,
     /// The log index of the membership.
     membership: Option<u64>,
-    /// The last entry that the leader reported as committed, whether or not it is here.
+    /// The last entry that the leader reported as committed, whether or not the local log has it.
     committed: Option<u64>,
-    /// How long an acknowledgement counts.
+    /// The lease duration that one acknowledgement gives.
     lease: Duration,
 }
 
-impl Monitor {
+impl LeadershipMonitor {
     /// Runs until openraft stops.
     pub(crate) async fn run(mut self) {
         let mut changes = server_state(&self.raft);
         let mut all = self.raft.metrics();
-        let mut promised = self.promises.0.subscribe();
+        let mut promise_changes = self.promise_durations.0.subscribe();
         let mut last_tick = Instant::now();
         loop {
             // openraft announces a change before it publishes the metrics that `observe` reads.
@@ -464,17 +473,17 @@ impl Monitor {
                     == (announced.state, announced.vote, announced.membership_config.log_id())
             };
             let Some(lease) = self.observe() else { break };
-            // Also notices at once when this node has caught up.
+            // Watching the metrics also detects at once that this node has caught up.
             let awaits_metrics = !is_published || !self.leadership.is_fresh();
             let lease_left = self.leadership.lease_left();
-            // The lease ends by the clock, whatever this task does; the period only bounds how soon that is published
-            // and how much of a renewed lease is used.
+            // The lease expires by the clock, whatever this task does. The period only bounds how soon the expiry is
+            // published, and how much of a renewed lease is used.
             let period = lease.max(Duration::from_millis(LEASE_MS_MIN)) / 8;
             tokio::select! {
                 changed = WatchReceiver::changed(&mut changes) => if changed.is_err() {
                     break;
                 },
-                // Publishes a new leader as soon as the first entry of its reign is applied.
+                // Publishes a new leader as soon as the first entry of its term is applied.
                 changed = self.applied.changed(), if self.leadership.info().is_none() => if changed.is_err() {
                     break;
                 },
@@ -482,7 +491,7 @@ impl Monitor {
                     break;
                 },
                 // A lease that was published may be longer than a member promises now.
-                _ = promised.changed() => {}
+                _ = promise_changes.changed() => {}
                 // The end of the lease is published at once.
                 () = tokio::time::sleep(lease_left), if !lease_left.is_zero() => {}
                 () = tokio::time::sleep_until(last_tick + period) => {
@@ -496,8 +505,7 @@ impl Monitor {
         }
     }
 
-    /// Brings [`Leadership`] up to date. Returns how long an acknowledgement counts at present; `None` once openraft
-    /// has stopped.
+    /// Brings [`Leadership`] up to date. Returns the current lease duration; `None` once openraft has stopped.
     fn observe(&mut self) -> Option<Duration> {
         // Taken before the metrics that it is compared with: a pause in between must not make a lease longer.
         let now = Moment::now();
@@ -523,14 +531,14 @@ impl Monitor {
                 committed: metrics.cluster_committed.as_ref().map(|id| id.index()),
                 lease: match metrics.state {
                     ServerState::Leader => {
-                        self.promises.bound(self.timings.lease, membership.nodes().map(|(id, _)| *id))
+                        self.promise_durations.bound(self.timings.lease, membership.nodes().map(|(id, _)| *id))
                     }
                     _ => self.timings.lease,
                 },
             }
         };
         let applied = *self.applied.borrow_and_update();
-        let reign_is_applied = applied.position.is_some_and(|position| position.term.get() == observed.term);
+        let first_entry_is_applied = applied.position.is_some_and(|position| position.term.get() == observed.term);
         let quorum_lost_at = self.quorum_lost_at(now, &observed);
         self.leadership.quorum_lost_at.store(quorum_lost_at.map_or(0, nanoseconds), Ordering::Relaxed);
         self.leadership.role.store(observed.role as u8, Ordering::Relaxed);
@@ -540,23 +548,23 @@ impl Monitor {
         let silence_max = self.timings.election_max + self.leadership.promise.extension(now);
         let (info, lease_end) = if observed.role == Role::Leader {
             let end = acknowledged.map(|at| if without!("lease-end") { now } else { at } + observed.lease);
-            let valid = end.filter(|end| guard!("first-entry", reign_is_applied) && *end > now);
+            let valid = end.filter(|end| guard!("first-entry", first_entry_is_applied) && *end > now);
             (valid.map(|_| self.raft.node_id()), valid.map_or(0, nanoseconds))
         } else {
             let fresh = nanoseconds(now).saturating_sub(heard) < duration_nanoseconds(silence_max);
-            (observed.leader.as_ref().filter(|_| fresh && reign_is_applied), 0)
+            (observed.leader.as_ref().filter(|_| fresh && first_entry_is_applied), 0)
         };
         let info = info.map(|leader_id| LeaderInfo { leader_id: *leader_id, term: observed.term });
-        let reigns = observed.role == Role::Leader && guard!("first-entry", reign_is_applied);
+        let is_leading = observed.role == Role::Leader && guard!("first-entry", first_entry_is_applied);
         let acknowledged = if without!("quorum-clock") { Some(now) } else { acknowledged };
         // Before the lease is published: a read by lease needs a store time.
         let runs_until = acknowledged.map(|acknowledged| acknowledged + self.timings.election_max).unwrap_or_default();
-        self.leadership.keep_store_clock(reigns.then_some(observed.term), applied.store_time, runs_until);
+        self.leadership.update_store_clock(is_leading.then_some(observed.term), applied.store_time, runs_until);
         // Before the leader is published: a caller that waits for it may ask next whether this node is ready.
         let index = applied.position.map_or(0, |position| position.index.get());
         if info.is_some() {
             let mut freshness = self.leadership.freshness.lock();
-            if reigns {
+            if is_leading {
                 freshness.lead(now, self.timings.election_max);
             } else if let Some(committed) = observed.committed {
                 let heard = Moment::default() + Duration::from_nanos(heard);
@@ -564,11 +572,12 @@ impl Monitor {
             }
         }
         let sole_voter = SoleVoter { membership: observed.membership, lease: observed.lease };
-        self.publish(info, lease_end, (reigns && observed.sole_voter).then_some(sole_voter));
+        self.publish(info, lease_end, (is_leading && observed.sole_voter).then_some(sole_voter));
         Some(observed.lease)
     }
 
-    /// The election counts as a response of a quorum, so that followers need not wait for a new leader's lease.
+    /// When this leader lost its quorum, if it has. The election counts as a quorum's response, so that followers need
+    /// not wait for a new leader's lease.
     fn quorum_lost_at(&mut self, now: Moment, observed: &Observed) -> Option<Moment> {
         if observed.role != Role::Leader || observed.sole_voter {
             return None;
@@ -580,10 +589,10 @@ impl Monitor {
 
     fn publish(&self, info: Option<LeaderInfo>, lease_end: u64, sole_voter: Option<SoleVoter>) {
         let me = *self.raft.node_id();
-        let info = self.leadership.grant(me, info, lease_end, sole_voter);
+        let info = self.leadership.update_lease(me, info, lease_end, sole_voter);
         self.metrics.raft_role(self.leadership.term().get(), info.is_some_and(|info| info.leader_id == me));
         if publish_new(&self.leadership.info, info) {
-            self.leadership.led_term.fetch_max(info.map_or(0, |info| info.term), Ordering::Relaxed);
+            self.leadership.last_leader_term.fetch_max(info.map_or(0, |info| info.term), Ordering::Relaxed);
             match info {
                 Some(info) => tracing::info!(leader = info.leader_id, term = info.term, "leader known"),
                 None => tracing::info!("no leader"),
@@ -596,17 +605,17 @@ impl Monitor {
     }
 }
 
-/// Also if the runtime ends first: what was true until then must not stay published.
-impl Drop for Monitor {
+/// Withdraws the published leader and lease, also if the runtime shuts down before openraft does.
+impl Drop for LeadershipMonitor {
     fn drop(&mut self) {
         self.leadership.role.store(0, Ordering::Relaxed);
-        self.leadership.keep_store_clock(None, StoreTime::default(), Moment::default());
+        self.leadership.update_store_clock(None, StoreTime::default(), Moment::default());
         self.publish(None, 0, None);
     }
 }
 
-/// Publishes a value if it differs from the last one; returns whether it did. An unchanged value is not written: a
-/// write waits until nobody holds what `borrow` returned, and new readers wait behind the write.
+/// Publishes a value if it differs from the last value, and returns whether it did. An unchanged value is not written:
+/// a write waits until every `borrow` has ended, and new readers wait behind the write.
 pub(crate) fn publish_new<T: PartialEq>(published: &watch::Sender<T>, value: T) -> bool {
     let is_new = *published.borrow() != value;
     if is_new {
@@ -638,28 +647,28 @@ mod tests {
         let leadership = Leadership::new();
         let wait_until = |moment| while Moment::now() < moment {};
         let until = Moment::now() + Duration::from_millis(1);
-        leadership.keep_store_clock(Some(3), seconds(1000), until);
+        leadership.update_store_clock(Some(3), seconds(1000), until);
         wait_until(until);
         let stopped = leadership.store_time().unwrap();
         wait_until(until + Duration::from_millis(20));
         assert_eq!(leadership.stamp().unwrap().store_time, stopped, "also if the monitor does not run");
         for stale in [until, Moment::default()] {
-            leadership.keep_store_clock(Some(3), seconds(1000), stale);
+            leadership.update_store_clock(Some(3), seconds(1000), stale);
             assert_eq!(leadership.store_time(), Some(stopped));
         }
 
         let resumed = Moment::now();
-        leadership.keep_store_clock(Some(3), seconds(1000), far_off());
+        leadership.update_store_clock(Some(3), seconds(1000), far_off());
         wait_until(Moment::now() + Duration::from_millis(1));
         let now = leadership.store_time().unwrap();
         assert!(stopped < now && now <= stopped.after(Moment::now().since(resumed)), "{stopped:?} became {now:?}");
     }
 
     #[test]
-    fn the_store_clock_runs_within_a_reign_and_never_goes_back() {
+    fn the_store_clock_runs_within_a_term_and_never_goes_back() {
         let leadership = Leadership::new();
         assert_eq!((leadership.store_time(), leadership.stamp()), (None, None));
-        leadership.keep_store_clock(Some(3), seconds(1000), far_off());
+        leadership.update_store_clock(Some(3), seconds(1000), far_off());
         let mut last = seconds(1000);
         for _ in 0..1000 {
             let read = leadership.store_time().unwrap();
@@ -667,8 +676,8 @@ mod tests {
             assert!(last <= read && read <= stamp.store_time);
             assert_eq!(stamp.term, 3);
             last = stamp.store_time;
-            // What is applied meanwhile does not move it.
-            leadership.keep_store_clock(Some(3), seconds(5), far_off());
+            // Entries that are applied meanwhile do not move the clock.
+            leadership.update_store_clock(Some(3), seconds(5), far_off());
         }
     }
 
@@ -679,30 +688,30 @@ mod tests {
         let renewed = |term| {
             leadership.term.store(term, Ordering::Relaxed);
             let own = LeaderInfo { leader_id: 1, term };
-            leadership.grant(1, Some(own), u64::MAX, None) == Some(own)
+            leadership.update_lease(1, Some(own), u64::MAX, None) == Some(own)
         };
         assert!(renewed(3) && leadership.lease_is_valid());
-        let transfer = leadership.renounce(3);
-        assert!(!leadership.lease_is_valid(), "before anybody is asked to take over");
+        let transfer = leadership.suspend_lease(3);
+        assert!(!leadership.lease_is_valid(), "before the successor is asked");
         assert!(!renewed(3) && !leadership.lease_is_valid());
-        assert!(!renewed(4) && !leadership.lease_is_valid(), "whichever term it is that is handed over");
+        assert!(!renewed(4) && !leadership.lease_is_valid(), "in any term during the transfer");
         let next = LeaderInfo { leader_id: 2, term: 5 };
-        assert_eq!(leadership.grant(1, Some(next), 0, None), Some(next), "others lead as they do");
+        assert_eq!(leadership.update_lease(1, Some(next), 0, None), Some(next), "others lead as they do");
         leadership.term.store(4, Ordering::Relaxed);
         drop(transfer);
-        assert!(!renewed(4) && !leadership.lease_is_valid(), "nobody knows whether the successor still campaigns");
-        assert!(renewed(6) && leadership.lease_is_valid(), "a reign of its own");
+        assert!(!renewed(4) && !leadership.lease_is_valid(), "the successor may still campaign");
+        assert!(renewed(6) && leadership.lease_is_valid(), "a later term");
     }
 
     #[test]
     fn a_lease_is_no_longer_than_any_voter_promises() {
-        let promises = Promises::default();
+        let promise_durations = PromiseDurations::default();
         let own = Duration::from_secs(5);
         for (peer, promise_ms) in [(2, 7500), (3, 375), (4, 0)] {
-            promises.note(peer, &v1::AppendResponse { promise_ms, ..Default::default() });
+            promise_durations.note(peer, &v1::AppendResponse { promise_ms, ..Default::default() });
         }
-        assert_eq!(promises.bound(own, [1, 2, 4].into_iter()), own);
-        let bounded = promises.bound(own, [1, 2, 3].into_iter());
+        assert_eq!(promise_durations.bound(own, [1, 2, 4].into_iter()), own);
+        let bounded = promise_durations.bound(own, [1, 2, 3].into_iter());
         let by_a_slow_clock = bounded * 105 / 100;
         assert!(by_a_slow_clock < Duration::from_millis(375), "{bounded:?}");
     }
@@ -712,12 +721,12 @@ mod tests {
         let published = Arc::new(watch::Sender::new(1));
         assert!(publish_new(&published, 2));
         let receiver = published.subscribe();
-        let lent = receiver.borrow();
+        let borrowed = receiver.borrow();
         let (answer, answered) = sync_channel(1);
         let publisher = Arc::clone(&published);
         std::thread::spawn(move || answer.send(publish_new(&publisher, 2)));
         assert_eq!(answered.recv_timeout(Duration::from_secs(60)), Ok(false));
-        assert_eq!(*lent, 2);
+        assert_eq!(*borrowed, 2);
     }
 
     #[test]
@@ -725,7 +734,7 @@ mod tests {
         let (leadership, lease) = (Leadership::new(), Duration::from_secs(600));
         let is_endless_in = |index| {
             let sole_voter = SoleVoter { membership: Some(index), lease };
-            leadership.grant(
+            leadership.update_lease(
                 1,
                 Some(LeaderInfo { leader_id: 1, term: 1 }),
                 nanoseconds(Moment::now() + lease),
@@ -741,22 +750,22 @@ mod tests {
     }
 
     #[test]
-    fn a_new_reign_carries_nothing_over_from_the_one_before() {
+    fn a_new_leader_term_carries_no_store_time_over() {
         let leadership = Leadership::new();
-        leadership.keep_store_clock(Some(3), seconds(1000), far_off());
-        for through_nothing in [true, false] {
-            if through_nothing {
-                leadership.keep_store_clock(None, seconds(7), far_off());
+        leadership.update_store_clock(Some(3), seconds(1000), far_off());
+        for steps_down_first in [true, false] {
+            if steps_down_first {
+                leadership.update_store_clock(None, seconds(7), far_off());
                 assert_eq!(leadership.store_time(), None);
-                assert!(!*leadership.reigning().borrow());
+                assert!(!*leadership.leading_changes().borrow());
             }
             let before = Moment::now();
             let term = leadership.stamp().map_or(8, |stamp| stamp.term + 2);
-            leadership.keep_store_clock(Some(term), seconds(7), far_off());
+            leadership.update_store_clock(Some(term), seconds(7), far_off());
             let Stamp { store_time, term: stamped } = leadership.stamp().unwrap();
             assert!(store_time >= seconds(7) && store_time.0 <= seconds(7).0 + Moment::now().since(before));
             assert_eq!(stamped, term);
-            assert!(*leadership.reigning().borrow());
+            assert!(*leadership.leading_changes().borrow());
         }
     }
 }

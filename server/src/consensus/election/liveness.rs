@@ -1,4 +1,4 @@
-//! Which members answer, and how far behind their logs are, as their leader sees it.
+//! The leader's view of which members respond, and how far behind their logs are.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,8 +21,8 @@ pub(crate) fn responsive_members(metrics: &RaftMetrics<Types>, latency: &Latency
     Some(members.chain([(metrics.id, 0)]).collect())
 }
 
-/// When each other member was last heard in this term. openraft knows only when the request was sent, which on a slow
-/// link is always long ago. So a response that has arrived just now counts from its arrival.
+/// When this leader last heard from each other member in this term. openraft knows only when the request was sent,
+/// which on a slow link is always long ago. So a recent response counts from its arrival.
 fn last_heard(metrics: &RaftMetrics<Types>, latency: &Latency) -> Option<impl Iterator<Item = (u32, Option<Moment>)>> {
     let others = metrics.heartbeat.as_ref()?.iter().filter(|(id, _)| **id != metrics.id);
     let is_recent = |arrived: &Moment| Moment::now().since(*arrived) < latency.timings.liveness_timeout();
@@ -31,13 +31,13 @@ fn last_heard(metrics: &RaftMetrics<Types>, latency: &Latency) -> Option<impl It
     }))
 }
 
-/// The members that do not answer their leader: since when, and whether that was logged.
+/// The members that do not respond to this leader: since when, and whether that was logged.
 #[derive(Default)]
 pub(crate) struct UnresponsiveMembers(BTreeMap<u32, (Moment, bool)>);
 
 impl UnresponsiveMembers {
-    /// The members that answer again, or have stopped, with whether they answer. Each change is returned once; none
-    /// unless this node leads.
+    /// The members that have stopped or resumed responding, each with whether it responds now. Each change is returned
+    /// once. Empty unless this node leads.
     pub(crate) fn changes(&mut self, metrics: &RaftMetrics<Types>, latency: &Latency) -> Vec<(u32, bool)> {
         let Some(others) = last_heard(metrics, latency) else {
             self.0.clear();
@@ -47,11 +47,11 @@ impl UnresponsiveMembers {
         self.note(Moment::now(), latency.timings.liveness_timeout(), quorum, others)
     }
 
-    /// `members` has when each member was last heard, and `quorum` is when a quorum last was.
+    /// `members` has the time of each member's last response, and `quorum` the time of a quorum's last response.
     fn note(
         &mut self,
         now: Moment,
-        patience: Duration,
+        timeout: Duration,
         quorum: Option<Moment>,
         members: impl Iterator<Item = (u32, Option<Moment>)>,
     ) -> Vec<(u32, bool)> {
@@ -59,15 +59,16 @@ impl UnresponsiveMembers {
         let mut changes = Vec::new();
         for (id, heard) in members {
             let (since, was_logged) = before.remove(&id).unwrap_or((now, false));
-            // Without a quorum, a leader sends heartbeats only now and then: a member that was heard after the last
-            // quorum counts as still there.
-            let answers = heard.is_some_and(|heard| now.since(heard) < patience || Some(heard) > quorum);
-            // A leader that was just elected has heard from no member yet, nor any leader from one that was just added.
-            let is_logged = !answers && (was_logged || now.since(since) >= patience);
+            // Without a quorum, a leader sends heartbeats only intermittently. So a member that responded after the
+            // last quorum still counts as responsive.
+            let responds = heard.is_some_and(|heard| now.since(heard) < timeout || Some(heard) > quorum);
+            // The grace period is for a newly elected leader or a newly added member, where no response can have
+            // arrived yet.
+            let is_logged = !responds && (was_logged || now.since(since) >= timeout);
             if is_logged != was_logged {
-                changes.push((id, answers));
+                changes.push((id, responds));
             }
-            if !answers {
+            if !responds {
                 self.0.insert(id, (since, is_logged));
             }
         }
@@ -75,7 +76,7 @@ impl UnresponsiveMembers {
     }
 }
 
-/// Describes a member that lacks this many log entries; `None`: it does not answer.
+/// Describes a member that lacks this many log entries; `None`: it does not respond.
 pub(crate) fn lag(behind: Option<u64>) -> String {
     behind.map_or_else(|| "does not respond".to_owned(), |behind| format!("is {behind} log entries behind"))
 }
@@ -84,7 +85,7 @@ pub(crate) fn lag(behind: Option<u64>) -> String {
 mod tests {
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(1);
+    const TIMEOUT: Duration = Duration::from_secs(1);
     const NOTHING: [(u32, bool); 0] = [];
 
     fn at(seconds: u64) -> Moment {
@@ -96,7 +97,7 @@ mod tests {
         let mut unresponsive = UnresponsiveMembers::default();
         // When member 2 was last heard; member 3 always is.
         let mut look = |now, heard| {
-            unresponsive.note(at(now), PATIENCE, Some(at(now)), [(2, heard), (3, Some(at(now)))].into_iter())
+            unresponsive.note(at(now), TIMEOUT, Some(at(now)), [(2, heard), (3, Some(at(now)))].into_iter())
         };
         assert_eq!(look(100, None), NOTHING, "the leader was just elected");
         assert_eq!(look(101, Some(at(101))), NOTHING);
@@ -110,11 +111,11 @@ mod tests {
     #[test]
     fn without_a_quorum_only_those_are_missed_that_it_lacks() {
         let mut unresponsive = UnresponsiveMembers::default();
-        // Of five, two are left, and the leader has stopped its heartbeats for a while.
+        // Two of five members are left, and the leader has paused its heartbeats.
         let heard = [(2, at(12)), (3, at(10)), (4, at(9)), (5, at(10))];
         let mut look = |now| {
             let members = heard.into_iter().map(|(id, heard)| (id, Some(heard)));
-            unresponsive.note(at(now), PATIENCE, Some(at(10)), members)
+            unresponsive.note(at(now), TIMEOUT, Some(at(10)), members)
         };
         assert_eq!(look(20), NOTHING);
         assert_eq!(look(21), [(3, false), (4, false), (5, false)]);

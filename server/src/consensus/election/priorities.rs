@@ -1,8 +1,8 @@
 //! The leader priorities of the members, as far as this node knows them.
 //!
 //! A priority is a preference, and safety never depends on it. It is neither stored nor replicated: each member reports
-//! its own in its responses to the regular hellos, so a restart changes it. Up to 0.7.0, a member with priority 0 reports
-//! nothing.
+//! its own priority in its responses to the periodic hello requests, so a restart can change it. Up to 0.7.0, a member
+//! with priority 0 reports nothing.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,7 +17,7 @@ use crate::clock::Moment;
 /// How long a leader that an operator has chosen ignores priorities.
 pub(crate) const MANUAL_TRANSFER_HOLD: Duration = Duration::from_secs(300);
 
-/// What this node knows about priorities, and about who is healthy enough to use one.
+/// The members' leader priorities, and which members are healthy enough to lead.
 #[derive(Debug, Default)]
 pub(crate) struct Priorities {
     /// Includes this node. A member that is down keeps its last priority.
@@ -37,12 +37,12 @@ impl Priorities {
         self.priorities.lock().insert(id, priority);
     }
 
-    /// 0 for a member that has reported none.
+    /// A member's priority; 0 if it has reported none.
     pub(crate) fn of(&self, id: u32) -> u32 {
         self.priorities.lock().get(&id).copied().unwrap_or(0)
     }
 
-    /// To be called with what a member has reported in its response to a hello.
+    /// Records a member's response to a hello request.
     pub(crate) fn note_response(&self, id: u32, candidacy: Option<&v1::Candidacy>) {
         self.set(id, candidacy.map_or(0, |candidacy| candidacy.priority));
         self.responding.lock().insert(id, candidacy.is_none_or(|candidacy| candidacy.obstacle.is_empty()));
@@ -52,7 +52,7 @@ impl Priorities {
         self.responding.lock().remove(&id);
     }
 
-    /// Forgets the nodes that are no longer members. This node, `me`, may not be one yet.
+    /// Removes the nodes that are no longer members. Keeps this node, `me`, which may not be a member yet.
     pub(crate) fn keep_only(&self, me: u32, is_member: impl Fn(u32) -> bool) {
         self.responding.lock().retain(|id, _| is_member(*id));
         self.priorities.lock().retain(|id, _| *id == me || is_member(*id));
@@ -85,7 +85,7 @@ impl Priorities {
         *self.manual_transfer.lock() == Some((term, successor))
     }
 
-    /// To be called when an operator has chosen this node to lead in `term`.
+    /// Records that an operator has chosen this node to lead in `term`.
     pub(crate) fn note_chosen(&self, term: u64, now: Moment) {
         *self.chosen.lock() = Some((term, now));
     }

@@ -1,5 +1,5 @@
-//! The promises of a voter that openraft cannot keep: to help elect no other leader, itself included, after a restart
-//! and on a slow link.
+//! A voter's promise to help elect no other leader, including itself, while the leader lease may be valid. This module
+//! covers the two cases that openraft does not: a restart, and a slow link.
 //!
 //! ```text
 //! leader A                 voter B                          candidate C
@@ -9,14 +9,16 @@
 //!                           grants              ──────────► leads, acknowledges a write
 //! reads under its lease: stale
 //! ```
-//! So a node that starts keeps the longest promise that it can have given. openraft does so only if the stored vote is
-//! for an elected leader, and makes an exception for a candidate with that leader's ID. The current election timeout is
-//! used, so a node restarted with a shorter one forgets an older promise too early. That is why members are given shorter
-//! timeouts one at a time: the others keep their promises until the leader knows the new timeouts.
+//! So a starting node honors the longest promise that it can have given. openraft does so only if the stored vote is
+//! for an elected leader, and makes an exception for a candidate with that leader's ID. The node uses its current
+//! election timeout, so a node that restarts with a shorter timeout ends an older promise too early. That is why
+//! timeouts are shortened on one member at a time: the other members keep their promises until the leader knows the new
+//! timeouts.
 //!
-//! A heartbeat may ask for an extension: see `peers::lease_heartbeats`. That promise is made before openraft sees the
-//! heartbeat, and checked after openraft has cast a vote. So a vote either makes openraft reject the heartbeat, or is held
-//! back. The follower confirms no longer an extension than a file in its data directory names, for its next start.
+//! On a slow link, a heartbeat may request an extension of the promise: see `peers::lease_heartbeats`. The extension is
+//! made before openraft sees the heartbeat, and checked after openraft has cast a vote. So a vote either makes openraft
+//! reject the heartbeat, or is withheld. The follower confirms an extension only up to the length recorded in a file in
+//! its data directory, which its next start reads.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -34,49 +36,50 @@ use crate::consensus::types::{StoredMembership, Types};
 use crate::storage::{FileAccess, Identity, StorageState, durable_file};
 use crate::work::spawn_blocking;
 
-/// The longest extension, and so the most that it adds to a failover.
+/// The longest extension, and so the most that an extension adds to a failover.
 const EXTENSION_MAX: Duration = Duration::from_secs(10);
 
 /// The pause between two checks whether the file is still needed.
-const ROUND: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What this node has promised beyond what openraft knows.
+/// The part of this node's promise not to vote that openraft does not know about.
 #[derive(Debug, Default)]
-pub(crate) struct Promise {
+pub(crate) struct VotePromise {
     state: Mutex<State>,
-    /// Notified when the file has to name a longer extension.
-    outgrown: Notify,
+    /// Notified when the file has to record a longer extension.
+    needs_longer_record: Notify,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// The term of the latest leader, the extension that it last asked for and got, and the end of the promise to it.
+    /// The latest leader's term, the extension that it last requested and was granted, and the end of the promise to
+    /// that leader.
     term: u64,
-    asked: Duration,
+    requested: Duration,
     extension: Duration,
     until: Moment,
-    /// The end of what an earlier process may have promised.
+    /// The end of any promise that this node may have given before it restarted.
     inherited_until: Moment,
-    /// Never more than the file names.
+    /// The extension that is known to be on disk. Never more than the file records.
     recorded: Duration,
-    /// Also after a write that failed.
+    /// Also set after a failed write.
     has_file: bool,
 }
 
-impl Promise {
-    /// Whether an earlier process can have promised anything, given what it has stored.
+impl VotePromise {
+    /// Whether this node can have given a promise before it restarted, according to its stored state.
     pub(crate) fn may_be_inherited(identity: &Identity, state: &StorageState, membership: &StoredMembership) -> bool {
         let is_unused = state.vote.is_none() && state.last.is_none() && state.purged.is_none();
-        // The recorded voter may have this node's id but another incarnation: then its directory was lost, and it is
-        // another node.
+        // The recorded voter may have this node's ID but another incarnation. Then its directory was lost, and it is a
+        // different node.
         let is_me = |id| membership.get_node(&id).is_some_and(|member| member.incarnation == identity.incarnation);
         let is_sole_voter = matches!(membership.voter_ids().collect::<Vec<_>>()[..], [only] if is_me(only));
-        // The only voter has promised nothing, unless its last vote was for a leader that has removed itself since.
+        // A sole voter has promised nothing, unless its last vote was for a leader that has removed itself since.
         let has_voted_for_itself = state.vote.is_none_or(|vote| vote.node_id == identity.node_id);
         !(is_unused || (is_sole_voter && has_voted_for_itself) || without!("vote-withholding"))
     }
 
-    /// Takes over the promise of an earlier process. To be called before this node can vote.
+    /// Resumes the promise from before the restart. Call it before this node can vote.
     pub(crate) async fn inherit(&self, path: PathBuf, election_max: Duration) {
         let recorded = spawn_blocking(move || read(&path)).await.unwrap_or(EXTENSION_MAX);
         let extension = if without!("extended-promise") { Duration::ZERO } else { recorded };
@@ -87,18 +90,18 @@ impl Promise {
         (state.inherited_until, state.has_file) = (Moment::now() + extension + election_max, !recorded.is_zero());
     }
 
-    /// For how much longer the promise of an earlier process holds.
+    /// The remaining time of the promise from before the restart.
     pub(crate) fn inherited(&self) -> Duration {
         self.state.lock().inherited_until.since(Moment::now())
     }
 
-    /// To be called with every heartbeat, before openraft sees it. Grants at most `limit`, and returns the extension to
-    /// confirm.
-    pub(crate) fn make(
+    /// Extends the promise by `requested`, up to `limit`, and returns the extension to confirm. Call it for every
+    /// heartbeat, before openraft sees the heartbeat.
+    pub(crate) fn extend(
         &self,
         now: Moment,
         term: u64,
-        asked: Duration,
+        requested: Duration,
         limit: Duration,
         election_max: Duration,
     ) -> Duration {
@@ -107,19 +110,19 @@ impl Promise {
             // The earlier leader's lease ended before this one was elected.
             (state.term, state.until) = (term, Moment::default());
         }
-        if term < state.term || asked.is_zero() {
+        if term < state.term || requested.is_zero() {
             return Duration::ZERO;
         }
-        state.asked = asked.min(EXTENSION_MAX);
-        state.extension = state.asked.min(limit);
+        state.requested = requested.min(EXTENSION_MAX);
+        state.extension = state.requested.min(limit);
         state.until = state.until.max(now + state.extension + election_max);
-        if state.asked > state.recorded {
-            self.outgrown.notify_one();
+        if state.requested > state.recorded {
+            self.needs_longer_record.notify_one();
         }
         state.extension.min(state.recorded)
     }
 
-    /// To be called when the leader of `term` has given up its lease.
+    /// Ends the promise to the leader of `term`, which has given up its lease.
     pub(super) fn release(&self, term: u64) {
         let mut state = self.state.lock();
         if state.term == term {
@@ -133,12 +136,13 @@ impl Promise {
         if now < state.until { state.extension } else { Duration::ZERO }
     }
 
-    /// When this node may vote again, as far as these promises go.
+    /// When the promise ends, so that this node may vote again.
     pub(super) fn ends(&self) -> Moment {
         self.state.lock().ends()
     }
 
-    /// Whether this node must neither send nor grant `request`. A leader that authorizes one has given up its lease.
+    /// Whether this node must neither send nor grant `request`. A leadership transfer is exempt, because the leader has
+    /// given up its lease.
     pub(crate) fn forbids(&self, now: Moment, request: &VoteRequest<Types>) -> bool {
         let forbids = now < self.ends() && request.leadership_transfer_from.is_none();
         if forbids {
@@ -165,7 +169,7 @@ impl Promise {
                     _ => return,
                 }
             }
-            let _ = tokio::time::timeout(ROUND, self.outgrown.notified()).await;
+            let _ = tokio::time::timeout(CHECK_INTERVAL, self.needs_longer_record.notified()).await;
         }
     }
 }
@@ -175,21 +179,21 @@ impl State {
         if without!("extended-promise") { self.inherited_until } else { self.until.max(self.inherited_until) }
     }
 
-    /// What the file has to name from now on, if that has changed; zero: it is to be removed.
+    /// The extension that the file has to record from now on, if that has changed; zero: the file is to be removed.
     fn due_record(&mut self, now: Moment) -> Option<Duration> {
         if now >= self.until.max(self.inherited_until) {
             self.recorded = Duration::ZERO;
             return std::mem::take(&mut self.has_file).then_some(Duration::ZERO);
         }
-        let is_outgrown = self.asked > self.recorded;
-        self.has_file |= is_outgrown;
-        // With some room, so that jitter causes few writes.
-        let wanted = (self.asked * 5 / 4).max(self.inherited_until.since(now)).min(EXTENSION_MAX);
-        is_outgrown.then(|| Duration::from_millis(milliseconds(wanted)))
+        let is_record_too_short = self.requested > self.recorded;
+        self.has_file |= is_record_too_short;
+        // With a margin, so that jitter causes few writes.
+        let wanted = (self.requested * 5 / 4).max(self.inherited_until.since(now)).min(EXTENSION_MAX);
+        is_record_too_short.then(|| Duration::from_millis(milliseconds(wanted)))
     }
 }
 
-/// A file that cannot be read may name any extension.
+/// Reads the recorded extension. An unreadable file counts as the longest extension.
 fn read(path: &Path) -> Duration {
     match fs::read_to_string(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Duration::ZERO,
@@ -225,17 +229,17 @@ mod tests {
 
     #[test]
     fn promise_holds_until_it_expires_or_its_leader_has_no_lease() {
-        let promise = Promise::default();
-        for (term, asked) in [(5, 4), (5, 1), (5, 0), (4, 9)] {
-            promise.make(at(0), term, asked * SECOND, Duration::MAX, SECOND);
+        let promise = VotePromise::default();
+        for (term, requested) in [(5, 4), (5, 1), (5, 0), (4, 9)] {
+            promise.extend(at(0), term, requested * SECOND, Duration::MAX, SECOND);
         }
         promise.release(4);
         assert!(promise.forbids(at(4), &campaign()) && !promise.forbids(at(5), &campaign()));
         let transfer = VoteRequest { leadership_transfer_from: Some(RaftVote::new_committed(5, 1)), ..campaign() };
         assert!(!promise.forbids(at(4), &transfer));
-        promise.make(at(1), 6, Duration::ZERO, Duration::MAX, SECOND);
+        promise.extend(at(1), 6, Duration::ZERO, Duration::MAX, SECOND);
         assert!(!promise.forbids(at(1), &campaign()), "a later leader");
-        promise.make(at(1), 6, Duration::MAX, Duration::MAX, SECOND);
+        promise.extend(at(1), 6, Duration::MAX, Duration::MAX, SECOND);
         assert!(promise.forbids(at(11), &campaign()) && !promise.forbids(at(12), &campaign()));
         promise.release(6);
         assert!(!promise.forbids(at(1), &campaign()));
@@ -243,37 +247,41 @@ mod tests {
 
     #[test]
     fn limit_shortens_no_promise_that_was_given() {
-        let promise = Promise::default();
+        let promise = VotePromise::default();
         promise.state.lock().recorded = EXTENSION_MAX;
-        assert_eq!(promise.make(at(0), 5, 4 * SECOND, SECOND, SECOND), SECOND);
+        assert_eq!(promise.extend(at(0), 5, 4 * SECOND, SECOND, SECOND), SECOND);
         assert_eq!(promise.ends(), at(2));
-        promise.make(at(0), 5, 4 * SECOND, Duration::MAX, SECOND);
-        promise.make(at(1), 5, 4 * SECOND, SECOND, SECOND);
+        promise.extend(at(0), 5, 4 * SECOND, Duration::MAX, SECOND);
+        promise.extend(at(1), 5, 4 * SECOND, SECOND, SECOND);
         assert_eq!(promise.ends(), at(5));
     }
 
     #[test]
     fn only_a_recorded_extension_is_confirmed() {
-        let promise = Promise::default();
+        let promise = VotePromise::default();
         assert_eq!(promise.state.lock().due_record(at(0)), None, "fast links need no file");
-        assert_eq!(promise.make(at(0), 5, 4 * SECOND, Duration::MAX, SECOND), Duration::ZERO);
+        assert_eq!(promise.extend(at(0), 5, 4 * SECOND, Duration::MAX, SECOND), Duration::ZERO);
         assert_eq!(promise.state.lock().due_record(at(0)), Some(5 * SECOND));
         promise.state.lock().recorded = 5 * SECOND;
-        assert_eq!(promise.make(at(0), 5, 7 * SECOND, Duration::MAX, SECOND), 5 * SECOND);
+        assert_eq!(promise.extend(at(0), 5, 7 * SECOND, Duration::MAX, SECOND), 5 * SECOND);
         assert_eq!(promise.state.lock().due_record(at(8)), Some(Duration::ZERO));
-        assert_eq!(promise.make(at(8), 5, SECOND, Duration::MAX, SECOND), Duration::ZERO, "the file is being removed");
+        assert_eq!(
+            promise.extend(at(8), 5, SECOND, Duration::MAX, SECOND),
+            Duration::ZERO,
+            "the file is being removed"
+        );
     }
 
     #[tokio::test]
     async fn promise_outlasts_a_restart() {
         let directory = tempfile::tempdir().unwrap();
-        let (path, promise, start) = (directory.path().join("FILE"), Promise::default(), Moment::now());
+        let (path, promise, start) = (directory.path().join("FILE"), VotePromise::default(), Moment::now());
         promise.inherit(path.clone(), SECOND).await;
         assert!(promise.forbids(start, &campaign()) && promise.inherited() <= SECOND);
         write(&path, 4 * SECOND).unwrap();
         assert_eq!(read(&path), 4 * SECOND);
         promise.inherit(path.clone(), SECOND).await;
-        promise.make(start, 5, Duration::ZERO, Duration::MAX, SECOND);
+        promise.extend(start, 5, Duration::ZERO, Duration::MAX, SECOND);
         assert!(promise.forbids(start + 4 * SECOND, &campaign()));
         fs::write(&path, "40").unwrap();
         assert_eq!(read(&path), EXTENSION_MAX, "a torn file");

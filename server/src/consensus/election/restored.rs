@@ -1,4 +1,4 @@
-//! Keeps a member of an earlier restore from leading the members of a later one.
+//! Keeps a member left over from an earlier restore from leading the members of a later restore.
 //!
 //! Members that restore etcd's data separately derive their cluster ID and incarnations from the data and the token. If
 //! the token is used twice, nothing in a message tells the two clusters apart:
@@ -9,17 +9,18 @@
 //! ```
 //! Two rules prevent that:
 //!
-//! - A member begins with the time of its restore as its term. So it follows no leader that was elected before, and the
-//!   first entry of the new cluster outranks every old log. The old member then stops: see `log::conflict`.
-//! - Until a member has received that entry, it votes for no log that ends in a term before its restore, except one
-//!   that is as it was restored.
+//! - A member begins with the time of its restore as its term. So it follows no leader that was elected earlier, and
+//!   the first entry of the new cluster is more up to date than every old log. The old member then stops: see
+//!   `log::conflict`.
+//! - Until a member has received that entry, it votes for no candidate whose log ends in a term before the restore,
+//!   unless that log is unchanged since its restore.
 //!
-//! In etcd mode, the first start records the time of the restore in a file, and raises the term to the time of the start.
-//! So the new cluster's entries are later than the restores, and a member that starts late votes for them. Without that
-//! file, the member's term stands for the time of its restore.
+//! In etcd mode, the first start records the time of the restore in a file, and raises the term to the time of the
+//! start. So the terms of the new cluster's entries are later than the restores, and a member that starts late votes
+//! for them. Without that file, the member's term is used as the time of its restore.
 //!
-//! A member that is restored after the others have started raises the term, which costs them an election. Its log
-//! outranks none, so it cannot lead without their writes.
+//! A member that is restored after the others have started raises the term, which costs them an election. Its log is
+//! not more up to date than any other, so it cannot lead without their writes.
 
 use std::path::Path;
 
@@ -32,10 +33,10 @@ use crate::consensus::types::{RaftVote, Types, from_position, to_position};
 use crate::storage::LogPosition;
 use crate::storage::layout::RESTORED_AT_FILE;
 
-/// The last entry that a state covers if it comes from no log.
+/// The log position of a restored state that does not come from a d-engine log.
 pub(crate) const RESTORED_POSITION: LogPosition = LogPosition { term: Term(1), index: LogIndex(1) };
 
-/// The term of a member that is restored now. It counts seconds, which pass faster than the terms of a cluster.
+/// The term of a member that is restored now: Unix time in seconds, which grows faster than the terms of a cluster.
 pub(crate) fn term_of_restore() -> Term {
     Term(unix_time().as_secs())
 }
@@ -45,16 +46,17 @@ pub(crate) fn read_restore_time(data_directory: &Path) -> Option<Term> {
     std::fs::read_to_string(data_directory.join(RESTORED_AT_FILE)).ok()?.strip_suffix('\n')?.parse().ok().map(Term)
 }
 
-/// Whether a node with this `log`, and `promised` as its vote on record, must deny `request`.
+/// Whether a node with this `log` and `own_vote` must deny `request`, because the candidate may be from an earlier
+/// restore.
 pub(crate) fn may_predate_restore(
     request: &VoteRequest<Types>,
     log: &LogState<Types>,
-    promised: &RaftVote,
+    own_vote: &RaftVote,
     restored_at: Option<Term>,
 ) -> bool {
     let restored = Some(from_position(RESTORED_POSITION));
     let is_as_restored = log.last_purged_log_id == restored && log.last_log_id == restored;
-    let earliest = promised.leader_id().term.min(restored_at.map_or(u64::MAX, Term::get));
+    let earliest = own_vote.leader_id().term.min(restored_at.map_or(u64::MAX, Term::get));
     let is_old = request.last_log_id.is_some_and(|last| to_position(&last).term.get() < earliest);
     is_as_restored && request.last_log_id > restored && is_old
 }

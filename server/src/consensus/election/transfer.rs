@@ -1,7 +1,7 @@
-//! Hands leadership to another voter.
+//! Transfers leadership to another voter.
 //!
-//! The leader gives up its read lease before it asks the successor, and gets none for the rest of the term, even if the
-//! transfer fails: nobody can tell whether the successor's campaign is still under way. openraft takes no writes for
+//! The leader gives up its lease before it asks the successor, and gets no lease for the rest of the term, even if the
+//! transfer fails: the leader cannot tell whether the successor is still campaigning. openraft accepts no writes for
 //! the rest of that term either, so a leader whose transfer failed has to [retry](Transfer::retry): see
 //! `membership::manager`.
 
@@ -22,40 +22,40 @@ use super::priorities::Priorities;
 use crate::clock::Moment;
 use crate::config::consensus::Timings;
 use crate::consensus::log::Raft;
-use crate::consensus::types::{NOBODY, RaftVote};
+use crate::consensus::types::{NO_NODE, RaftVote};
 use crate::limits::LEARNER_LAG_ENTRIES_MAX;
 use crate::metrics::Metrics;
 
-/// The most that a transfer allows for one fsync and one round trip: a disk that hung once may be fast by now.
+/// The most time that a transfer allows for one fsync and one round trip: a disk that hung once may be fast by now.
 const STEP_MAX: Duration = Duration::from_secs(2);
 
-/// Why leadership was not handed over.
+/// Why leadership was not transferred.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
     /// This node does not lead.
     #[error("this node is not the leader")]
     NotLeader,
-    /// The successor asked for has no vote.
+    /// The requested successor is not a voter.
     #[error("node {id} is not a voter, so it cannot become the leader: specify a voter, or let the leader choose one")]
     NoVoter {
         /// The node.
         id: NodeId,
     },
-    /// No other voter answers and is up to date.
+    /// No other voter both responds and is up to date.
     #[error(
         "no other voter is reachable and caught up, so leadership cannot be transferred: start the voters that are \
          down, or add a voter"
     )]
     Nobody,
-    /// The successor asked for does not answer, or lags.
+    /// The requested successor does not respond, or lags.
     #[error("node {id} cannot become the leader now: it {}", lag(*behind))]
     NotReady {
         /// The node.
         id: NodeId,
-        /// Log entries it lacks; `None`: it does not answer.
+        /// How many log entries the node lacks; `None`: it does not respond.
         behind: Option<u64>,
     },
-    /// The successor did not take over in time; the leader goes on trying.
+    /// The successor did not take over in time. The leader keeps trying.
     #[error(
         "node {to} did not become the leader within {}ms; the leader keeps looking for a successor",
         patience.as_millis()
@@ -63,7 +63,7 @@ pub enum TransferError {
     NotTaken {
         /// The successor.
         to: NodeId,
-        /// How long it was waited for.
+        /// How long the leader waited.
         patience: Duration,
     },
     /// The node is stopping.
@@ -71,20 +71,20 @@ pub enum TransferError {
     Stopped,
 }
 
-/// What a leader knows about its voters.
+/// A leader's view of the voters, for choosing a successor.
 struct Voters {
     term: u64,
     /// The voters; during joint consensus, those of the new configuration.
     ids: BTreeSet<u32>,
-    /// The others that answer, each with how many log entries it lacks.
+    /// The other voters that respond, as the number of log entries that each lacks, and its ID.
     ready: Vec<(u64, u32)>,
-    /// The leader priorities of the others that are healthy; empty if neither counts.
+    /// The leader priorities of the other healthy voters; empty if priority and health are to be ignored.
     priorities: BTreeMap<u32, u32>,
 }
 
 impl Voters {
     fn choose(&self, me: u32, to: Option<u32>) -> Result<u32, TransferError> {
-        // openraft takes no writes until the successor has everything, so it must not lack much.
+        // openraft accepts no writes until the successor has the whole log, so the successor must not lack much.
         let has_caught_up = |behind: u64| behind <= LEARNER_LAG_ENTRIES_MAX;
         let Some(to) = to else {
             let caught_up = self.ready.iter().filter(|(behind, _)| has_caught_up(*behind));
@@ -102,7 +102,7 @@ impl Voters {
     }
 }
 
-/// Everything a transfer needs.
+/// Performs leadership transfers.
 #[derive(Clone)]
 pub(crate) struct Transfer {
     pub(crate) raft: Raft,
@@ -113,7 +113,7 @@ pub(crate) struct Transfer {
     pub(crate) metrics: Arc<Metrics>,
 }
 
-/// Who wants a transfer.
+/// The initiator of a transfer.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Origin {
     Node,
@@ -132,7 +132,7 @@ impl Transfer {
         self.run_for(Origin::Operator, to).await
     }
 
-    /// Ends the term that this node leads with `vote`, in which a transfer has failed. Returns whether it has ended.
+    /// After a failed transfer, ends the term that this node leads with `vote`. Returns whether the term has ended.
     pub(crate) async fn retry(&self, vote: RaftVote) -> bool {
         match self.run(None).await {
             Err(TransferError::Nobody) => self.resign(vote).await,
@@ -147,26 +147,26 @@ impl Transfer {
         let Ok(last_log_id) = self.raft.with_raft_state(|state| state.log_ids.last().copied()).await else {
             return false;
         };
-        let next_term = RaftVote::new(vote.leader_id().term + 1, NOBODY);
+        let next_term = RaftVote::new(vote.leader_id().term + 1, NO_NODE);
         let request = VoteRequest { vote: next_term, last_log_id, leadership_transfer_from: Some(vote) };
         self.raft.vote(request).await.is_ok_and(|response| response.vote_granted)
     }
 
     async fn run_for(&self, origin: Origin, to: Option<u32>) -> Result<LeaderInfo, TransferError> {
-        let result = self.hand_over(origin, to).await;
+        let result = self.transfer(origin, to).await;
         match &result {
             Ok(info) if to.is_some_and(|to| to != info.leader_id) => self.metrics.leadership_transfer(false),
-            // Nothing was to be handed over.
+            // No transfer was needed.
             Err(TransferError::NotLeader) => {}
             Ok(info) if info.leader_id == *self.raft.node_id() => {}
-            handed_over => self.metrics.leadership_transfer(handed_over.is_ok()),
+            transferred => self.metrics.leadership_transfer(transferred.is_ok()),
         }
         result
     }
 
-    async fn hand_over(&self, origin: Origin, to: Option<u32>) -> Result<LeaderInfo, TransferError> {
+    async fn transfer(&self, origin: Origin, to: Option<u32>) -> Result<LeaderInfo, TransferError> {
         let me = *self.raft.node_id();
-        // A leader that was just elected has heard from nobody yet.
+        // A newly elected leader has not heard from any member yet.
         let until = Moment::now() + self.timings.liveness_timeout();
         let (term, successor) = loop {
             let voters = self.voters().ok_or(TransferError::NotLeader)?;
@@ -187,27 +187,28 @@ impl Transfer {
             self.priorities.note_manual_transfer(term, successor);
         }
         tracing::info!(successor, "transferring leadership");
-        let _no_lease_meanwhile = (!without!("transfer")).then(|| self.leadership.renounce(term));
+        let _no_lease_meanwhile = (!without!("transfer")).then(|| self.leadership.suspend_lease(term));
         self.drain(term, successor).await?;
         let mut leaders = self.leadership.subscribe();
         self.raft.trigger().transfer_leader(successor).await.map_err(|_| TransferError::Stopped)?;
-        let patience = self.patience();
-        let taken = leaders.wait_for(|info| info.is_some_and(|info| info.term > term));
-        match tokio::time::timeout(patience, taken).await {
+        let timeout = self.timeout();
+        let elected = leaders.wait_for(|info| info.is_some_and(|info| info.term > term));
+        match tokio::time::timeout(timeout, elected).await {
             Ok(Ok(info)) => (*info).ok_or(TransferError::Stopped),
             Ok(Err(_)) => Err(TransferError::Stopped),
-            Err(_) => Err(TransferError::NotTaken { to: NodeId(successor), patience }),
+            Err(_) => Err(TransferError::NotTaken { to: NodeId(successor), patience: timeout }),
         }
     }
 
-    /// How long a voter with a disk like this node's needs to store an entry that has just missed an fsync. `None` if the
-    /// minimum election timeout suffices.
+    /// How long a voter with a disk like this node's needs to store an entry that has just missed an fsync. `None` if
+    /// the minimum election timeout suffices.
     pub(crate) fn slow_store_time(&self) -> Option<Duration> {
         let time = 2 * self.latency.writes.lock().last.min(STEP_MAX);
         (time > self.timings.election_min && !without!("slow-successor")).then_some(time)
     }
 
-    /// On slow disks, waits for the successor to store the log. openraft allows it only the minimum election timeout.
+    /// On slow disks, waits for the successor to store the log, because openraft allows only the minimum election
+    /// timeout for that.
     async fn drain(&self, term: u64, successor: u32) -> Result<(), TransferError> {
         let Some(time) = self.slow_store_time().filter(|_| !without!("transfer-drain")) else { return Ok(()) };
         let until = Moment::now() + time;
@@ -221,10 +222,10 @@ impl Transfer {
         }
     }
 
-    /// How long a successor may take: a campaign, and the first entry of its reign.
-    fn patience(&self) -> Duration {
+    /// How long a successor may take to win the election and apply the first entry of its term.
+    fn timeout(&self) -> Duration {
         let sync = self.latency.writes.lock().last;
-        // The successor and a voter each store two votes and that entry, and an fsync may be under way.
+        // The successor and a voter each store two votes and that entry, and an fsync may be in progress.
         4 * self.timings.election_max + 7 * (sync + self.latency.quorum_round_trip()).min(STEP_MAX)
     }
 
@@ -273,7 +274,7 @@ mod tests {
         let choose = |ready: [(u64, u32); 2], to| voters(ready, &[]).choose(1, to);
         assert_eq!(choose([(LAGS, 2), (LAGS, 3)], None), Err(TransferError::Nobody));
         assert_eq!(choose([(LAGS, 2), (5, 3)], None), Ok(3));
-        let refused = TransferError::NotReady { id: NodeId(2), behind: Some(LAGS) };
-        assert_eq!(choose([(LAGS, 2), (5, 3)], Some(2)), Err(refused));
+        let rejected = TransferError::NotReady { id: NodeId(2), behind: Some(LAGS) };
+        assert_eq!(choose([(LAGS, 2), (5, 3)], Some(2)), Err(rejected));
     }
 }

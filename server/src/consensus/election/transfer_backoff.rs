@@ -1,9 +1,9 @@
-//! Keeps leadership from circling. Reads no clock.
+//! A backoff between automatic leadership transfers, so that leadership does not flap between members. Reads no clock.
 //!
-//! Every transfer pauses writes. If the work of leading causes a problem, each successor has it too. And a voter of high
-//! priority that is healthy only while it follows would get leadership back as fast as it loses it. So a node pauses
-//! after each of its transfers, and twice as long if the same reason comes back soon. A reason that stays away shows
-//! that the transfer has helped.
+//! Every transfer pauses writes. If the load of leading causes a problem, each successor has the problem too. And a
+//! voter of high priority that is healthy only as a follower would get leadership back as fast as it loses it. So a
+//! node pauses after each of its transfers, and twice as long if the same reason comes back soon. If the reason does
+//! not come back, the transfer has helped.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,12 +11,12 @@ use std::time::Duration;
 use super::eligibility::Obstacle;
 use crate::clock::Moment;
 
-/// How many times as long as the first a pause can get.
+/// The maximum factor by which a pause grows.
 const GROWTH_MAX: u32 = 20;
-/// After so many times its length, a pause is forgotten.
+/// The backoff resets after this many times the length of the last pause.
 const REMEMBERED_PAUSES: u32 = 4;
 
-/// Why a leader transfers leadership by itself.
+/// Why a leader transfers leadership automatically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Reason {
     Obstacle(Obstacle),
@@ -28,23 +28,23 @@ impl Reason {
     fn first_pause(self) -> Duration {
         match self {
             Self::Obstacle(_) => Duration::from_secs(10),
-            // Clients do not suffer meanwhile.
+            // Longer, because the delay does not affect clients.
             Self::Priority(_) => Duration::from_secs(30),
         }
     }
 }
 
-/// When this node last transferred leadership for each reason, and the pause after that. Outlasts a term.
+/// When this node last transferred leadership for each reason, and the pause after that transfer. Kept across terms.
 #[derive(Debug, Default)]
 pub(crate) struct TransferBackoff(BTreeMap<Reason, (Moment, Duration)>);
 
 impl TransferBackoff {
-    /// The length of the pause that is still running.
+    /// The length of the current pause; `None` if it has ended.
     pub(crate) fn pause(&self, now: Moment, reason: Reason) -> Option<Duration> {
         self.0.get(&reason).filter(|(at, pause)| now.since(*at) < *pause).map(|(_, pause)| *pause)
     }
 
-    /// To be called after each transfer that paused writes, whatever its outcome.
+    /// Records a transfer. Call it after each transfer that paused writes, whatever its outcome.
     pub(crate) fn note_transfer(&mut self, now: Moment, reason: Reason) {
         self.0.retain(|_, (at, pause)| now.since(*at) < REMEMBERED_PAUSES * *pause);
         let first = reason.first_pause();

@@ -1,11 +1,11 @@
-//! The reasons for which a node stops at its start, or soon after it: what its peers have said.
+//! The reasons for which a node stops at or soon after startup, because of its peers' responses.
 
 use d_engine_proto::PEER_PROTOCOL_VERSION;
 
 /// Why this node must not run as a member.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipRefused {
-    /// The directory is not the one the cluster knows.
+    /// The cluster knows this node ID with a different data directory.
     #[error(
         "cluster {cluster_id:016x} knows node {node_id} with another data directory (incarnation {known:016x}, this \
          directory has {ours:016x}): a member that lost its data must not vote under its old id; mount its \
@@ -31,9 +31,9 @@ pub enum MembershipRefused {
     InUse {
         /// The member.
         node_id: u32,
-        /// Where one process is to be reached, by its configuration.
+        /// The configured address of one process.
         here: String,
-        /// Where the other one responds, or where the membership has it.
+        /// The address at which the other process responds, or that the membership records.
         there: String,
     },
     /// This node was removed from the cluster, or replaced by another one with its ID. A cluster that is recovered
@@ -64,7 +64,7 @@ pub enum MembershipRefused {
         /// The directory's cluster.
         ours: u64,
     },
-    /// Another node answers at a node's address.
+    /// A different node responds at a node's configured address.
     #[error(
         "cluster.initial_cluster says node {expected} is at {address}, but the node there has cluster.node_id \
          {found}: correct one of the two settings"
@@ -74,10 +74,10 @@ pub enum MembershipRefused {
         address: String,
         /// The node configured for it.
         expected: u32,
-        /// The node that answers.
+        /// The node that responds.
         found: u32,
     },
-    /// The lists differ.
+    /// The nodes have different `initial_cluster` lists.
     #[error(
         "cluster.initial_cluster differs between the nodes: this node has [{ours}], but node {peer} ({address}) has \
          [{theirs}]; give every node the same list"
@@ -87,9 +87,9 @@ pub enum MembershipRefused {
         peer: u32,
         /// Its address.
         address: String,
-        /// The list here.
+        /// This node's list.
         ours: String,
-        /// The list there.
+        /// The peer's list.
         theirs: String,
     },
     /// The peer speaks another version of the peer protocol.
@@ -115,9 +115,9 @@ pub enum MembershipRefused {
         peer: u32,
         /// Its address.
         address: String,
-        /// The name of the state machine here.
+        /// The name of this node's state machine.
         ours: String,
-        /// The name of the state machine there.
+        /// The name of the peer's state machine.
         theirs: String,
     },
 }

@@ -1,4 +1,4 @@
-//! What ends a node, and the one place that remembers why. Uses no other part of consensus.
+//! The fatal errors of a node, and the one place that records them. Uses no other part of consensus.
 
 mod membership_refused;
 mod poison;

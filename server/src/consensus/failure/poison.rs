@@ -1,8 +1,8 @@
-//! The one place for the failure that ends a node: the first reason is kept.
+//! Holds the fatal error that stops a node. The first error is kept.
 //!
-//! A task or thread that the whole node relies on runs under a guard. If it panics, its work stops although the rest
-//! would go on answering; so its panic becomes the node's failure, which ends the node. A call of a single client has
-//! no guard: its panic ends only the connection it came on.
+//! A task or thread that the whole node relies on runs under a guard. If the task panicked unguarded, the node would
+//! keep responding without it. So the guard makes the panic the node's fatal error. A single client's request has no
+//! guard: its panic closes only that client's connection.
 
 use std::future::{Future, poll_fn};
 use std::panic::{AssertUnwindSafe, resume_unwind};
@@ -16,11 +16,12 @@ use tokio::sync::watch;
 use super::start_error::StartError;
 
 tokio::task_local! {
-    /// That of the node that the current task belongs to. For tasks that openraft starts, to which it cannot be passed.
+    /// The [`Poison`] of the current task's node, for the tasks that openraft spawns, which cannot take it as an
+    /// argument.
     static OF_THIS_TASK: Poison;
 }
 
-/// The place for the failure of one node. Clones share it.
+/// The fatal error of one node. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct Poison {
     shared: Arc<Shared>,
@@ -28,14 +29,14 @@ pub struct Poison {
 
 #[derive(Debug, Default)]
 struct Shared {
-    /// Whether there is a failure; without a lock, since every read of an embedded client checks it.
+    /// Whether there is a failure. An atomic, since every read of an embedded client checks it.
     failed: AtomicBool,
     failure: watch::Sender<Option<StartError>>,
 }
 
 impl Poison {
-    /// Makes `reason` the node's failure, unless it has failed before. [`StartError::Stopped`] is no failure, but ends
-    /// the same tasks.
+    /// Makes `reason` the node's failure, unless the node has already failed. [`StartError::Stopped`] is not a failure,
+    /// but stops the same tasks.
     pub fn fail(&self, reason: StartError) {
         self.shared.failure.send_if_modified(|failure| {
             let first = failure.is_none();
@@ -50,7 +51,7 @@ impl Poison {
         });
     }
 
-    /// Follows the failure.
+    /// Watches the failure.
     #[must_use]
     pub fn failure(&self) -> watch::Receiver<Option<StartError>> {
         self.shared.failure.subscribe()
@@ -62,7 +63,7 @@ impl Poison {
         self.shared.failed.load(Ordering::Acquire)
     }
 
-    /// Runs `future`; its panic is the node's failure, under the name `task`.
+    /// Runs `future`. A panic becomes the node's failure, which names `task`.
     pub fn guard<F: Future>(&self, task: &'static str, future: F) -> impl Future<Output = F::Output> + use<F> {
         let poison = self.clone();
         #[cfg(simulation)]
@@ -94,7 +95,7 @@ impl Poison {
         OF_THIS_TASK.scope(self, future)
     }
 
-    /// That of the node that runs the current task, if the task was started by
+    /// The [`Poison`] of the current task's node, if the task was spawned under
     /// [`guard_openraft`](Self::guard_openraft).
     pub(crate) fn of_this_task() -> Option<Self> {
         OF_THIS_TASK.try_with(Self::clone).ok()
@@ -108,7 +109,7 @@ pub(crate) struct ThreadGuard {
 }
 
 impl ThreadGuard {
-    /// To be called in every turn of the thread's loop: a test may have it panic here.
+    /// A point at which a test can inject a panic. Call it in every iteration of the thread's loop.
     pub(crate) fn fault_point(&self) {
         fault_point(self.task);
     }

@@ -1,4 +1,4 @@
-//! The failures that end a node, at its start or later.
+//! The errors that stop a node, at startup or later.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub enum StartError {
         /// The directory's node.
         found: NodeId,
     },
-    /// The log was lost, the state machine's data was not.
+    /// The log was lost, but the state machine's data was not.
     #[error(
         "the state machine has applied entry {applied}, but the log ends at {last}: if the machine lost power while \
          raft.persistence.strategy was MemFirst, start the node with MemFirst once, then with DiskFirst; otherwise the \
@@ -69,7 +69,7 @@ pub enum StartError {
         /// The task or thread.
         task: &'static str,
     },
-    /// The state differs from that of the other members.
+    /// This node's state has diverged from that of the other members.
     #[error(
         "the state of this node diverged from the cluster's after log entry {index} (hash {ours:016x}, expected \
          {right:016x}), so the node must not serve requests; if the other voters are a quorum, remove the member \
@@ -87,13 +87,13 @@ pub enum StartError {
     /// As [`Diverged`](Self::Diverged), found in an earlier run.
     #[error("the file {DIVERGED_FILE} marks this data directory as unusable: {found}")]
     MarkedDiverged {
-        /// What was found then.
+        /// The description that the earlier run recorded.
         found: String,
     },
-    /// The node was asked to stop. This ends its tasks, but is no failure.
+    /// The node was asked to stop. This ends its tasks, but is not a failure.
     #[error("consensus was stopped")]
     Stopped,
-    /// openraft refused, or ended with an error.
+    /// openraft failed to start, or stopped with an error.
     #[error("consensus stopped: {0}")]
     Raft(String),
     /// The snapshot directory was written by a node with another log.

@@ -1,7 +1,7 @@
-//! Keeps a member stopped, with the reason, although its supervisor starts it again.
+//! Records on disk why a member must stay stopped, even if its supervisor restarts it.
 //!
-//! The record is a file that is named after the reason, because that is what earlier releases read after a downgrade. Under
-//! one name for all reasons, they would either start, or take sound data for corrupt and replace it.
+//! The record is a file that is named after the reason, because earlier releases read those names after a downgrade.
+//! With one name for all reasons, they would either start, or treat intact data as corrupt and replace it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::work::spawn_blocking;
 
 /// Why a member must not run again.
 pub(crate) enum StopReason {
-    /// Its state is wrong; with what was found.
+    /// Its state has diverged. Holds a description of the mismatch.
     Diverged(String),
     /// The other members have lost committed entries: see `log::conflict`.
     LogConflict { committed: LogPosition, leaders: LogPosition },
@@ -47,7 +47,7 @@ impl StopRecord {
         }
     }
 
-    /// The part of [`check`](Self::check) that needs no open log, and that also rules out a recovery from the data.
+    /// The part of [`check`](Self::check) that needs no open log. A failure here also rules out recovery from the data.
     pub(crate) fn check_state(directory: &Path) -> Result<(), StartError> {
         divergence(directory).map_or(Ok(()), |found| Err(StartError::MarkedDiverged { found }))
     }
@@ -62,7 +62,7 @@ impl StopRecord {
         }
     }
 
-    /// Logs the remedy for a replaced cluster, for which the released errors have no variant.
+    /// Logs how to recover from a replaced cluster, because the released error type has no variant for that case.
     pub(crate) fn report_replaced(&self, cluster_id: Option<u64>) -> MembershipRefused {
         tracing::error!(
             "another member was forced into a new cluster, which replaces this one; this node stays stopped; keep its \

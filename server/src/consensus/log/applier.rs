@@ -1,9 +1,9 @@
-//! Feeds committed entries to the state machine and hands its answers to the callers.
+//! Applies committed entries to the state machine, and returns its answers to the callers.
 //!
-//! An entry is applied here only once it is durable in the local log: a quorum may commit it sooner, but a state
-//! machine that is ahead of its own log after a crash could not be replayed. Under `MemFirst` durable means written to
-//! the operating system: a killed process finds it there again. After a power cut the state machine may be ahead, which
-//! `start` deals with.
+//! An entry is applied only once it is durable in the local log. A quorum may commit it sooner, but a state machine
+//! that is ahead of its own log after a crash could not be replayed. Under `MemFirst`, durable means written to the
+//! operating system, which survives a killed process. After a power failure the state machine may still be ahead, and
+//! `start` handles that case.
 
 use std::io;
 use std::sync::Arc;
@@ -31,7 +31,7 @@ use crate::storage::{LogPosition, StorageError, crash_points};
 pub(crate) type Raft = openraft::Raft<Types, Applier>;
 pub(crate) type RaftSnapshot = openraft::alias::SnapshotOf<Types, Arc<Snapshot>>;
 
-/// How far the state machine has come, as the applier publishes it.
+/// The progress of the state machine, as the applier publishes it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Applied {
     pub(crate) position: Option<LogPosition>,
@@ -47,14 +47,14 @@ pub(crate) struct Applier {
     snapshots: Arc<Snapshots>,
     metrics: Arc<Metrics>,
     poison: Poison,
-    /// The end of the log at the start. No leader waits for the consistency checks up to there.
+    /// The end of the log at startup. No leader waits for the consistency checks up to that entry.
     replayed_to: Option<LogPosition>,
     /// The digest after the last consistency check of an application's state machine.
     pub(crate) digests: watch::Sender<Option<(LogIndex, StateDigest)>>,
 }
 
 impl Applier {
-    /// `applied` gets the position of every entry applied, and of every snapshot installed.
+    /// `applied` receives the position of every applied entry and every installed snapshot.
     pub(crate) fn new(
         state_machine: Arc<dyn StateMachine>,
         log: Log,
@@ -68,7 +68,7 @@ impl Applier {
         Self { state_machine, log, durable, applied, snapshots, metrics, poison, replayed_to, digests }
     }
 
-    /// Ends the node with the error itself: openraft would pass on only its text.
+    /// Stops the node with the typed error, because openraft would pass on only its text.
     fn fail(&self, error: StorageError) -> io::Error {
         let error = Arc::new(error);
         self.poison.fail(StartError::Storage(error.clone()));
@@ -95,7 +95,7 @@ impl Applier {
         let commands = if let EntryContent::Commands { commands, .. } = &content { commands.len() } else { 0 };
         let entry = CommittedEntry { position, content };
         let answers = if self.state_machine.may_block(&entry) {
-            // This thread may be the only one that sends heartbeats.
+            // Applied on another thread, because this thread may be the only one that sends heartbeats.
             let (state_machine, started) = (self.state_machine.clone(), Instant::now());
             let answers = crate::work::spawn_blocking(move || state_machine.apply(&entry)).await;
             let elapsed = started.elapsed();
@@ -150,8 +150,8 @@ impl RaftStateMachine<Types> for Applier {
             #[cfg(simulation)]
             crate::work::apply_takes_time().await;
             let (store_time, answers) = self.apply_entry(position, &entry.payload).await?;
-            // Readers that wait for this entry are woken before the writer is answered, so that a client with the
-            // answer to a write finds it applied.
+            // Readers that wait for this entry are woken before the writer gets its response, so that a client that has
+            // the response to a write finds the write applied.
             self.applied.send_replace(Applied { position: Some(position), store_time });
             if let Some(responder) = responder {
                 responder.send(answers);
@@ -196,8 +196,8 @@ impl RaftStateMachine<Types> for Applier {
     }
 }
 
-/// Hands openraft the current snapshot. It builds none: `compaction` does, and so does a start that finds none where
-/// the log is purged.
+/// Gives openraft the current snapshot, and builds none. `compaction` builds snapshots, and so does startup if the log
+/// is purged and no snapshot exists.
 pub(crate) struct Builder(Arc<Snapshots>);
 
 impl RaftSnapshotBuilder<Types> for Builder {

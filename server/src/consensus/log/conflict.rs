@@ -1,17 +1,17 @@
 //! Detects a leader whose log conflicts with what is committed here.
 //!
-//! Committed entries never change, so openraft assumes that whatever a leader sends up to the last committed entry is
-//! already there. But a leader can lack some of it, if it was elected by nodes that lost it, to a power cut under
-//! `MemFirst` or with a disk that was rolled back:
+//! Committed entries never change, so openraft assumes that it already has every entry that a leader sends up to the
+//! commit index. But a leader can lack committed entries, if it was elected by nodes that lost them to a power failure
+//! under `MemFirst`, or to a disk rollback:
 //!
 //! ```text
 //! committed here      (3,12) (3,13) (3,14)
 //! the leader's log    (3,12) (5,13) (5,14) (5,15)
-//! without this check  (5,13) and (5,14) are "there already", (5,15) is applied to a state that nobody else has
+//! without this check  (5,13) and (5,14) are skipped, and (5,15) is applied to a state that no other member has
 //! ```
 //!
-//! The node stops, and must stay stopped although a supervisor restarts it. Once the leader has purged (5,14), it sends a
-//! snapshot that contradicts nothing, and that would replace the only copy of the lost entries.
+//! The node stops, and must stay stopped even if a supervisor restarts it. Once the leader has purged (5,14), it sends
+//! a snapshot that shows no conflict, and that would replace the only copy of the lost entries.
 
 use std::cmp::Ordering;
 
@@ -21,13 +21,14 @@ use crate::storage::{LogPosition, StorageError};
 pub(crate) fn conflicts(committed: LogPosition, entry: LogPosition) -> bool {
     match entry.index.cmp(&committed.index) {
         Ordering::Equal => entry.term != committed.term,
-        // Terms ascend along a log.
+        // Terms never decrease along a log.
         Ordering::Less => entry.term > committed.term,
         Ordering::Greater => entry.term < committed.term,
     }
 }
 
-/// The error if one of these entries of the leader's log conflicts with `committed`, the last one committed here.
+/// Returns an error if one of these entries of the leader's log conflicts with `committed`, this node's last committed
+/// entry.
 pub(crate) fn find(committed: LogPosition, mut leaders: impl Iterator<Item = LogPosition>) -> Option<StorageError> {
     let leaders = leaders.find(|entry| conflicts(committed, *entry))?;
     Some(StorageError::LostByOthers { committed, leaders })

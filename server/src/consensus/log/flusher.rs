@@ -1,7 +1,8 @@
-//! Syncs the log under `MemFirst`, by the flush policy, on a thread of its own while the writer goes on.
+//! Fsyncs the log under `MemFirst`, according to the flush policy, on its own thread so that the writer does not wait.
 //!
-//! It does not decide what is acknowledged; it only ends the time in which a power cut could take that. Votes,
-//! identity, membership and truncations do not wait for it: the writer syncs them itself.
+//! The flusher does not decide what is acknowledged. It only bounds the time in which a power failure could lose
+//! acknowledged entries. Votes, the identity, membership entries and truncations do not wait for it: the writer fsyncs
+//! them itself.
 
 use std::io;
 use std::sync::Arc;
@@ -15,8 +16,8 @@ use crate::consensus::failure::ThreadGuard;
 use crate::storage::{StorageEngine, StorageError};
 use crate::work::Thread;
 
-/// Takes the first disk error.
-pub(super) type FaultSender = Arc<watch::Sender<Option<Arc<StorageError>>>>;
+/// Publishes the first disk error.
+pub(super) type DiskErrorSender = Arc<watch::Sender<Option<Arc<StorageError>>>>;
 
 /// The handle of the thread. Dropping it does not end the thread; [`stop`](Self::stop) does.
 pub(super) struct Flusher {
@@ -25,39 +26,39 @@ pub(super) struct Flusher {
 }
 
 struct Shared {
-    waiting: Mutex<Waiting>,
+    unsynced: Mutex<Unsynced>,
     changed: Notify,
     entries: u64,
     interval: Duration,
 }
 
-/// What is written and not being synced yet.
+/// The writes that no fsync has started to cover yet.
 #[derive(Default)]
-struct Waiting {
+struct Unsynced {
     entries: u64,
-    /// When the oldest of it was written.
+    /// When the oldest of these writes was made.
     since: Option<Instant>,
     stopping: bool,
 }
 
 impl Flusher {
-    /// Starts the thread. The first sync that fails goes to `fault`, after which nothing is acknowledged any more.
+    /// Starts the thread. The first failed fsync is sent to `disk_error`, after which nothing is acknowledged.
     pub(super) fn start(
         engine: Arc<dyn StorageEngine>,
-        fault: FaultSender,
+        disk_error: DiskErrorSender,
         entries: u64,
         interval: Duration,
         guard: ThreadGuard,
     ) -> io::Result<Self> {
-        let shared = Arc::new(Shared { waiting: Mutex::default(), changed: Notify::new(), entries, interval });
+        let shared = Arc::new(Shared { unsynced: Mutex::default(), changed: Notify::new(), entries, interval });
         let own = shared.clone();
         let run = async move {
             while own.wait_until_due().await {
                 guard.fault_point();
                 if let Err(error) = engine.sync() {
                     tracing::error!(%error, "cannot sync the log to disk; the node no longer acknowledges writes");
-                    fault.send_if_modified(|fault| {
-                        fault.get_or_insert_with(|| Arc::new(error));
+                    disk_error.send_if_modified(|disk_error| {
+                        disk_error.get_or_insert_with(|| Arc::new(error));
                         true
                     });
                     return;
@@ -70,37 +71,38 @@ impl Flusher {
 
     /// Reports that this many more entries were written.
     pub(super) fn written(&self, entries: u64) {
-        let mut waiting = self.shared.waiting.lock();
-        waiting.entries = waiting.entries.saturating_add(entries);
-        let is_oldest = waiting.since.is_none();
-        waiting.since.get_or_insert_with(Instant::now);
-        if is_oldest || waiting.entries >= self.shared.entries {
+        let mut unsynced = self.shared.unsynced.lock();
+        unsynced.entries = unsynced.entries.saturating_add(entries);
+        let is_oldest = unsynced.since.is_none();
+        unsynced.since.get_or_insert_with(Instant::now);
+        if is_oldest || unsynced.entries >= self.shared.entries {
             self.shared.changed.notify_one();
         }
     }
 
-    /// Syncs what is waiting and ends the thread.
+    /// Fsyncs the pending writes and ends the thread.
     pub(super) async fn stop(self) {
-        self.shared.waiting.lock().stopping = true;
+        self.shared.unsynced.lock().stopping = true;
         self.shared.changed.notify_one();
         self.thread.ended().await;
     }
 }
 
 impl Shared {
-    /// Waits until a sync is due, and takes over what is waiting. `false` once nothing is and the thread is to end.
+    /// Waits until an fsync is due, and takes the pending writes. Returns `false` once the thread is stopping and no
+    /// write is pending.
     async fn wait_until_due(&self) -> bool {
         loop {
             let due = {
-                let mut waiting = self.waiting.lock();
-                let due = waiting.since.map(|since| since + self.interval);
-                let is_due = waiting.stopping || waiting.entries >= self.entries;
+                let mut unsynced = self.unsynced.lock();
+                let due = unsynced.since.map(|since| since + self.interval);
+                let is_due = unsynced.stopping || unsynced.entries >= self.entries;
                 match due {
                     Some(due) if is_due || due <= Instant::now() => {
-                        *waiting = Waiting { stopping: waiting.stopping, ..Waiting::default() };
+                        *unsynced = Unsynced { stopping: unsynced.stopping, ..Unsynced::default() };
                         return true;
                     }
-                    None if waiting.stopping => return false,
+                    None if unsynced.stopping => return false,
                     due => due,
                 }
             };

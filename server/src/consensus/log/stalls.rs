@@ -1,5 +1,5 @@
-//! Reports that this node's disk or state machine is hung, whatever its role. If that is so on a single node or on a
-//! quorum, no other member can take over, and nothing else says why no client is served.
+//! Reports that this node's disk or state machine is hung, whatever the node's role. If that happens to a single node
+//! or to a quorum, no other member can take over, and nothing else would say why no client is served.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,11 +16,11 @@ use crate::limits::LOG_STALL_MAX;
 use crate::storage::LogPosition;
 
 /// The pause between two checks.
-const ROUND: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What is hung or slow on this node. Clones share it.
+/// Detects a hung disk or state machine on this node. Clones share the state.
 #[derive(Clone)]
-pub(crate) struct Stalls {
+pub(crate) struct StallMonitor {
     applied: watch::Receiver<Applied>,
     durable: watch::Receiver<Option<LogPosition>>,
     writes: Arc<Mutex<WriteTimes>>,
@@ -28,13 +28,13 @@ pub(crate) struct Stalls {
     hung: Arc<Mutex<Option<u64>>>,
 }
 
-impl Stalls {
+impl StallMonitor {
     pub(crate) fn new(log: &Log, applied: watch::Receiver<Applied>) -> Self {
         let (durable, writes) = (log.durable(), Arc::clone(&log.write_times));
         Self { applied, durable, writes, hung: Arc::default() }
     }
 
-    /// `None` as soon as the state machine makes progress again.
+    /// Describes a hung state machine; `None` as soon as it makes progress again.
     pub(crate) fn apply_problem(&self) -> Option<String> {
         let index = self.hung.lock().filter(|index| *index == self.applied_index() + 1)?;
         Some(format!(
@@ -53,7 +53,7 @@ impl Stalls {
 
     /// Runs until the log is closed.
     pub(crate) async fn run(self, raft: Raft) {
-        // Counted in rounds, so that a pause of the whole process does not count.
+        // Time is counted in check intervals, so that a pause of the whole process does not count.
         let (mut last, mut waited, mut disk_was_hung) = (None, Duration::ZERO, false);
         while self.durable.has_changed().is_ok() {
             let disk_is_hung = self.writes.lock().pending_for() >= LOG_STALL_MAX;
@@ -68,7 +68,7 @@ impl Stalls {
 
             let committed = raft.metrics().borrow_watched().local_committed.as_ref().map_or(0, |id| id.index());
             let pending = Some(self.applied_index() + 1).filter(|next| *next <= committed.min(self.durable_index()));
-            waited = if pending == last { waited + ROUND } else { Duration::ZERO };
+            waited = if pending == last { waited + CHECK_INTERVAL } else { Duration::ZERO };
             last = pending;
             if let Some(index) = pending.filter(|_| waited >= LOG_STALL_MAX) {
                 let is_new = self.hung.lock().replace(index) != Some(index);
@@ -77,7 +77,7 @@ impl Stalls {
                     tracing::warn!("{problem}");
                 }
             }
-            tokio::time::sleep(ROUND).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
 }

@@ -1,12 +1,13 @@
-//! The Raft log between openraft and a [`StorageEngine`]: recent entries in memory, group commit to the disk.
+//! The Raft log store between openraft and a [`StorageEngine`]: recent entries in memory, and group commit to the disk.
 //!
-//! Appended entries are readable at once. One writer thread takes everything that waits, writes it with one fsync, and
-//! reports all of it; meanwhile, the next group gathers. Under `MemFirst` it fsyncs only what no power cut may take,
-//! see [`flusher`](super::flusher). Operations reach the disk in the order in which openraft asked for them. Votes and
-//! truncations are waited for; a purge is not, since one that a crash undoes costs nothing.
+//! Appended entries are readable at once. One writer thread takes all queued jobs, writes them with one fsync, and
+//! reports them complete, while the next group accumulates. Under `MemFirst`, the writer fsyncs only data that must
+//! survive a power failure: see [`flusher`](super::flusher). Operations reach the disk in the order in which openraft
+//! requested them. openraft waits for votes and truncations. It does not wait for a purge, since a purge that a crash
+//! undoes is harmless.
 //!
-//! Truncations are waited for because durable and committed positions are compared by term and index, and a tail that
-//! is about to be dropped would make both comparisons wrong:
+//! Truncations must be waited for, because durable and committed positions are compared by term and index, and a tail
+//! that is about to be dropped would make both comparisons wrong:
 //! ```text
 //! on disk (1,5); queued (3,6) .. (3,39), which no quorum has
 //! the leader of term 4: truncate after (1,5), append (2,6) .. (2,20), committed up to (2,10)
@@ -26,7 +27,7 @@ use openraft::{LogState, OptionalSend, RaftLogReader};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::flusher::{FaultSender, Flusher};
+use super::flusher::{DiskErrorSender, Flusher};
 use super::window::{READ_BYTES_MAX, Window};
 use super::write_times::{StoredVote, WriteTimes};
 use crate::clock::Moment;
@@ -41,7 +42,7 @@ use crate::storage::{
 };
 use crate::work::Thread;
 
-/// What an entry takes in memory besides its payload.
+/// The memory that an entry uses in addition to its payload.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 /// Payload bytes of one group commit.
 const GROUP_BYTES_MAX: usize = 8 << 20;
@@ -61,16 +62,16 @@ struct Shared {
     engine: Arc<dyn StorageEngine>,
     window: RwLock<Window>,
     vote: Mutex<Option<RaftVote>>,
-    /// Written with the next group. If it is lost, a restarted node only has to wait a little longer.
+    /// Written with the next group. If this position is lost, a restarted node only has to wait a little longer.
     committed: Mutex<Option<LogPosition>>,
-    jobs: mpsc::Sender<Job>,
+    jobs: mpsc::Sender<WriteJob>,
     durable: watch::Receiver<Option<LogPosition>>,
-    fault: FaultSender,
-    /// `None` once it was joined.
+    disk_error: DiskErrorSender,
+    /// `None` once the thread has been joined.
     writer: Mutex<Option<Thread>>,
 }
 
-enum Job {
+enum WriteJob {
     Append { records: Vec<LogRecord>, has_membership: bool, callback: IOFlushed<Types> },
     Truncate { last: Option<LogPosition>, done: oneshot::Sender<Result<(), Arc<StorageError>>> },
     Purge(LogPosition),
@@ -89,12 +90,12 @@ impl Log {
     ) -> io::Result<Self> {
         let (jobs, queue) = mpsc::channel(JOBS_MAX);
         let (durable_sender, durable) = watch::channel(state.last.or(state.purged));
-        let fault = FaultSender::default();
+        let disk_error = DiskErrorSender::default();
         let flusher = match persistence {
             Persistence::DiskFirst => None,
             Persistence::MemFirst { entries, interval } => {
                 let guard = poison.guard_thread("the log sync thread");
-                Some(Flusher::start(engine.clone(), fault.clone(), entries, interval, guard)?)
+                Some(Flusher::start(engine.clone(), disk_error.clone(), entries, interval, guard)?)
             }
         };
         let vote = state.vote.map(from_vote);
@@ -108,11 +109,12 @@ impl Log {
             committed: Mutex::new(None),
             jobs,
             durable,
-            fault: fault.clone(),
+            disk_error: disk_error.clone(),
             writer: Mutex::new(None),
         });
         let write_times = Arc::<Mutex<_>>::default();
-        let writer = Writer { engine, flusher, durable: durable_sender, fault, metrics, times: write_times.clone() };
+        let writer =
+            Writer { engine, flusher, durable: durable_sender, disk_error, metrics, times: write_times.clone() };
         let weak = Arc::downgrade(&shared);
         let guard = poison.guard_thread("the log writer");
         let take_committed = move || weak.upgrade().and_then(|shared| shared.committed.lock().take());
@@ -124,14 +126,14 @@ impl Log {
     /// Ends the writer after everything that is queued. Later writes fail.
     pub(crate) async fn stop(&self) {
         // It fails only when the writer is gone already.
-        let _ = self.shared.jobs.send(Job::Stop).await;
+        let _ = self.shared.jobs.send(WriteJob::Stop).await;
         self.shared.jobs.closed().await;
     }
 
     /// As [`stop`](Self::stop), for threads outside of any runtime, except the writer itself. Blocks until the writer
     /// has ended.
     pub(crate) fn stop_blocking(&self) {
-        let _ = self.shared.jobs.blocking_send(Job::Stop);
+        let _ = self.shared.jobs.blocking_send(WriteJob::Stop);
         // Locked until the writer has ended, so that other callers wait for that too.
         let mut writer = self.shared.writer.lock();
         if let Some(thread) = writer.take() {
@@ -139,26 +141,26 @@ impl Log {
         }
     }
 
-    /// The last entry that is as safe as an acknowledgement promises: on the disk, or under `MemFirst` in the operating
-    /// system. An entry of the log is durable once this has reached it.
+    /// Watches the last durable entry: fsynced, or under `MemFirst` written to the operating system. All earlier
+    /// entries are durable too.
     pub(crate) fn durable(&self) -> watch::Receiver<Option<LogPosition>> {
         self.shared.durable.clone()
     }
 
-    /// The last entry that was purged, and the last one of all.
+    /// The last purged entry, and the last entry of the log.
     pub(crate) fn bounds(&self) -> LogState<Types> {
         let window = self.shared.window.read();
         let purged = window.purged.map(from_position);
         LogState { last_purged_log_id: purged, last_log_id: window.last.map(from_position).or(purged) }
     }
 
-    /// The first disk error; after it nothing is acknowledged any more.
-    pub(crate) fn fault(&self) -> watch::Receiver<Option<Arc<StorageError>>> {
-        self.shared.fault.subscribe()
+    /// Watches the first disk error, after which nothing is acknowledged.
+    pub(crate) fn disk_error(&self) -> watch::Receiver<Option<Arc<StorageError>>> {
+        self.shared.disk_error.subscribe()
     }
 
-    /// Purges every entry up to `upto`; durable on return. Only for when nobody reads those entries: while a snapshot
-    /// is being installed.
+    /// Purges every entry up to `upto`; durable on return. Only for use while a snapshot is being installed, when no
+    /// task reads those entries.
     pub(super) async fn purge_durably(&self, upto: LogPosition) -> io::Result<()> {
         self.save(StorageOperation::PurgeTo(upto)).await
     }
@@ -169,12 +171,12 @@ impl Log {
     }
 
     async fn save(&self, operation: StorageOperation) -> io::Result<()> {
-        self.submit_and_wait(|done| Job::Save { operation, done }).await
+        self.submit_and_wait(|done| WriteJob::Save { operation, done }).await
     }
 
     async fn submit_and_wait(
         &self,
-        job: impl FnOnce(oneshot::Sender<Result<(), Arc<StorageError>>>) -> Job,
+        job: impl FnOnce(oneshot::Sender<Result<(), Arc<StorageError>>>) -> WriteJob,
     ) -> io::Result<()> {
         let (done, written) = oneshot::channel();
         self.submit(job(done)).await?;
@@ -185,16 +187,16 @@ impl Log {
         }
     }
 
-    /// Makes every further write fail with `error`, or with an earlier one if there was any.
+    /// Makes every further write fail with `error`, or with an earlier error if there is one.
     pub(crate) fn fail(&self, error: StorageError) {
-        self.shared.fault.send_if_modified(|fault| {
-            let is_first = fault.is_none();
-            fault.get_or_insert_with(|| Arc::new(error));
+        self.shared.disk_error.send_if_modified(|disk_error| {
+            let is_first = disk_error.is_none();
+            disk_error.get_or_insert_with(|| Arc::new(error));
             is_first
         });
     }
 
-    async fn submit(&self, job: Job) -> io::Result<()> {
+    async fn submit(&self, job: WriteJob) -> io::Result<()> {
         self.shared.jobs.send(job).await.map_err(|_| writer_is_gone())
     }
 
@@ -218,7 +220,7 @@ impl Log {
         records.into_iter().map(|record| entry::decode(record).map_err(io::Error::other)).collect()
     }
 
-    /// Reads an entry of `entries_stream` again if its payload may have been left out.
+    /// Reads an entry from `entries_stream` again if its payload may have been omitted.
     pub(super) async fn restore_payload(&self, entry: Entry) -> io::Result<Entry> {
         if !matches!(entry.payload, Payload::Blank) {
             return Ok(entry);
@@ -262,7 +264,7 @@ impl RaftLogReader<Types> for Log {
         RB: RangeBounds<u64> + Clone + std::fmt::Debug + OptionalSend,
     {
         let (start, end) = half_open(&range);
-        // openraft would take entries that are missing at the end of the range for applied.
+        // openraft would treat entries that are missing at the end of the range as applied.
         Box::pin(
             self.clone()
                 .pages(start, end)
@@ -326,20 +328,20 @@ impl RaftLogStorage<Types> for Log {
             }
             window.trim(*self.shared.durable.borrow());
         }
-        self.submit(Job::Append { records, has_membership, callback }).await
+        self.submit(WriteJob::Append { records, has_membership, callback }).await
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let last = last.as_ref().map(to_position);
         reached!("log/truncated");
         self.shared.window.write().truncate_after(last);
-        self.submit_and_wait(|done| Job::Truncate { last, done }).await
+        self.submit_and_wait(|done| WriteJob::Truncate { last, done }).await
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         let upto = to_position(&upto);
         self.shared.window.write().purge(upto);
-        self.submit(Job::Purge(upto)).await
+        self.submit(WriteJob::Purge(upto)).await
     }
 }
 
@@ -368,13 +370,13 @@ fn writer_is_gone() -> io::Error {
     io::Error::other("the log writer has stopped")
 }
 
-/// The one thread that writes.
+/// The only thread that writes the log.
 struct Writer {
     engine: Arc<dyn StorageEngine>,
-    /// Under `MemFirst`.
+    /// `None` under `DiskFirst`.
     flusher: Option<Flusher>,
     durable: watch::Sender<Option<LogPosition>>,
-    fault: FaultSender,
+    disk_error: DiskErrorSender,
     metrics: Arc<Metrics>,
     times: Arc<Mutex<WriteTimes>>,
 }
@@ -382,7 +384,7 @@ struct Writer {
 impl Writer {
     async fn run(
         self,
-        mut queue: mpsc::Receiver<Job>,
+        mut queue: mpsc::Receiver<WriteJob>,
         take_committed: impl Fn() -> Option<LogPosition>,
         guard: ThreadGuard,
     ) {
@@ -398,7 +400,7 @@ impl Writer {
                 next = if stopping || group.bytes >= GROUP_BYTES_MAX { None } else { queue.try_recv().ok() };
             }
             committed = take_committed().or(committed);
-            // Never ahead of the log as this group leaves it.
+            // The stored commit position must not be ahead of the log after this group.
             let last = group.last.unwrap_or(*self.durable.borrow());
             if let Some(position) = committed.take_if(|position| Some(*position) <= last) {
                 group.operations.push(StorageOperation::SaveCommitted(position));
@@ -414,15 +416,15 @@ impl Writer {
     }
 
     fn commit(&self, group: Group) {
-        let fault = self.fault.borrow().clone();
+        let disk_error = self.disk_error.borrow().clone();
         let is_vote = |operation: &StorageOperation| matches!(operation, StorageOperation::SaveVote(_));
         let durability = match &self.flusher {
             _ if without!("vote-sync") && group.operations.iter().all(is_vote) => Durability::OperatingSystem,
-            Some(_) if !group.needs_disk => Durability::OperatingSystem,
-            None if without!("sync") && !group.needs_disk => Durability::OperatingSystem,
+            Some(_) if !group.needs_fsync => Durability::OperatingSystem,
+            None if without!("sync") && !group.needs_fsync => Durability::OperatingSystem,
             _ => Durability::Fsync,
         };
-        let result = match fault {
+        let result = match disk_error {
             Some(error) => Err(error),
             None => match self.engine.write(&group.operations, durability) {
                 Err(StorageError::Io { action: "sync", .. }) if without!("sync-error") => Ok(()),
@@ -439,13 +441,13 @@ impl Writer {
                 if let Some(last) = group.last {
                     self.durable.send_replace(last);
                 }
-                // The newest first, which covers the others. openraft collects reports that follow each other for a
-                // microsecond, which its timer makes a millisecond.
+                // The newest callback goes first, since it covers the others. openraft batches consecutive completions
+                // for a microsecond, which its timer rounds up to a millisecond.
                 for callback in group.callbacks.into_iter().rev() {
                     callback.io_completed(Ok(()));
                 }
                 for done in group.saves {
-                    // The caller may be gone; the save stands.
+                    // The caller may have stopped waiting.
                     let _ = done.send(Ok(()));
                 }
             }
@@ -457,19 +459,19 @@ impl Writer {
                 for done in group.saves {
                     let _ = done.send(Err(error.clone()));
                 }
-                self.fault.send_replace(Some(error));
+                self.disk_error.send_replace(Some(error));
             }
         }
     }
 }
 
-/// What one write makes durable.
+/// The operations of one group commit.
 #[derive(Default)]
 struct Group {
-    /// Whether it holds what must be on the disk under every policy: a node that forgets its vote elects two leaders of
-    /// one term, one that forgets the other members takes itself for the sole voter, and one that forgets which entries
-    /// were replaced has a state that does not belong to its log.
-    needs_disk: bool,
+    /// Whether the group must be fsynced under every policy. A node that loses its vote elects two leaders in one term.
+    /// A node that loses the membership considers itself the sole voter. A node that loses a truncation has a state
+    /// that does not match its log.
+    needs_fsync: bool,
     /// Number of appended entries.
     entries: u64,
     operations: Vec<StorageOperation>,
@@ -481,30 +483,30 @@ struct Group {
 }
 
 impl Group {
-    /// Adds a job. Returns whether it asks to stop.
-    fn add(&mut self, job: Job) -> bool {
+    /// Adds a job. Returns whether the job is `Stop`.
+    fn add(&mut self, job: WriteJob) -> bool {
         match job {
-            Job::Append { records, has_membership, callback } => {
-                self.needs_disk |= has_membership;
+            WriteJob::Append { records, has_membership, callback } => {
+                self.needs_fsync |= has_membership;
                 self.entries += records.len() as u64;
                 self.last = records.last().map(|record| Some(record.position)).or(self.last);
                 self.bytes += records.iter().map(|record| record.payload.len()).sum::<usize>();
                 self.operations.extend(records.into_iter().map(StorageOperation::Append));
                 self.callbacks.push(callback);
             }
-            Job::Truncate { last, done } => {
-                self.needs_disk = true;
+            WriteJob::Truncate { last, done } => {
+                self.needs_fsync = true;
                 self.last = Some(last);
                 self.operations.push(StorageOperation::TruncateAfter(last.map(|last| last.index)));
                 self.saves.push(done);
             }
-            Job::Purge(upto) => self.operations.push(StorageOperation::PurgeTo(upto)),
-            Job::Save { operation, done } => {
-                self.needs_disk = true;
+            WriteJob::Purge(upto) => self.operations.push(StorageOperation::PurgeTo(upto)),
+            WriteJob::Save { operation, done } => {
+                self.needs_fsync = true;
                 self.operations.push(operation);
                 self.saves.push(done);
             }
-            Job::Stop => return true,
+            WriteJob::Stop => return true,
         }
         false
     }
@@ -635,14 +637,14 @@ mod tests {
         let engine = Arc::new(MemoryStorageEngine::default());
         let mut log = start(&engine);
         append(&mut log, vec![blank(1, 0)]).await.unwrap();
-        // A hole: the engine refuses it as a broken disk would.
+        // The engine rejects a gap in the log with an error, as a broken disk would.
         append(&mut log, vec![blank(1, 5)]).await.unwrap_err();
         append(&mut log, vec![blank(1, 6)]).await.unwrap_err();
         log.save_vote(&RaftVote::new(3, 1)).await.unwrap_err();
-        assert!(log.fault().borrow().is_some());
+        assert!(log.disk_error().borrow().is_some());
     }
 
-    /// An engine that writes only what it is allowed to.
+    /// An engine whose writes block until the test allows each of them.
     struct Gated(MemoryStorageEngine, Mutex<std::sync::mpsc::Receiver<()>>);
 
     impl StorageEngine for Gated {
@@ -723,7 +725,7 @@ mod tests {
         append(&mut log, vec![membership(4)]).await.unwrap();
         append(&mut log, vec![blank(1, 5)]).await.unwrap();
         log.stop().await;
-        // The last write is that of the stop, and empty.
+        // The last write is the empty group that `stop` causes.
         assert_eq!(engine.1.lock()[4..], [WRITTEN, SYNCED, FSYNC, WRITTEN, WRITTEN, SYNCED]);
     }
 

@@ -6,20 +6,20 @@ use crate::consensus::types::{Entry, to_position};
 use crate::limits::ENTRIES_IN_FLIGHT_MAX;
 use crate::storage::LogPosition;
 
-/// Payload bytes of one read: what one message to a peer carries.
+/// The maximum payload bytes of one read, and so of one message to a peer.
 pub(super) const READ_BYTES_MAX: usize = 1 << 20;
-/// Bytes of entries that are kept; older ones are read from disk. A follower that keeps up needs none of those, and
-/// every server pays for this memory all the time.
+/// Bytes of entries that are cached. Older entries are read from disk, but a follower that keeps up needs none of them,
+/// and every server uses this memory all the time.
 const WINDOW_BYTES: usize = 4 << 20;
-/// The limit while the window holds no more entries than may be in flight, since all of those are still needed.
+/// The limit while the window holds no more entries than may be in flight, since all of those entries are still needed.
 const WINDOW_BYTES_MAX: usize = 16 << 20;
 
 /// The most recent entries, and the bounds of the log.
 #[derive(Default)]
 pub(super) struct Window {
-    /// Consecutive; together with the disk they are the whole log.
+    /// Consecutive entries, each with its size. Together with the entries on disk, they are the whole log.
     entries: VecDeque<(Entry, usize)>,
-    /// What `entries` take in memory.
+    /// The memory that `entries` use.
     bytes: usize,
     /// The last entry of the log; `None` if the log holds none.
     pub(super) last: Option<LogPosition>,
@@ -55,14 +55,14 @@ impl Window {
         entries
     }
 
-    /// Appends an entry that takes this much memory.
+    /// Appends an entry that uses `bytes` of memory.
     pub(super) fn push(&mut self, entry: Entry, bytes: usize) {
         self.last = Some(to_position(&entry.log_id));
         self.bytes += bytes;
         self.entries.push_back((entry, bytes));
     }
 
-    /// Forgets the oldest entries that are on the disk, down to the limits.
+    /// Evicts the oldest durable entries, until the window is within its limits.
     pub(super) fn trim(&mut self, durable: Option<LogPosition>) {
         while self.bytes > WINDOW_BYTES_MAX || (self.bytes > WINDOW_BYTES && self.entries.len() > ENTRIES_IN_FLIGHT_MAX)
         {

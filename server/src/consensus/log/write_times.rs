@@ -1,13 +1,13 @@
-//! How long the log's disk takes, for the timeouts that have to allow for it.
+//! The write latency of the log's disk, for the timeouts that have to allow for it.
 
 use std::time::Duration;
 
 use crate::clock::Moment;
 
-/// The writes of one log.
+/// The timing of one log's writes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct WriteTimes {
-    /// When the write that is under way began.
+    /// When the write in progress began.
     pub(super) began: Option<Moment>,
     /// How long the last write took.
     pub(crate) last: Duration,
@@ -16,7 +16,7 @@ pub(crate) struct WriteTimes {
 }
 
 impl WriteTimes {
-    /// For how long a write has been under way; zero if none is.
+    /// For how long a write has been in progress; zero if there is none.
     pub(crate) fn pending_for(&self) -> Duration {
         self.began.map_or(Duration::ZERO, |began| Moment::now().since(began))
     }

@@ -1,16 +1,17 @@
-//! Forms a new cluster, and finds out whether this node may take part in an existing one.
+//! Bootstraps a new cluster, and finds out whether this node may take part in an existing cluster.
 //!
-//! A fresh cluster is formed once, by the initial voter with the lowest id, after *every* initial member has said
-//! hello: all fresh, all with the same list. Their incarnations go into the first membership. Since the one node that
-//! may form it asks everybody first, a node whose peers already form a cluster never bootstraps another.
+//! A new cluster is formed once, by the *founder*: the initial voter with the lowest ID. The founder waits until
+//! *every* initial member has responded to a hello request, all without data and all with the same `initial_cluster`.
+//! Their incarnations go into the first membership. Since only the founder may form a cluster, and it asks all members
+//! first, a node whose peers already form a cluster never bootstraps another.
 //!
 //! Members that are marked as joining are asked too: they may have joined long ago, and have the data that the founder
-//! has lost. But they may also be started only once the cluster runs, so the founder does not wait for them for long.
+//! has lost. But they may also be started only once the cluster runs, so the founder waits for them only briefly.
 //!
-//! A restarted node says hello too, to learn whether the cluster still knows this data directory, and whether another
-//! process has a copy of it (`identity`). So does a node that waits to be added, and a member that hears no leader or
-//! leads without a quorum: it may have been removed or replaced, or addresses may have changed (`membership::manager`).
-//! `handshake` decides what the responses mean.
+//! A restarted node sends hellos too, to learn whether the cluster still knows its data directory, and whether another
+//! process runs on a clone of it (`peers::identity`). So does a node that waits to be added, and a member that hears
+//! from no leader or leads without a quorum: that member may have been removed or replaced, or addresses may have
+//! changed (`membership::manager`). `handshake` interprets the responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -25,7 +26,8 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::handshake::{
-    Hellos, LocalMembership, Probe, Round, Stage, Standing, Step, Verdict, are_all_empty, check_directory, next_step,
+    Hellos, LocalMembership, MemberStatus, Probe, Round, Stage, Step, Verdict, are_all_empty, check_directory,
+    next_step,
 };
 use super::replacement::SelfReplacement;
 use crate::config::Profile;
@@ -42,14 +44,14 @@ use crate::storage::{FileAccess, Identity};
 
 /// Pause between two rounds of hellos of a node that waits to be a member.
 const HELLO_PERIOD: Duration = Duration::from_millis(100);
-/// Longest pause between two rounds of a member, which only checks that the cluster still has it.
+/// The longest pause between two rounds of a member, which only checks that it is still in the membership.
 const HELLO_PERIOD_MAX: Duration = Duration::from_secs(5);
 /// Rounds between two log lines about missing nodes.
 const ROUNDS_PER_REPORT: u32 = 50;
 /// Rounds in which a founder waits for joining members that do not respond: three seconds if they refuse connections,
 /// and much longer if the hellos time out.
 const JOINING_ROUNDS: u32 = 30;
-/// Rounds, about a second, after which a node that is still confined says so.
+/// The number of rounds, about a second, after which a node that is still confined logs a warning.
 const CONFINED_ROUNDS: u32 = 3;
 
 const CONFINED: &str = "this node may be a copy, and stays out of the cluster in its data: its configuration has the \
@@ -57,29 +59,29 @@ const CONFINED: &str = "this node may be a copy, and stays out of the cluster in
     or all new addresses on every member if all have moved; to use a copy, stop it and make it a separate cluster \
     with `d-engine snapshot restore --from-data-dir` or `d-engine etcd --force-new-cluster`";
 
-const OUT_OF_TOUCH: &str = "this node hears no leader that has a quorum: start or reconnect the missing members; if a \
+const ISOLATED: &str = "this node hears no leader that has a quorum: start or reconnect the missing members; if a \
     member's address is outdated or unknown, make sure that no copy of it can run elsewhere, and restart this node \
     with that member's current address in cluster.initial_cluster (--initial-cluster)";
 
-/// What this node says about itself, and the list it was started with.
+/// This node's identity, addresses and initial cluster, and the state of its handshakes with the other nodes.
 pub(crate) struct Bootstrap {
     pub(crate) local: Arc<LocalIdentity>,
     /// Sorted by id, this node included.
     pub(crate) initial_cluster: Vec<v1::InitialMember>,
-    /// If set, the cluster exists, and a new one is formed only once this file is there.
+    /// If set, the cluster is expected to exist, and a new cluster is formed only once this file exists.
     pub(crate) new_cluster_file: Option<PathBuf>,
     pub(crate) file_access: FileAccess,
     pub(crate) client_address: String,
     pub(crate) application_address: String,
     pub(crate) timings: Timings,
-    /// Whether this node has looked for another process with its data directory since it started, and found none.
-    pub(crate) is_only_process: watch::Sender<bool>,
-    /// The first message from a cluster that has another data directory as its member at this node's address.
-    pub(crate) misdirected: OnceLock<v1::Route>,
+    /// Whether this node has checked for a running clone of its data directory since it started, and found none.
+    pub(crate) has_no_clone: watch::Sender<bool>,
+    /// The route of the first message from a cluster whose member at this node's address has another data directory.
+    pub(crate) misdirected_route: OnceLock<v1::Route>,
     /// The incarnations from which this data directory was recovered: see `forced`.
     pub(crate) former_incarnations: Vec<u64>,
     pub(crate) stop_record: StopRecord,
-    /// The recorded peer address, while this process responds there and not at its configured one.
+    /// The recorded peer address, while this process responds there and not at its configured address.
     pub(crate) kept_address: Mutex<Option<String>>,
     pub(crate) address_warning: RepeatedWarning,
     pub(crate) self_replacement: Arc<SelfReplacement>,
@@ -87,7 +89,7 @@ pub(crate) struct Bootstrap {
     pub(crate) waiting: Mutex<Option<String>>,
 }
 
-/// The nodes that are not there, with what was found at each of their addresses.
+/// The nodes that did not respond as expected, with the problem at each of their addresses.
 type Missing = BTreeMap<u32, Vec<String>>;
 
 fn describe_missing(missing: &Missing) -> String {
@@ -95,8 +97,8 @@ fn describe_missing(missing: &Missing) -> String {
     clauses.collect::<Vec<_>>().concat()
 }
 
-/// Logged with the id of the member, where it is, and where the copy is.
-pub(super) const COPY_FOUND: &str = "two processes use this member's data directory or a copy of it: the process at \
+/// Logged with the member's ID, its address, and the clone's address.
+pub(super) const CLONE_FOUND: &str = "two processes use this member's data directory or a copy of it: the process at \
                                      the member's known address remains the member; stop the copy";
 
 impl Bootstrap {
@@ -157,7 +159,7 @@ impl Bootstrap {
             in_place_at: effective
                 .log_id()
                 .as_ref()
-                .filter(|_| self.is_in_place(effective, committed))
+                .filter(|_| self.is_at_recorded_address(effective, committed))
                 .map(log_id_to_wire),
             committed_address: committed
                 .get_node(&route.from)
@@ -166,12 +168,12 @@ impl Bootstrap {
                 })
                 .map_or_else(String::new, |member| member.peer_address.clone()),
             former_incarnations: self.former_incarnations.clone(),
-            // The service for the peers fills in the rest.
+            // The peer service fills in the rest.
             ..Default::default()
         }
     }
 
-    /// Where this node is reached; `None` if the list it was started with does not say.
+    /// This node's addresses; `None` if `initial_cluster` does not list the node.
     pub(crate) fn addresses(&self) -> Option<v1::Addresses> {
         let own = self.initial_cluster.iter().find(|member| member.id == self.local.node_id)?;
         Some(v1::Addresses {
@@ -181,7 +183,7 @@ impl Bootstrap {
         })
     }
 
-    /// Says hello to the node at `address`, which is expected to be `to`; 0: any node.
+    /// Sends a hello request to the node at `address`, which is expected to have the ID `to`; 0: any node.
     pub(super) async fn hello(&self, peers: &Peers, to: u32, address: &str) -> Result<v1::HelloResponse, String> {
         let hello = peers.hello(to, address, self.initial_cluster.clone(), self.addresses()).await?;
         if Some(hello.cluster_id) == self.local.cluster_id() {
@@ -190,9 +192,9 @@ impl Bootstrap {
         Ok(hello)
     }
 
-    /// Forms the cluster, or waits until it is formed and has this node. A member says hello until all others have
-    /// confirmed it and the membership records its addresses. It does so again whenever the leader falls silent: this
-    /// node may have been removed, or the others may have moved.
+    /// Forms the cluster, or waits until the cluster is formed and has this node as a member. A member sends hellos
+    /// until all others have confirmed it and the membership records its addresses. It does so again whenever the
+    /// leader stops responding: this node may have been removed, or the others may have moved.
     pub(crate) async fn run(
         &self,
         raft: Raft,
@@ -214,8 +216,8 @@ impl Bootstrap {
             }
             let cluster_id = self.local.cluster_id();
             let asks_all = hellos.is_empty();
-            let asked = self.ask(&peers, &local_membership, &mut hellos, stage).await;
-            if asked.is_err()
+            let result = self.send_hellos(&peers, &local_membership, &mut hellos, stage).await;
+            if result.is_err()
                 && !guard!("outdated-hellos", local_membership.is_member)
                 && (self.local.cluster_id() != cluster_id
                     || self.local_membership(&raft).await.is_some_and(|now| now.is_member))
@@ -225,28 +227,29 @@ impl Bootstrap {
                 hellos.clear();
                 continue;
             }
-            let missing = asked?;
+            let missing = result?;
             self.self_replacement.update_request(self.local.incarnation, local_membership.may_be_successor, &hellos);
             if local_membership.is_member {
-                self.look_for_itself(&peers, &local_membership, &hellos).await?;
+                self.check_for_clone(&peers, &local_membership, &hellos).await?;
                 if rounds % ROUNDS_PER_REPORT == CONFINED_ROUNDS && peers.addresses.current().is_confined() {
                     reached!("clone/confined");
                     tracing::warn!("{CONFINED}");
                 }
             }
             has_met_cluster |=
-                local_membership.is_member || !are_all_empty(&hellos) || self.misdirected.get().is_some();
+                local_membership.is_member || !are_all_empty(&hellos) || self.misdirected_route.get().is_some();
             let awaits_joining = (has_met_cluster || rounds < JOINING_ROUNDS) && !without!("ask-joining");
             let awaited = missing.keys().filter(|id| awaits_joining || !self.is_joining(**id));
-            let step = next_step(self.standing(&local_membership), &hellos, awaited.count());
-            let is_out_of_touch = local_membership.is_member && self.is_out_of_touch(&leadership);
-            // Unless this node has accepted a move, a leader at an unknown address may lead a cluster of copies.
-            let has_missed_move = is_out_of_touch && peers.addresses.current().has_moves();
+            let step = next_step(self.status(&local_membership), &hellos, awaited.count());
+            let is_isolated = local_membership.is_member && self.is_isolated(&leadership);
+            // Unless this node has accepted a move, a leader at an unknown address may lead a cluster of clones.
+            let has_missed_move = is_isolated && peers.addresses.current().has_moves();
             if step == Step::Announce || has_missed_move {
                 self.announce_to_leader(&peers, &local_membership, &hellos).await;
             }
             match step {
-                // Until its entry is committed, it may have to renew or withdraw its request.
+                // Until its membership entry is committed, this node may have to renew or withdraw its replacement
+                // request.
                 Step::Confirm if local_membership.may_be_successor => hellos.clear(),
                 Step::Confirm => {
                     if stage == Stage::Starting && local_membership.members.len() == 1 {
@@ -265,10 +268,10 @@ impl Bootstrap {
                 }
                 Step::Retry => {
                     // A member that is down must not keep this node from asking the others again.
-                    if period == HELLO_PERIOD_MAX && is_out_of_touch {
+                    if period == HELLO_PERIOD_MAX && is_isolated {
                         hellos.clear();
                         if asks_all && missing_warning.is_due() {
-                            tracing::warn!("{OUT_OF_TOUCH}{}", describe_missing(&missing));
+                            tracing::warn!("{ISOLATED}{}", describe_missing(&missing));
                         }
                     }
                     period = (2 * period).min(HELLO_PERIOD_MAX);
@@ -286,19 +289,20 @@ impl Bootstrap {
         }
     }
 
-    /// Only the leader records an address: a new one, or one that `cluster_move` has erased. The leader may have joined or
-    /// moved since this node's last entry, and so may every member that knows it.
+    /// Sends this node's addresses to the leader, because only the leader records an address: a new address, or one
+    /// that `cluster_move` has erased. The leader may have joined or moved since this node's last entry, and so may
+    /// every member that knows the leader.
     async fn announce_to_leader(&self, peers: &Peers, local_membership: &LocalMembership, hellos: &Hellos) {
         let newcomers = self.initial_cluster.iter().filter(|listed| !local_membership.members.contains_key(&listed.id));
         let newcomers = join_all(newcomers.map(|listed| self.hello(peers, listed.id, &listed.address))).await;
         let newcomers = newcomers.iter().flatten().filter(|hello| Some(hello.cluster_id) == self.local.cluster_id());
         let leaders = hellos.values().chain(newcomers).map(|hello| (hello.leader_id, &hello.leader_address));
-        let unasked: BTreeSet<_> =
+        let uncontacted: BTreeSet<_> =
             leaders.filter(|(id, _)| ![0, self.local.node_id].contains(id) && !hellos.contains_key(id)).collect();
-        join_all(unasked.into_iter().map(|(id, address)| self.hello(peers, id, address))).await;
+        join_all(uncontacted.into_iter().map(|(id, address)| self.hello(peers, id, address))).await;
     }
 
-    /// Whether the nodes may take their cluster for a new one.
+    /// Whether this node may treat the empty initial members as a new cluster.
     async fn may_form_cluster(&self) -> bool {
         let Some(file) = self.new_cluster_file.clone() else {
             return guard!("empty-majority", !self.self_replacement.was_ever_requested());
@@ -306,32 +310,33 @@ impl Bootstrap {
         crate::work::spawn_blocking(move || guard!("existing-cluster", file.exists())).await.unwrap_or(false)
     }
 
-    /// The first member of an etcd cluster often lists only itself for good, so it has no member to ask after it has lost
-    /// its data. Before a named member forms a cluster alone, it gives the members that it may have had time to call.
+    /// The first member of an etcd cluster often lists only itself permanently, so it has no member to ask after it has
+    /// lost its data. So before a member with an etcd name forms a cluster alone, it waits for requests from any former
+    /// peers.
     async fn listen_for_former_cluster(&self) -> Result<(), MembershipRefused> {
         if self.initial_cluster.len() > 1 || Profile::parse(&self.application_address).is_none() {
             return Ok(());
         }
         // Counted in rounds, so that a stall of this process does not use up the time.
         for _ in 0..self.timings.liveness_timeout().as_millis().div_ceil(HELLO_PERIOD.as_millis()) {
-            if self.misdirected.get().is_some() {
+            if self.misdirected_route.get().is_some() {
                 break;
             }
             tokio::time::sleep(HELLO_PERIOD).await;
         }
-        self.misdirected.get().map_or(Ok(()), |route| {
+        self.misdirected_route.get().map_or(Ok(()), |route| {
             check_directory(route.to, self.local.incarnation, route.cluster_id, route.to_incarnation)
         })
     }
 
-    /// Why this node does not belong to a cluster yet, in the words of its log; `None` if it does.
+    /// Why this node does not belong to a cluster yet, in the words of its log messages; `None` if it does.
     pub(crate) fn problem(&self) -> Option<String> {
         let waiting = || self.waiting.lock().clone().unwrap_or_else(|| "it is contacting the other members".to_owned());
         let unjoined = || self.local.cluster_id().is_none().then(|| format!("not in a cluster yet: {}", waiting()));
         self.self_replacement.problem().or_else(unjoined)
     }
 
-    /// Records what keeps this node from being a member, and logs it now and then.
+    /// Records why this node is not a member yet, and logs the reason periodically.
     fn report_waiting(&self, missing: &Missing, alone: bool, round: u32) {
         let founder = self.founder().unwrap_or_default();
         let is_joining = self.is_joining(self.local.node_id);
@@ -367,15 +372,16 @@ impl Bootstrap {
         *self.waiting.lock() = Some(reason);
     }
 
-    /// Looks for another process that has this node's data directory: see `identity`. Also finds out whether the
-    /// configured address is outdated, as it may be for years in etcd, which reads it only at the first start.
-    async fn look_for_itself(
+    /// Checks for another process on a clone of this node's data directory: see `peers::identity`. Also finds out
+    /// whether the configured address is outdated, as it may be for years in etcd, which reads it only at the first
+    /// start.
+    async fn check_for_clone(
         &self,
         peers: &Peers,
         local_membership: &LocalMembership,
         hellos: &Hellos,
     ) -> Result<(), MembershipRefused> {
-        // A node without a port is nowhere.
+        // A node that listens on no port has no address to check.
         let own = self.initial_cluster.iter().find(|member| member.id == self.local.node_id);
         if let Some(configured) = own.map(|own| &own.address).filter(|_| !self.client_address.is_empty()) {
             let recorded = local_membership.members.get(&self.local.node_id).map(|member| &member.peer_address);
@@ -391,17 +397,17 @@ impl Bootstrap {
                 self.kept_address.lock().take();
             } else if let Some(recorded) = recorded.filter(|recorded| is_here(recorded)) {
                 self.keep_address(recorded, configured);
-                // A copy there is no reason for the member to stop.
+                // A clone at the configured address is no reason for the member to stop.
                 found.remove(configured);
             }
-            found.retain(|_, hello| self.local.is_double(hello.node_id, hello.incarnation, hello.process));
+            found.retain(|_, hello| self.local.is_clone(hello.node_id, hello.incarnation, hello.process));
             if let Some(there) = found.into_keys().next() {
                 reached!("clone/stops");
                 let (here, there) = (configured.clone(), there.clone());
                 return Err(MembershipRefused::InUse { node_id: self.local.node_id, here, there });
             }
         }
-        self.is_only_process.send_replace(true);
+        self.has_no_clone.send_replace(true);
         Ok(())
     }
 
@@ -415,7 +421,8 @@ impl Bootstrap {
         }
     }
 
-    /// Asks openraft's core, since its metrics are still empty right after the start. `None`: it has stopped.
+    /// Reads the membership from openraft's core, since its metrics are still empty right after startup. `None`:
+    /// openraft has stopped.
     async fn local_membership(&self, raft: &Raft) -> Option<LocalMembership> {
         let memberships = raft.with_raft_state(|state| {
             (state.membership_state.effective().clone(), state.membership_state.committed().clone())
@@ -425,37 +432,44 @@ impl Bootstrap {
         let own = members.get(&self.local.node_id);
         let is_member = own.is_some_and(|member| member.incarnation == self.local.incarnation);
         let is_voter = is_member && membership.voter_ids().any(|id| id == self.local.node_id);
-        let is_in_place = self.is_in_place(&membership, &committed);
+        let is_at_recorded_address = self.is_at_recorded_address(&membership, &committed);
         let committed = committed.membership().get_node(&self.local.node_id);
         let is_committed = committed.is_some_and(|member| member.incarnation == self.local.incarnation);
         let may_be_successor = self.self_replacement.is_enabled && !is_voter && !is_committed;
-        Some(LocalMembership { members, position: *membership.log_id(), is_member, is_in_place, may_be_successor })
+        Some(LocalMembership {
+            members,
+            position: *membership.log_id(),
+            is_member,
+            is_at_recorded_address,
+            may_be_successor,
+        })
     }
 
-    fn standing(&self, local_membership: &LocalMembership) -> Standing {
+    fn status(&self, local_membership: &LocalMembership) -> MemberStatus {
         let own = local_membership.members.get(&self.local.node_id);
         match local_membership.is_member {
-            true if self.is_elsewhere(own) => Standing::Unrecorded,
-            true => Standing::Recorded,
+            true if self.has_unrecorded_addresses(own) => MemberStatus::Unrecorded,
+            true => MemberStatus::Recorded,
             false if local_membership.members.is_empty() && self.founder() == Some(self.local.node_id) => {
-                Standing::Founder
+                MemberStatus::Founder
             }
-            false => Standing::Outside,
+            false => MemberStatus::NonMember,
         }
     }
 
-    /// Whether this node has other addresses than those of its record in the membership.
-    fn is_elsewhere(&self, recorded: Option<&Member>) -> bool {
-        recorded.zip(self.addresses()).is_some_and(|(recorded, addresses)| !is_at(recorded, &addresses))
+    /// Whether this node's addresses differ from its record in the membership.
+    fn has_unrecorded_addresses(&self, recorded: Option<&Member>) -> bool {
+        recorded.zip(self.addresses()).is_some_and(|(recorded, addresses)| !has_addresses(recorded, &addresses))
     }
 
-    /// Whether its peers reach this node at `address`, by its configuration.
-    pub(super) fn is_at(&self, address: &str) -> bool {
+    /// Whether this node's configured peer address is `address`.
+    pub(super) fn is_configured_at(&self, address: &str) -> bool {
         self.addresses().is_none_or(|own| own.peer == address)
     }
 
-    /// Whether this node runs where its log has it. A move that a later leader may still discard does not count.
-    fn is_in_place(&self, latest: &StoredMembership, committed: &StoredMembership) -> bool {
+    /// Whether this node runs at the peer address that its log records. A move that a later leader may still discard
+    /// does not count.
+    fn is_at_recorded_address(&self, latest: &StoredMembership, committed: &StoredMembership) -> bool {
         let is_here = |membership: &StoredMembership| {
             let own =
                 membership.get_node(&self.local.node_id).filter(|own| own.incarnation == self.local.incarnation)?;
@@ -464,16 +478,16 @@ impl Bootstrap {
         is_here(latest) == Some(true) && is_here(committed) != Some(false)
     }
 
-    /// Whether this node hears no leader, or leads without a quorum.
-    fn is_out_of_touch(&self, leadership: &Leadership) -> bool {
+    /// Whether this node hears from no leader, or leads without a quorum.
+    fn is_isolated(&self, leadership: &Leadership) -> bool {
         match leadership.role() {
             Role::Leader => leadership.has_lost_quorum() && !without!("predecessor-stops"),
             _ => leadership.leader_silent_for() > self.timings.liveness_timeout(),
         }
     }
 
-    /// Waits until this node is out of touch, or the membership records other addresses for it, such as those of a copy
-    /// that ran while it was paused. Returns false once the node has stopped.
+    /// Waits until this node is isolated, or the membership records other addresses for it, such as those of a clone
+    /// that ran while this node was paused. Returns false once the node has stopped.
     async fn wait_until_hello_is_due(&self, raft: &Raft, leadership: &Leadership) -> bool {
         loop {
             tokio::time::sleep(self.timings.liveness_timeout()).await;
@@ -481,17 +495,17 @@ impl Bootstrap {
                 return false;
             }
             let recorded = raft.metrics().borrow_watched().membership_config.clone();
-            if self.is_out_of_touch(leadership)
-                || self.is_elsewhere(recorded.membership().get_node(&self.local.node_id))
+            if self.is_isolated(leadership)
+                || self.has_unrecorded_addresses(recorded.membership().get_node(&self.local.node_id))
             {
                 return true;
             }
         }
     }
 
-    /// Says hello to every node that has not answered yet. A node that is no member asks all of them in every round,
-    /// since their answers change. Returns the nodes that did not answer.
-    async fn ask(
+    /// Sends a hello to every node that has not responded yet. A node that is not a member asks all nodes in every
+    /// round, since their responses change. Returns the nodes that did not respond.
+    async fn send_hellos(
         &self,
         peers: &Peers,
         local_membership: &LocalMembership,
@@ -529,7 +543,7 @@ impl Bootstrap {
         let mut missing = Missing::new();
         for Probe { id, address, response } in &probes {
             let problem = match response {
-                Ok(hello) => act_on(&round, peers, &self.address_warning, *id, address, hello)?,
+                Ok(hello) => apply_verdict(&round, peers, &self.address_warning, *id, address, hello)?,
                 Err(reason) => Some(reason.as_str()),
             };
             if let Some(problem) = problem {
@@ -543,7 +557,7 @@ impl Bootstrap {
         Ok(missing)
     }
 
-    /// The addresses at which to ask each node. A member leaves out those that have answered.
+    /// The addresses at which to ask each node. A member omits the nodes that have responded.
     fn addresses_to_ask(
         &self,
         peers: &Peers,
@@ -581,8 +595,8 @@ impl Bootstrap {
         addresses
     }
 
-    /// Warns of initial members that belong to other clusters: nodes that first ran alone have a cluster each, and
-    /// never become one by listing each other. Each node is asked once.
+    /// Warns of initial members that belong to other clusters: nodes that first ran alone each have their own cluster,
+    /// and never merge by listing each other. Each node is asked once.
     async fn warn_of_other_clusters(&self, peers: &Peers) {
         for other in &self.initial_cluster {
             if other.id != self.local.node_id
@@ -617,7 +631,8 @@ impl Bootstrap {
         voters.map(|member| member.id).min()
     }
 
-    /// Writes the first membership. After a crash in between, this is repeated with the same cluster id.
+    /// Saves the cluster ID and writes the first membership. After a crash in between, the next start uses the same
+    /// cluster ID.
     async fn form_cluster(&self, raft: &Raft, log: &Log, hellos: &Hellos) {
         let cluster_id = self.local.cluster_id().unwrap_or_else(|| fastrand::u64(1..));
         let identity = Identity {
@@ -648,12 +663,12 @@ impl Bootstrap {
             _ => tracing::info!(cluster, "formed the cluster"),
         }
         if let Some(file) = self.new_cluster_file.clone() {
-            // If it stays, it has no effect: from now on, there is data.
+            // If the removal fails, the file has no effect, because the node has data from now on.
             let _ = crate::work::spawn_blocking(self.file_access.guard(move || std::fs::remove_file(file))).await;
         }
     }
 
-    /// What the membership records of an initial member; without a hello it is this node.
+    /// The membership record of an initial member. `hello` is `None` for this node.
     fn member_of(&self, initial: &v1::InitialMember, hello: Option<&v1::HelloResponse>) -> Member {
         Member {
             peer_address: initial.address.clone(),
@@ -666,7 +681,7 @@ impl Bootstrap {
 }
 
 /// Acts on the verdict about one response. Returns why the response does not count, if it does not.
-fn act_on(
+fn apply_verdict(
     round: &Round<'_>,
     peers: &Peers,
     address_warning: &RepeatedWarning,
@@ -687,10 +702,10 @@ fn act_on(
         Verdict::OtherIncarnation => return Ok(Some("it has a different data directory")),
         Verdict::Duplicate { original } => {
             reached!("clone/found-by-member");
-            tracing::warn!(member = id, at = original, copy = address, "{COPY_FOUND}");
+            tracing::warn!(member = id, at = original, copy = address, "{CLONE_FOUND}");
             return Ok(Some("a copy of the member responds at this address"));
         }
-        Verdict::Stranger(mismatch) => {
+        Verdict::UnexpectedNode(mismatch) => {
             reached!("handshake/stranger");
             if round.cluster_id.is_some() && address_warning.is_due() {
                 tracing::warn!(
@@ -701,7 +716,7 @@ fn act_on(
             return Ok(Some("another node responds at this address"));
         }
     }
-    // Releases up to 0.4.0 have admitted such members. Neither side can tell which of them is wrong.
+    // Releases up to 0.4.0 admitted such members. Neither side can tell which state machine is the wrong one.
     if round.local_membership.is_member && !are_compatible(round.state_machine, &hello.state_machine) {
         tracing::error!(
             member = id,
@@ -715,7 +730,7 @@ fn act_on(
 
 /// Whether the membership records these addresses of the member, or did until an operator replaced the peer address:
 /// see `placement`.
-pub(super) fn is_at(member: &Member, addresses: &v1::Addresses) -> bool {
+pub(super) fn has_addresses(member: &Member, addresses: &v1::Addresses) -> bool {
     let is_recorded = member.peer_address == addresses.peer && member.application_address == addresses.application;
     let was_replaced = || {
         let moved =
@@ -725,8 +740,9 @@ pub(super) fn is_at(member: &Member, addresses: &v1::Addresses) -> bool {
     member.client_address == addresses.client && (is_recorded || was_replaced())
 }
 
-/// Whether a member that has moved has yet to get its vote back, or was absent when its cluster moved and has yet to report
-/// its addresses (`cluster_move`). It may then return without the entry that records the move.
+/// Whether a member may return to its former address without the entry that records its move. That is so while a moved
+/// member has not been promoted again, and while a member that was absent when its cluster moved has not reported its
+/// addresses (`cluster_move`).
 pub(super) fn may_abort_move(membership: &StoredMembership, id: u32) -> bool {
     let Some(member) = membership.get_node(&id).filter(|member| member.moved_from().is_none()) else { return false };
     let is_learner = membership.get_joint_config().last().is_some_and(|voters| !voters.contains(&id));

@@ -1,8 +1,8 @@
 //! Makes one change of the membership, as the leader: adds, promotes, demotes, moves or removes a member.
 //!
-//! Removing a voter takes three log entries: one into joint consensus and one out of it, after which it is a learner
-//! that nobody promotes, and one that removes it. If the leader dies in between, a learner is left, and asking again
-//! removes it.
+//! Removing a voter takes three log entries: one into joint consensus, one out of it, after which the member is a
+//! learner that is not promotable, and one that removes the learner. If the leader fails in between, the learner
+//! remains, and a retry of the request removes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,9 +12,9 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::{ChangeMembers, Precondition};
 
-use super::introduction::with_addresses;
+use super::announcement::with_addresses;
 use super::manager::MembershipTask;
-use super::request::{ChangeError, Job, MemberChange};
+use super::request::{ChangeError, ChangeRequest, MemberChange};
 use super::view::View;
 use crate::clock::Moment;
 use crate::consensus::peers::reported_level;
@@ -22,9 +22,9 @@ use crate::consensus::types::{LogId, Member, Types, change_membership};
 use crate::state_machine::are_compatible;
 
 impl MembershipTask {
-    /// As [`change_now`](Self::change_now), but gives members the time to be heard: a leader that was just elected has
-    /// heard from none.
-    pub(super) async fn change_with_retry(&self, change: &Job, force: bool) -> Result<(), ChangeError> {
+    /// As [`change_now`](Self::change_now), but retries while too few members respond: a newly elected leader has not
+    /// heard from any member yet.
+    pub(super) async fn change_with_retry(&self, change: &ChangeRequest, force: bool) -> Result<(), ChangeError> {
         let timings = self.transfer.timings;
         let until = Moment::now() + timings.liveness_timeout();
         loop {
@@ -38,14 +38,14 @@ impl MembershipTask {
     }
 
     /// Makes a requested change.
-    async fn change_now(&self, job: Job, force: bool) -> Result<(), ChangeError> {
+    async fn change_now(&self, request: ChangeRequest, force: bool) -> Result<(), ChangeError> {
         let view = self.view().await.ok_or(ChangeError::NotLeader)?;
         // During a transfer, openraft would reject the change in a way that leaves its outcome unknown.
-        if self.leadership.lease_was_given_up(view.vote.leader_id().term) {
+        if self.leadership.is_lease_suspended(view.vote.leader_id().term) {
             return Err(ChangeError::NotLeader);
         }
-        // Every result below rests on the latest membership, also "nothing to do" and "no such member", which the
-        // caller of a repeated change takes for success.
+        // Every result below depends on the latest membership, including "nothing to do" and "no such member", which a
+        // caller that retries a change treats as success.
         if !without!("change-complete") {
             view.check_complete()?;
         }
@@ -54,9 +54,9 @@ impl MembershipTask {
             reached!("membership/change-without-lease");
             return Err(ChangeError::NotLeader);
         }
-        let change = match job {
-            Job::Change(change) => change,
-            Job::Place(placement) => return self.place(&view, placement).await,
+        let change = match request {
+            ChangeRequest::Change(change) => change,
+            ChangeRequest::Placement(placement) => return self.apply_placement(&view, placement).await,
         };
         match change {
             MemberChange::Add { peer_address, promotable } => {
@@ -74,7 +74,7 @@ impl MembershipTask {
                 match view.members.get(&id) {
                     Some(member) if member.incarnation == hello.incarnation => return Ok(()),
                     Some(_) => return Err(ChangeError::IdTaken { id: NodeId(id) }),
-                    None => self.check_fitness(&addresses.peer, &hello)?,
+                    None => self.check_compatibility(&addresses.peer, &hello)?,
                 }
                 let member = Member { incarnation: hello.incarnation, promotable, ..Member::default() };
                 self.add(id, with_addresses(&member, addresses)).await
@@ -89,9 +89,9 @@ impl MembershipTask {
         }
     }
 
-    /// A node that is no member may be added if it has no data, or this cluster's: a leader that was adding it may have
-    /// been lost before that was committed.
-    pub(super) fn check_fitness(&self, address: &str, hello: &v1::HelloResponse) -> Result<(), ChangeError> {
+    /// Checks that a node can join this cluster. It must have no data, or this cluster's data: a leader that was adding
+    /// the node may have failed before the addition was committed.
+    pub(super) fn check_compatibility(&self, address: &str, hello: &v1::HelloResponse) -> Result<(), ChangeError> {
         let agreed = self.state_machine.machine_versions().agreed;
         let reason = match self.bootstrap.local.cluster_id() {
             _ if hello.protocol_version != d_engine_proto::PEER_PROTOCOL_VERSION => {
@@ -122,7 +122,7 @@ impl MembershipTask {
         Err(ChangeError::Unfit { address: address.to_owned(), reason })
     }
 
-    /// Records the new address of a voter. It is a learner until it has caught up.
+    /// Records the new address of a voter, and demotes the voter to a learner until it has caught up.
     pub(super) async fn move_voter(&self, view: &View, id: u32, member: Member) -> Result<(), ChangeError> {
         let others = view.voters.iter().copied().filter(|voter| *voter != id).collect();
         view.check_quorum(&others, false)?;
@@ -152,7 +152,7 @@ impl MembershipTask {
             return Ok(());
         }
         view.caught_up(id)?;
-        if !self.has_arrived(view, id).await {
+        if !self.runs_at_recorded_address(view, id).await {
             return Err(ChangeError::NotCaughtUp { id: NodeId(id), behind: None });
         }
         let voters = view.voters.iter().copied().chain([id]).collect();
@@ -165,7 +165,7 @@ impl MembershipTask {
         self.commit(ChangeMembers::AddVoterIds(BTreeSet::from([id]))).await
     }
 
-    /// Makes a voter a learner that nobody promotes. If that voter is this node, hands over leadership instead and
+    /// Makes a voter a learner that is not promotable. If that voter is this node, transfers leadership instead and
     /// returns `NotLeader`.
     async fn demote(&self, view: &View, id: u32, force: bool) -> Result<(), ChangeError> {
         let member = view.members.get(&id).ok_or(ChangeError::NoMember { id: NodeId(id) })?;

@@ -1,7 +1,8 @@
 //! Records the move of a whole cluster in one entry.
 //!
-//! Nodes that elect a leader while they are confined have all moved, or are copies whose originals are down. If their log
-//! kept the address of an absent member, they would replicate to its original once that returns.
+//! Nodes that elect a leader while they are confined (`peers::confinement`) have all moved, or are clones whose
+//! originals are down. If their log kept the address of an absent member, they would replicate to that member's
+//! original once it returns.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use d_engine_common::reached;
 use d_engine_proto::v1;
 use futures_util::future::join_all;
 
-use super::introduction::with_addresses;
+use super::announcement::with_addresses;
 use super::manager::MembershipTask;
 use super::view::View;
 use crate::config::Profile;
@@ -17,7 +18,7 @@ use crate::consensus::types::Member;
 
 impl MembershipTask {
     /// The records of the other members that this leader has to commit together with its own new address.
-    pub(super) async fn members_moved_along(&self, view: &View) -> BTreeMap<u32, Member> {
+    pub(super) async fn moved_members(&self, view: &View) -> BTreeMap<u32, Member> {
         if !self.peers.addresses.current().is_confined() {
             return BTreeMap::new();
         }

@@ -1,11 +1,12 @@
 //! Stops the old members of a cluster that was recovered from one of them, as by `--force-new-cluster`.
 //!
-//! The recovered node has a new cluster ID, so the old members would take it for a stranger, and a quorum of them would
-//! serve beside it. It therefore remembers the survivor's incarnation, and reports that in its hellos. A member that finds
-//! it at the survivor's address stops, and stays stopped: its supervisor may start it while the recovered node is down.
+//! The recovered node has a new cluster ID, so the old members would treat it as an unrelated node, and a quorum of
+//! them would keep serving beside it. The recovered node therefore remembers the incarnation of the surviving member,
+//! and reports it in its hello responses. An old member that finds the recovered node at the survivor's address stops.
+//! It also stays stopped, because its supervisor may restart it while the recovered node is down.
 //!
-//! A copy that is recovered for a drill must not stop the cluster. So no other address counts, and the recovered node does
-//! not start at that address while a quorum of the old members runs (`node::recovered`).
+//! A copy that is recovered for a disaster recovery drill must not stop the cluster. So no other address counts, and
+//! the recovered node does not start at that address while a quorum of the old members runs (`node::recovered`).
 
 use std::fs;
 use std::io::{self, Write};
@@ -28,7 +29,7 @@ pub(crate) struct FormerCluster {
 }
 
 impl FormerCluster {
-    /// Latest first. The members of each of them stop if they find this node.
+    /// Reads the former clusters, latest first. The members of each of them stop if they find this node.
     pub(crate) fn read_all(directory: &Path) -> Vec<Self> {
         read(directory).lines().filter_map(Self::parse).take(FORMER_INCARNATIONS_MAX).collect()
     }
@@ -40,8 +41,8 @@ impl FormerCluster {
     }
 }
 
-/// Records in the directory `recovered` that it continues `survivor`, which had this identity and membership. Durable on
-/// return. Blocks.
+/// Records in the directory `recovered` that it was recovered from `survivor`, which had this identity and membership.
+/// Durable on return. Blocks.
 pub(crate) fn remember_survivor(
     recovered: &Path,
     survivor: &Path,
@@ -72,7 +73,7 @@ pub(crate) fn former_incarnations(directory: &Path) -> Vec<u64> {
         .collect()
 }
 
-/// The node runs without the file too, so whatever cannot be read is ignored.
+/// The node can run without the file, so read errors are ignored.
 fn read(directory: &Path) -> String {
     fs::read_to_string(directory.join(FORMER_INCARNATIONS_FILE)).unwrap_or_default()
 }

@@ -1,5 +1,5 @@
-//! Decides what a round of hellos means for this node: which responses count, whether it must stop, and what it does
-//! next. Pure: `bootstrap` sends the hellos and acts on the decisions.
+//! Interprets a round of hello responses: which responses count, whether this node must stop, and what it does next.
+//! This module is pure: `bootstrap` sends the hello requests and acts on the decisions.
 
 use std::collections::BTreeMap;
 
@@ -19,30 +19,32 @@ pub(super) type Hellos = BTreeMap<u32, v1::HelloResponse>;
 pub(super) struct LocalMembership {
     pub(super) members: BTreeMap<u32, Member>,
     pub(super) position: Option<LogId>,
-    /// Whether it has this node with this very data directory.
+    /// Whether the membership has this node with its current incarnation.
     pub(super) is_member: bool,
-    /// Whether it has this node where the node is configured to be.
-    pub(super) is_in_place: bool,
-    /// Whether this node may ask for a self-replacement: that is enabled, and its log has it neither as a voter nor as a
-    /// committed member. It may be an uncommitted learner, if the leader that began its replacement was deposed.
+    /// Whether the membership records this node's configured peer address.
+    pub(super) is_at_recorded_address: bool,
+    /// Whether this node may request a self-replacement: the feature is enabled, and the node's log has it neither as a
+    /// voter nor as a committed member. It may be an uncommitted learner, if the leader that began its replacement was
+    /// deposed.
     pub(super) may_be_successor: bool,
 }
 
 impl LocalMembership {
-    /// Where the peer's log has this node, unless that log is outdated. The process at a former address is a copy, and no
-    /// reason for the member to stop.
+    /// This node's address in the peer's log, unless that log is outdated. A process at a former address is a clone,
+    /// and no reason for the member to stop.
     pub(super) fn reported_address<'a>(&self, hello: &'a v1::HelloResponse) -> Option<&'a String> {
         let is_current = hello.membership.map(log_id_from_wire) >= self.position;
         Some(&hello.known_address).filter(|address| is_current && !address.is_empty())
     }
 }
 
-/// How far this process has come.
+/// The progress of this process's handshake with the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
     /// An incompatible node at a configured address is a configuration error.
     Starting,
-    /// All other members have confirmed this node once. Since then, an address may have passed to another node.
+    /// All other members have confirmed this node once. Since then, an address may have been reassigned to another
+    /// node.
     Confirmed,
 }
 
@@ -55,7 +57,7 @@ pub(super) struct Probe {
     pub(super) response: Result<v1::HelloResponse, String>,
 }
 
-/// Everything that the responses of one round are evaluated by.
+/// The inputs for evaluating the responses of one round.
 pub(super) struct Round<'a> {
     pub(super) node_id: u32,
     pub(super) incarnation: u64,
@@ -65,33 +67,34 @@ pub(super) struct Round<'a> {
     pub(super) state_machine: &'a str,
     pub(super) initial_cluster: &'a [v1::InitialMember],
     pub(super) local_membership: &'a LocalMembership,
-    /// Where each member of `local_membership` was last known to be.
+    /// The last known address of each member of `local_membership`.
     pub(super) known_addresses: BTreeMap<u32, String>,
     pub(super) stage: Stage,
     pub(super) probes: &'a [Probe],
 }
 
-/// What a response means, if this node may keep running.
+/// The meaning of a response that does not stop this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// The expected node responds.
     Expected,
-    /// The expected member responds here and not at its known address. `Peers::accept_move` decides where to reach it.
+    /// The expected member responds at this address and not at its known address. `Peers::accept_move` decides which to
+    /// use.
     Moved,
     /// The node has the member's ID, but another data directory.
     OtherIncarnation,
-    /// The node has a copy of the data directory of a member that responds at its known address.
+    /// The node runs on a clone of the data directory of a member that responds at its known address.
     Duplicate { original: String },
     /// Another node responds at this address.
-    Stranger(MembershipRefused),
+    UnexpectedNode(MembershipRefused),
 }
 
-/// What a node does after a round.
+/// A node's next step after a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     /// All members have responded, and the membership records this node's addresses.
     Confirm,
-    /// Only a member that leads when it is told the addresses records them: ask all members again.
+    /// Announce this node's addresses to all members again: only a member that leads at that moment records them.
     Announce,
     /// Ask the members that have not responded again.
     Retry,
@@ -101,31 +104,31 @@ pub(super) enum Step {
     Wait,
 }
 
-/// What the next step depends on.
+/// This node's status in its own membership, on which the next step depends.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Standing {
+pub(super) enum MemberStatus {
     /// A member at the addresses that its membership records.
     Recorded,
     /// A member with other addresses.
     Unrecorded,
-    /// No member, and the initial voter with the lowest ID.
+    /// Not a member, and the initial voter with the lowest ID, which forms a new cluster.
     Founder,
-    /// Any other node that is no member.
-    Outside,
+    /// Any other node that is not a member.
+    NonMember,
 }
 
-/// Decides the next step from the responses that count, and the number of nodes that gave none.
-pub(super) fn next_step(standing: Standing, hellos: &Hellos, missing: usize) -> Step {
-    match (standing, missing) {
-        (Standing::Recorded, 0) => Step::Confirm,
-        (Standing::Recorded, _) => Step::Retry,
-        (Standing::Unrecorded, _) => Step::Announce,
-        (Standing::Founder, _)
+/// Decides the next step from the responses that count, and the number of nodes that gave no such response.
+pub(super) fn next_step(status: MemberStatus, hellos: &Hellos, missing: usize) -> Step {
+    match (status, missing) {
+        (MemberStatus::Recorded, 0) => Step::Confirm,
+        (MemberStatus::Recorded, _) => Step::Retry,
+        (MemberStatus::Unrecorded, _) => Step::Announce,
+        (MemberStatus::Founder, _)
             if guard!("all-respond", missing == 0) && guard!("empty-majority", are_all_empty(hellos)) =>
         {
             Step::FormCluster
         }
-        (Standing::Founder | Standing::Outside, _) => Step::Wait,
+        (MemberStatus::Founder | MemberStatus::NonMember, _) => Step::Wait,
     }
 }
 
@@ -144,8 +147,8 @@ pub(super) fn check_directory(node_id: u32, ours: u64, cluster_id: u64, known: u
 }
 
 impl Round<'_> {
-    /// Evaluates the response of the node at `address`, which is expected to be `id`. An error means that this node must
-    /// not run.
+    /// Evaluates the response of the node at `address`, which is expected to be `id`. An error means that this node
+    /// must not run.
     pub(super) fn decide(
         &self,
         id: u32,
@@ -169,7 +172,7 @@ impl Round<'_> {
         match self.process_at_known_address(id) {
             None => Ok(Verdict::Moved),
             Some((process, _)) if process == hello.process => Ok(Verdict::Expected),
-            // This node is not where its log says either, so it is one of the copies.
+            // This node is not at its recorded address either, so it is one of the clones.
             Some((_, original)) if self.has_moved() => {
                 Err(MembershipRefused::InUse { node_id: id, here: address.to_owned(), there: original.to_owned() })
             }
@@ -177,7 +180,7 @@ impl Round<'_> {
         }
     }
 
-    /// Whether a member has become the first one of a new cluster, at its known address: see `forced`.
+    /// Whether a member was forced into a new cluster, and responds at its known address: see `forced`.
     pub(super) fn finds_forced_member(&self) -> bool {
         self.probes.iter().any(|Probe { id, address, response }| {
             let (Ok(hello), Some(member)) = (response, self.local_membership.members.get(id)) else { return false };
@@ -187,7 +190,7 @@ impl Round<'_> {
         })
     }
 
-    /// Checks that the response is from node `id` of this cluster, or of none.
+    /// Checks that the response is from node `id`, and that the node belongs to this cluster or to none.
     fn check_peer(&self, id: u32, address: &str, hello: &v1::HelloResponse) -> Result<(), MembershipRefused> {
         let address = address.to_owned();
         if hello.protocol_version != PEER_PROTOCOL_VERSION {
@@ -204,16 +207,16 @@ impl Round<'_> {
 
     /// Decides whether this node keeps running although an unexpected node responds at `address`.
     fn tolerate(&self, id: u32, address: &str, mismatch: MembershipRefused) -> Result<Verdict, MembershipRefused> {
-        // In etcd mode, a member lists the others as joining, and that list is outdated as a rule: see `node::auto_id`.
+        // In etcd mode, a member lists the others as joining, and that list is usually outdated: see `node::auto_id`.
         let is_binding = |listed: &v1::InitialMember| !(listed.joining && self.local_membership.is_member);
         let is_configured =
             self.initial_cluster.iter().any(|it| it.id == id && it.address == address && is_binding(it));
         // Addresses are reused, and the node's own peers may start at any time.
         let has_data = self.cluster_id.is_some() && !matches!(mismatch, MembershipRefused::OtherProtocol { .. });
-        let is_outdated =
-            self.local_membership.is_in_place && self.known_addresses.get(&id).is_none_or(|known| known != address);
+        let is_outdated = self.local_membership.is_at_recorded_address
+            && self.known_addresses.get(&id).is_none_or(|known| known != address);
         if has_data || is_outdated || self.stage == Stage::Confirmed || !is_configured {
-            return Ok(Verdict::Stranger(mismatch));
+            return Ok(Verdict::UnexpectedNode(mismatch));
         }
         Err(mismatch)
     }
@@ -237,7 +240,7 @@ impl Round<'_> {
         if knows_other_incarnation && self.local_membership.may_be_successor {
             return Ok(());
         }
-        // A membership without this node, committed after the one that has it, removes it.
+        // This node was removed if a membership without it was committed after the membership that has it.
         if self.local_membership.is_member && !hello.is_member && position > self.local_membership.position {
             reached!("handshake/removed");
             return Err(MembershipRefused::Removed { node_id, cluster_id });
@@ -252,11 +255,11 @@ impl Round<'_> {
         Ok(())
     }
 
-    /// Checks that a move has not left this process behind: see `identity`.
+    /// Checks that the member has not moved away and left this process behind as a stale copy: see `peers::identity`.
     fn check_own_address(&self, hello: &v1::HelloResponse) -> Result<(), MembershipRefused> {
         let (local, there) = (self.local_membership, &hello.committed_address);
         if let Some(own) = &self.own_address
-            && local.is_in_place
+            && local.is_at_recorded_address
             && hello.membership.map(log_id_from_wire) > local.position
             && !there.is_empty()
             && ![there, &hello.known_address].contains(&own)
@@ -269,11 +272,12 @@ impl Round<'_> {
     }
 
     /// Checks that two empty nodes would form the same cluster. Once the cluster is formed, its membership counts, and
-    /// the lists may differ from it. A node that joins later lists only the members that it was told of.
+    /// the `initial_cluster` lists may differ from it. A node that joins later lists only the members that it was
+    /// given.
     fn check_lists(&self, id: u32, address: &str, hello: &v1::HelloResponse) -> Result<(), MembershipRefused> {
         let both_are_empty = self.cluster_id.is_none() && hello.cluster_id == 0;
         let one_joins = joins(self.initial_cluster, self.node_id) || joins(&hello.initial_cluster, id);
-        // Two members that have both lost their data, and joined at different times.
+        // Two members may both have lost their data, and have different lists because they joined at different times.
         let replaces = self.local_membership.may_be_successor && self.responses().any(|other| other.cluster_id != 0);
         if both_are_empty && !one_joins && !replaces && hello.initial_cluster != self.initial_cluster {
             return Err(MembershipRefused::DifferingLists {

@@ -1,12 +1,12 @@
-//! Who belongs to the cluster: forms it, finds out whether this node is a member, and changes the members. May use
-//! `requests` and what that uses.
+//! Cluster membership: bootstraps the cluster, finds out whether this node is a member, and changes the members. May
+//! use `requests` and its dependencies.
 
+mod announcement;
 mod bootstrap;
 mod changes;
 mod cluster_move;
 mod forced;
 mod handshake;
-mod introduction;
 mod manager;
 mod placement;
 mod publication;
@@ -14,11 +14,11 @@ mod replacement;
 mod request;
 mod view;
 
+pub(crate) use announcement::{Announcement, MOVE_WITHOUT_QUORUM};
 pub(crate) use bootstrap::Bootstrap;
 pub(crate) use forced::{FormerCluster, former_incarnations, remember_survivor};
-pub(crate) use introduction::{Introduction, MOVE_WITHOUT_QUORUM};
 pub(crate) use manager::{MembershipManager, MembershipTask};
 pub(crate) use publication::publish;
 pub(crate) use replacement::SelfReplacement;
-pub(crate) use request::Job;
+pub(crate) use request::ChangeRequest;
 pub use request::{ChangeError, MemberChange};

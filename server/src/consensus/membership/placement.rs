@@ -1,12 +1,14 @@
-//! Records a peer address at which the member does not run yet, as etcd's `MemberAdd` and `MemberUpdate` do.
+//! Adds a member, or changes its peer address, before any node runs at that address. This is a *placement* in the
+//! protocol, and implements etcd's `MemberAdd` and `MemberUpdate`.
 //!
-//! A member that is added before it starts is a learner with incarnation 0. No node has that incarnation, so it gets no
-//! entries, counts for no quorum and cannot be promoted. The first node that says hello with its id, and responds at its
-//! address, takes its place (`manager`): the leader records that node's incarnation, and from then on it is a learner
-//! like any other.
+//! A member that is added before it starts is a learner with incarnation 0. No node has that incarnation, so the member
+//! gets no entries, counts for no quorum and cannot be promoted. The first node that sends a hello with the member's
+//! ID, and responds at its address, becomes the member (`manager`). The leader records that node's incarnation, and
+//! from then on the member is an ordinary learner.
 //!
-//! A voter's address is never replaced while it votes, unless it is the only voter: `identity` says why. It is demoted
-//! first, and promoted again once it has caught up and responds at the new address.
+//! A voter's address is never replaced while it is a voter, unless it is the only voter:
+//! `docs/internals/clones-and-moves.md` says why. The voter is demoted first, and promoted again once it has caught up
+//! and responds at the new address.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,8 +23,8 @@ use crate::consensus::types::Member;
 use crate::limits::UNSTARTED_MEMBERS_MAX;
 
 impl MembershipTask {
-    /// Adds or moves a member. A repetition changes nothing.
-    pub(super) async fn place(&self, view: &View, placement: v1::MemberPlacement) -> Result<(), ChangeError> {
+    /// Adds or moves a member. Idempotent.
+    pub(super) async fn apply_placement(&self, view: &View, placement: v1::MemberPlacement) -> Result<(), ChangeError> {
         let v1::MemberPlacement { id, peer_address, is_new, promotable } = placement;
         let unfit = |reason: String| ChangeError::Unfit { address: peer_address.clone(), reason };
         match view.members.iter().find(|(_, member)| member.peer_address == peer_address) {
@@ -45,22 +47,23 @@ impl MembershipTask {
         }
     }
 
-    /// Whether a member runs at its recorded address, and has the entry that records it. openraft's progress proves
-    /// neither: after a move, it is that of the process at the old address for a while, and after a self-replacement,
-    /// it is that of the lost data directory until the successor has rejected an append.
-    pub(super) async fn has_arrived(&self, view: &View, id: u32) -> bool {
+    /// Whether a member runs at its recorded address, and has the entry that records that address. openraft's match
+    /// index proves neither. After a move, it belongs to the process at the old address for a while. After a
+    /// self-replacement, it belongs to the lost data directory until the successor has rejected an append.
+    pub(super) async fn runs_at_recorded_address(&self, view: &View, id: u32) -> bool {
         let Some(member) = view.members.get(&id) else { return true };
         let Ok(hello) = self.peers.hello(id, &member.peer_address, Vec::new(), None).await else { return false };
-        // An earlier release does not report its place, and a node without a configured address cannot.
-        let reports_place = !hello.connected.is_empty() && hello.initial_cluster.iter().any(|listed| listed.id == id);
+        // An earlier release does not report `in_place_at`, and a node without a configured address cannot.
+        let reports_address = !hello.connected.is_empty() && hello.initial_cluster.iter().any(|listed| listed.id == id);
         (hello.node_id, hello.incarnation) == (id, member.incarnation)
             && hello.was_added
-            && (hello.in_place_at.is_some() || !reports_place)
+            && (hello.in_place_at.is_some() || !reports_address)
     }
 
-    /// Whether this leader may record `address` for a member. That of another member was verified when it was announced.
-    /// Not every node can reach itself, so the leader also trusts a configuration by which it has found a moved member.
-    pub(super) async fn may_record(&self, view: &View, id: u32, address: &str) -> bool {
+    /// Whether this leader may record `address` for a member. Another member's address was verified when it was
+    /// announced. The leader verifies its own address by connecting to it. Not every node can reach itself, so the
+    /// leader also trusts a configuration by which it has found a moved member.
+    pub(super) async fn may_record_address(&self, view: &View, id: u32, address: &str) -> bool {
         let local = &self.bootstrap.local;
         let is_new = view.members.get(&id).is_some_and(|member| member.peer_address != address);
         if id != local.node_id || !is_new || view.members.len() == 1 || self.peers.addresses.current().has_moves() {
@@ -86,12 +89,13 @@ impl MembershipTask {
                 self.transfer.run(None).await.map_err(ChangeError::HandOver)?;
                 return Err(ChangeError::NotLeader);
             }
-            // At the old address, where a second voter of two has to acknowledge it.
+            // The demotion keeps the old address, because one of only two voters has to acknowledge its own demotion.
             member.promotable = true;
             self.commit(ChangeMembers::Batch(vec![set(&member), ChangeMembers::RemoveVoters(BTreeSet::from([id]))]))
                 .await?;
         }
-        // Until it restarts, the member reports its old address. `is_at` takes that for no news.
+        // Until it restarts, the member announces its old address. With `moved_from`, `has_addresses` does not treat
+        // that as a move.
         if let Some(profile) = Profile::parse(&member.application_address) {
             let configured = profile.moved_from.unwrap_or(&member.peer_address);
             let moved_from = Some(configured).filter(|configured| *configured != address);

@@ -1,4 +1,4 @@
-//! Tells the rest of the server who belongs to the cluster.
+//! Publishes the committed membership to the rest of the server.
 
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
@@ -7,7 +7,7 @@ use crate::consensus::election::publish_new;
 use crate::consensus::log::Raft;
 use crate::consensus::types::{Membership, server_state};
 
-/// Publishes every membership once it is committed, and can no longer be taken back. Ends with openraft.
+/// Publishes every membership once it is committed, and so can no longer be discarded. Runs until openraft stops.
 pub(crate) async fn publish(raft: Raft, published: watch::Sender<Membership>) {
     let mut metrics = server_state(&raft);
     loop {

@@ -5,40 +5,40 @@ use d_engine_proto::{NodeId, v1};
 use crate::consensus::election::{TransferError, lag};
 use crate::limits::MEMBER_CHANGES_WAITING_MAX;
 
-/// A change of who belongs to the cluster.
+/// A membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberChange {
-    /// Adds a node as a learner, unless it belongs to another cluster. The node itself tells its id and its other
+    /// Adds a node as a learner, unless it belongs to another cluster. The node itself reports its ID and its other
     /// addresses.
     Add {
-        /// Where it is reached, host:port.
+        /// The node's peer address, as `host:port`.
         peer_address: String,
-        /// Whether it becomes a voter once it has caught up.
+        /// Whether the node is promoted to a voter once it has caught up.
         promotable: bool,
     },
-    /// Makes a learner that has caught up a voter.
+    /// Promotes a learner that has caught up to a voter.
     Promote(NodeId),
-    /// Makes a voter a learner that stays one.
+    /// Demotes a voter to a learner that is not promoted automatically.
     Demote(NodeId),
-    /// Removes a member, dead or alive.
+    /// Removes a member, whether or not it is running.
     Remove(NodeId),
 }
 
 /// A change that was requested.
 #[derive(Clone, Debug)]
-pub(crate) enum Job {
+pub(crate) enum ChangeRequest {
     Change(MemberChange),
-    Place(v1::MemberPlacement),
+    Placement(v1::MemberPlacement),
 }
 
-impl Job {
+impl ChangeRequest {
     pub(super) fn name(&self) -> &'static str {
         match self {
-            Self::Change(MemberChange::Add { .. }) | Self::Place(v1::MemberPlacement { is_new: true, .. }) => "add",
+            Self::Change(MemberChange::Add { .. }) | Self::Placement(v1::MemberPlacement { is_new: true, .. }) => "add",
             Self::Change(MemberChange::Promote(_)) => "promote",
             Self::Change(MemberChange::Demote(_)) => "demote",
             Self::Change(MemberChange::Remove(_)) => "remove",
-            Self::Place(_) => "move",
+            Self::Placement(_) => "move",
         }
     }
 }
@@ -46,23 +46,23 @@ impl Job {
 /// Why the membership was not changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
-    /// This node does not lead, or handed over leadership because it was to be removed or demoted itself.
+    /// This node does not lead, or has transferred leadership because the change removes or demotes it.
     #[error("this node is not the leader")]
     NotLeader,
-    /// The node to add does not answer.
+    /// The node to add does not respond.
     #[error("no node responds at {address} ({reason}): start the node first, and check the address and the network")]
     Unreachable {
         /// Its address.
         address: String,
-        /// What went wrong.
+        /// The connection error.
         reason: String,
     },
-    /// The node to add is not fit to be a member.
+    /// The node to add cannot be a member of this cluster.
     #[error("the node at {address} cannot be added: {reason}")]
     Unfit {
         /// Its address.
         address: String,
-        /// What is wrong with it.
+        /// The reason.
         reason: String,
     },
     /// The id belongs to another data directory.
@@ -80,15 +80,15 @@ pub enum ChangeError {
         /// The id.
         id: NodeId,
     },
-    /// A learner that lags, or that does not answer.
+    /// The learner lags, or does not respond.
     #[error("node {id} has not caught up: it {}; try again once it has caught up", lag(*behind))]
     NotCaughtUp {
         /// The learner.
         id: NodeId,
-        /// Log entries it lacks; `None`: it does not answer.
+        /// How many log entries the learner lacks; `None`: it does not respond.
         behind: Option<u64>,
     },
-    /// Too few voters would answer afterwards.
+    /// After the change, too few voters would respond to form a quorum.
     #[error(
         "the cluster would lose quorum and accept no writes: of the {voters} remaining voters, {live} respond and \
          {needed} are needed; start the members that are down; `d-engine member` can force the change, unless it is a \
@@ -97,9 +97,9 @@ pub enum ChangeError {
     QuorumAtRisk {
         /// Voters after the change.
         voters: usize,
-        /// How many of them answer.
+        /// How many of them respond.
         live: usize,
-        /// A majority of them.
+        /// The size of their quorum.
         needed: usize,
     },
     /// No voter would be left.
@@ -108,21 +108,21 @@ pub enum ChangeError {
         /// The voter.
         id: NodeId,
     },
-    /// The change would remove or demote the leader, but that found no successor.
+    /// The change would remove or demote the leader, which could not transfer leadership.
     #[error("the leader must transfer leadership first: {0}")]
     HandOver(TransferError),
     /// An earlier change is not committed yet, or is still in joint consensus.
     #[error("an earlier membership change is not complete yet: try again, or start the members that are down")]
     InProgress,
-    /// Too many changes wait for their turn.
+    /// Too many changes are queued.
     #[error("too many membership changes are pending: the limit is {MEMBER_CHANGES_WAITING_MAX}; try again later")]
     Overloaded,
-    /// Leadership was lost, or the node stops, with the change under way.
+    /// Leadership was lost, or the node is stopping, while the change was in progress.
     #[error(
         "the change was interrupted ({reason}) and may still take effect: check the member list before you try again"
     )]
     Interrupted {
-        /// By what.
+        /// The cause.
         reason: String,
     },
 }

@@ -1,4 +1,4 @@
-//! What a leader knows of the membership and of its members' progress, at one moment.
+//! A leader's view of the membership and of the members' progress, at one point in time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,8 +7,8 @@ use d_engine_common::{guard, reached};
 use d_engine_proto::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
 
-use super::bootstrap::is_at;
-use super::introduction::with_addresses;
+use super::announcement::with_addresses;
+use super::bootstrap::has_addresses;
 use super::manager::MembershipTask;
 use super::request::ChangeError;
 use crate::consensus::election::responsive_members;
@@ -24,10 +24,11 @@ pub(super) struct View {
     pub(super) voters: BTreeSet<u32>,
     pub(super) joint: bool,
     pub(super) committed: bool,
-    /// The record that the leader has to commit for itself, if it has moved. Until then it must not change the voters: the
-    /// new voters could commit with this process, and elect a leader with a copy at the recorded address.
+    /// The record that the leader has to commit for itself, if it has moved. Until then, the leader must not change the
+    /// voters: the new voters could commit with this process, and also elect a leader with a clone at the recorded
+    /// address.
     pub(super) own_update: Option<Member>,
-    /// Members that answer, with how many log entries they lack.
+    /// The members that respond, each with how many log entries it lacks.
     pub(super) live: BTreeMap<u32, u64>,
 }
 
@@ -80,7 +81,7 @@ impl MembershipTask {
         let members: BTreeMap<u32, Member> = effective.nodes().map(|(id, member)| (*id, member.clone())).collect();
         let configs = effective.membership().get_joint_config();
         let own = members.get(&self.bootstrap.local.node_id).zip(self.bootstrap.addresses());
-        let moved = own.filter(|(member, addresses)| !is_at(member, addresses));
+        let moved = own.filter(|(member, addresses)| !has_addresses(member, addresses));
         Some(View {
             vote,
             position: *effective.log_id(),

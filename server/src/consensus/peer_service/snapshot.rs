@@ -19,7 +19,7 @@ use crate::limits::SNAPSHOT_CHUNKS_IN_FLIGHT_MAX;
 use crate::state_machine::are_compatible;
 
 impl PeerService {
-    /// Receives a snapshot and installs it. Ends early if the leader goes away; what has arrived by then is kept.
+    /// Receives a snapshot and installs it. Ends early if the leader disconnects, and keeps the data received so far.
     pub(super) async fn receive(
         &self,
         mut requests: Streaming<v1::SnapshotRequest>,
@@ -43,19 +43,19 @@ impl PeerService {
                  member from the cluster"
             )));
         }
-        let promised = self.node.raft.metrics().borrow_watched().vote;
+        let own_vote = self.node.raft.metrics().borrow_watched().vote;
         if begin.manifest_crc32c != crc32c::crc32c(&begin.manifest) {
             return Err(Status::data_loss("the snapshot manifest was corrupted in transit"));
         }
         let manifest = Manifest::decode(&begin.manifest).map_err(Status::invalid_argument)?;
         self.check_agreement(&vote, std::iter::once(manifest.position()))?;
-        if promised > vote {
+        if own_vote > vote {
             reached!("snapshot/from-deposed-leader");
-            return Ok(snapshot_result(vote, promised));
+            return Ok(snapshot_result(vote, own_vote));
         }
         if self.node.applied.borrow().position >= Some(manifest.position()) {
             reached!("snapshot/already-applied");
-            return Ok(snapshot_result(vote, self.promise(vote).await?));
+            return Ok(snapshot_result(vote, self.renew_promise(vote).await?));
         }
         let snapshots = self.snapshots.clone();
         let (transfer, resume) = blocking(move || snapshots.begin(manifest)).await?;
@@ -64,24 +64,24 @@ impl PeerService {
         answers.send(answer(Answer::Resume(resume))).await.map_err(gone)?;
         self.store_chunks(transfer, requests, answers).await?;
         let snapshots = self.snapshots.clone();
-        let snapshot = blocking(move || snapshots.received(transfer)).await?;
+        let snapshot = blocking(move || snapshots.complete_transfer(transfer)).await?;
         let raft_snapshot = to_raft_snapshot(snapshot.clone()).map_err(|error| Status::data_loss(error.to_string()))?;
         let response = self.node.raft.install_full_snapshot(vote, raft_snapshot).await.map_err(stopped)?;
         let snapshots = self.snapshots.clone();
-        // openraft may have had no use for it.
+        // Removes the snapshot if openraft did not install it.
         blocking(move || {
             if snapshots.current().is_none_or(|current| !Arc::ptr_eq(&current, &snapshot)) {
                 reached!("snapshot/unused");
-                snapshots.give_up(snapshot);
+                snapshots.discard(snapshot);
             }
             let _access = snapshots.access.enter()?;
-            Ok(snapshots.sweep()?)
+            Ok(snapshots.remove_unused()?)
         })
         .await?;
         Ok(snapshot_result(vote, response.vote))
     }
 
-    /// Writes the chunks of a transfer until the snapshot is whole. They go on arriving while the disk is busy.
+    /// Writes the chunks of a transfer until the snapshot is complete. Chunks keep arriving while the disk is busy.
     async fn store_chunks(
         &self,
         transfer: u64,
@@ -96,21 +96,21 @@ impl PeerService {
             while let Ok(Some(v1::SnapshotRequest { part: Some(Part::Chunk(chunk)) })) = requests.message().await
                 && arrived.send(chunk).await.is_ok()
             {}
-            // What has arrived is still written.
+            // The chunks that have arrived are still written.
             drop(arrived);
             std::future::pending().await
         };
         let writing = async {
             while !self.snapshots.is_received(transfer) {
                 let mut chunks = Vec::new();
-                // Half of them, so that the leader sends more while the other half is written.
+                // Takes half of the chunks in flight, so that the leader sends more while the other half is written.
                 let count = waiting.recv_many(&mut chunks, SNAPSHOT_CHUNKS_IN_FLIGHT_MAX / 2).await;
                 if count == 0 {
                     reached!("snapshot/interrupted");
                     return Err(Status::aborted("the snapshot transfer ended early"));
                 }
                 let (snapshots, bytes) = (self.snapshots.clone(), chunks.iter().map(|chunk| chunk.data.len()).sum());
-                blocking(move || chunks.iter().try_for_each(|chunk| snapshots.take(transfer, chunk))).await?;
+                blocking(move || chunks.iter().try_for_each(|chunk| snapshots.write_chunk(transfer, chunk))).await?;
                 self.metrics.snapshot_received(bytes);
                 for _ in 0..count {
                     // The leader may be gone.
@@ -126,7 +126,7 @@ impl PeerService {
         }
     }
 
-    /// Logs why this node does not take a snapshot. Once per reason: the leader tries again several times a second.
+    /// Logs why this node cannot accept a snapshot, once per reason: the leader retries several times a second.
     pub(super) fn log_failure(&self, received: &Result<RaftVote, Status>) {
         let failure = match received {
             Ok(_) => None,
@@ -147,9 +147,9 @@ impl PeerService {
         *logged = failure;
     }
 
-    /// Has openraft grant no other vote for a while: a leader takes every answer as that promise. Returns the vote on
-    /// record here.
-    async fn promise(&self, vote: RaftVote) -> Result<RaftVote, Status> {
+    /// Passes an empty append to openraft, so that this node grants no other vote for a while: a leader takes every
+    /// response as that promise. Returns this node's vote.
+    async fn renew_promise(&self, vote: RaftVote) -> Result<RaftVote, Status> {
         let nothing = AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
         match self.node.raft.append_entries(nothing).await.map_err(stopped)? {
             Err(AppendError::HigherVote(higher)) => Ok(higher),
@@ -163,7 +163,7 @@ async fn blocking<T: Send + 'static>(
 ) -> Result<T, Status> {
     let done = crate::work::spawn_blocking(work).await.map_err(|error| Status::internal(error.to_string()))?;
     done.map_err(|error| match &error {
-        ReceiveError::Refused(_) | ReceiveError::CorruptAtLeader => Status::data_loss(error.to_string()),
+        ReceiveError::Rejected(_) | ReceiveError::CorruptAtLeader => Status::data_loss(error.to_string()),
         ReceiveError::Superseded => Status::aborted(error.to_string()),
         ReceiveError::NoSpace { .. } | ReceiveError::Storage(_) => Status::resource_exhausted(error.to_string()),
     })

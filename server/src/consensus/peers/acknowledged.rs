@@ -1,7 +1,7 @@
-//! What each member has acknowledged to this leader. Heartbeats name it, so that a member whose disk was set back learns
-//! of that: see `set_back`.
+//! The last entry that each member has acknowledged to this leader. Heartbeats name that entry, so that a member whose
+//! disk was rolled back detects its loss: see `election::rolled_back`.
 //!
-//! openraft's heartbeats name it by themselves, but only until an append has found out first:
+//! openraft's heartbeats name the entry too, but only until an append has hit the conflict first:
 //! ```text
 //! leader                               member, restored from an older image
 //! entries after X ───────────────────► lacks X
@@ -17,8 +17,8 @@ use parking_lot::Mutex;
 use super::wire::log_id_from_wire;
 use crate::consensus::types::{LogId, RaftVote};
 
-/// The data directory of a member, and the leadership in which it answers. A later leader may replace what was not
-/// committed.
+/// A member's data directory, and the vote of the leader to which it responds. The vote is included because a later
+/// leader may replace uncommitted entries.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Follower {
     pub(super) id: u32,
@@ -27,10 +27,10 @@ pub(super) struct Follower {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Acknowledged(Mutex<HashMap<u32, (Follower, LogId)>>);
+pub(super) struct AcknowledgedEntries(Mutex<HashMap<u32, (Follower, LogId)>>);
 
-impl Acknowledged {
-    /// To be called with every answer to entries.
+impl AcknowledgedEntries {
+    /// Records a response. Call it for every response to an append.
     pub(super) fn note(&self, follower: Follower, answer: &v1::AppendResponse) {
         let Some(Answer::Matched(v1::append_response::Matched { last: Some(last) })) = answer.result else { return };
         let last = self.last(follower).max(Some(log_id_from_wire(last)));
@@ -50,7 +50,7 @@ mod tests {
 
     #[test]
     fn a_leader_remembers_the_last_entry_that_a_data_directory_has_acknowledged_to_it() {
-        let acknowledged = Acknowledged::default();
+        let acknowledged = AcknowledgedEntries::default();
         let follower = Follower { id: 2, incarnation: 7, leader: RaftVote::new_committed(3, 1) };
         let entry = |index| Some(LogId::new_term_index(3, index));
         for index in [5, 9, 6] {

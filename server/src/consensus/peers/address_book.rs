@@ -1,8 +1,10 @@
-//! The IP addresses at which the members were last reached, saved so that a node can restart while DNS is down.
+//! A cache of the IP addresses at which the members were last reached, saved so that a node can restart while DNS is
+//! down.
 //!
-//! The file is only a hint. An address counts until DNS lists another, the node at the other end is still checked, and
-//! whatever cannot be read is ignored. Each line has a member's `host:port`, the address behind it, and the IP address
-//! from which this node connected. A line counts only on a machine that would connect from there again:
+//! The file is only a hint. An address is used until DNS lists another address, the node at the other end is still
+//! verified, and unreadable lines are ignored. Each line has a member's `host:port`, the socket address that it
+//! resolved to, and the IP address from which this node connected. A line is used only on a machine that would connect
+//! from that IP address again:
 //! ```text
 //! production  d-engine-0, d-engine-1, d-engine-2
 //! staging     the same names, on copies of the disks, and not in DNS yet: must not find production
@@ -23,7 +25,7 @@ use crate::storage::FileAccess;
 use crate::storage::durable_file;
 use crate::storage::layout::PEER_ADDRESSES_FILE;
 
-/// Bytes that are read of the file: enough for hundreds of members.
+/// The maximum bytes to read from the file: enough for hundreds of members.
 const FILE_BYTES_MAX: u64 = 256 << 10;
 
 /// How long a starting node waits for the lookup of its own name, if it knows where it listened before.
@@ -31,19 +33,19 @@ const OWN_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The two ends of a connection to a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Reached {
+pub(super) struct Endpoints {
     pub(super) remote: SocketAddr,
     pub(super) local: IpAddr,
 }
 
-type Entries = BTreeMap<String, Reached>;
+type Entries = BTreeMap<String, Endpoints>;
 
 /// The last known addresses of the members, this node included, by their `host:port`.
 #[derive(Debug)]
 pub(crate) struct AddressBook {
     path: PathBuf,
     entries: Mutex<Entries>,
-    /// What was last read from the file, or written to it.
+    /// The entries that were last read from the file, or written to it.
     saved: Mutex<Entries>,
 }
 
@@ -59,7 +61,7 @@ impl AddressBook {
         Self { path, saved: Mutex::new(entries.clone()), entries: Mutex::new(entries) }
     }
 
-    /// The address to listen on: `configured`, or the one behind it last time if that name cannot be resolved now.
+    /// The address to listen on: `configured`, or its last known IP address if the name cannot be resolved now.
     pub(crate) async fn listen_address(&self, configured: &str) -> String {
         let Some(last) = self.get(configured) else { return configured.to_owned() };
         let dialer = Dialer::new(configured, None);
@@ -71,7 +73,8 @@ impl AddressBook {
         last.to_string()
     }
 
-    /// Whether connections to `address` arrive at one of these listen addresses of this machine. Does not see through NAT.
+    /// Whether connections to `address` arrive at one of these listen addresses of this machine. Does not see through
+    /// NAT.
     pub(crate) async fn leads_to(address: &str, listeners: &[String]) -> bool {
         let mut bound: Vec<SocketAddr> = Vec::new();
         for listener in listeners {
@@ -85,25 +88,25 @@ impl AddressBook {
     }
 
     pub(super) fn get(&self, address: &str) -> Option<SocketAddr> {
-        self.entries.lock().get(address).map(|reached| reached.remote)
+        self.entries.lock().get(address).map(|endpoints| endpoints.remote)
     }
 
     /// The `host:port` of each member that was last reached at this IP address.
     pub(crate) fn members_at(&self, ip: IpAddr) -> Vec<String> {
         let entries = self.entries.lock();
-        let found = entries.iter().filter(|(_, reached)| reached.remote.ip().to_canonical() == ip);
+        let found = entries.iter().filter(|(_, endpoints)| endpoints.remote.ip().to_canonical() == ip);
         found.map(|(address, _)| address.clone()).collect()
     }
 
     /// Records where the member with this `host:port` has responded, unless its host is an IP address.
-    pub(super) fn record(&self, address: &str, reached: Reached) {
+    pub(super) fn record(&self, address: &str, endpoints: Endpoints) {
         // A simulation has no DNS, and its IP addresses are not this machine's.
         if !cfg!(simulation) && address.parse::<SocketAddr>().is_err() {
-            self.entries.lock().insert(address.to_owned(), reached);
+            self.entries.lock().insert(address.to_owned(), endpoints);
         }
     }
 
-    /// Drops the entry of this `host:port` if DNS no longer lists its address.
+    /// Drops the entry for this `host:port` if DNS no longer lists the cached IP address.
     pub(super) fn drop_outdated(&self, address: &str, dialer: &Dialer) {
         if self.get(address).is_some_and(|remote| dialer.is_outdated(remote)) {
             self.entries.lock().remove(address);
@@ -147,13 +150,13 @@ fn read(path: &Path) -> io::Result<Entries> {
         let mut words = line.split_whitespace();
         let (address, remote, local) = (words.next()?, words.next()?.parse().ok()?, words.next()?.parse().ok()?);
         let is_this_machine = source_address(remote).is_ok_and(|source| source == local);
-        is_this_machine.then(|| (address.to_owned(), Reached { remote, local }))
+        is_this_machine.then(|| (address.to_owned(), Endpoints { remote, local }))
     };
     Ok(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').lines().filter_map(entry).collect())
 }
 
-/// The IP address from which this machine would connect to `remote`. Sends nothing. That an address can be bound would
-/// not show that it is this machine's: with `ip_nonlocal_bind`, every address can.
+/// The IP address from which this machine would connect to `remote`. Sends nothing. Binding an address would not prove
+/// that it is local: with `ip_nonlocal_bind`, every address can be bound.
 fn source_address(remote: SocketAddr) -> io::Result<IpAddr> {
     let any: IpAddr = if remote.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0))?;
@@ -162,7 +165,7 @@ fn source_address(remote: SocketAddr) -> io::Result<IpAddr> {
 }
 
 fn write(path: &Path, entries: &Entries) -> io::Result<()> {
-    let lines = entries.iter().map(|(address, Reached { remote, local })| format!("{address} {remote} {local}\n"));
+    let lines = entries.iter().map(|(address, Endpoints { remote, local })| format!("{address} {remote} {local}\n"));
     durable_file::replace(path, &path.with_extension("new"), lines.collect::<String>())
 }
 
@@ -170,21 +173,21 @@ fn write(path: &Path, entries: &Entries) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    fn reached(remote: &str, local: &str) -> Reached {
-        Reached { remote: remote.parse().unwrap(), local: local.parse().unwrap() }
+    fn endpoints(remote: &str, local: &str) -> Endpoints {
+        Endpoints { remote: remote.parse().unwrap(), local: local.parse().unwrap() }
     }
 
     #[tokio::test]
     async fn addresses_of_members_survive_a_restart_on_the_same_machine() {
         let directory = tempfile::tempdir().unwrap();
         let book = AddressBook::load(directory.path()).await;
-        book.record("10.0.0.9:1", reached("10.0.0.9:1", "127.0.0.1"));
+        book.record("10.0.0.9:1", endpoints("10.0.0.9:1", "127.0.0.1"));
         book.save(&FileAccess::default(), |_| true).await;
         assert_eq!(directory.path().read_dir().unwrap().count(), 0, "IP addresses need no file");
 
-        book.record("kept:1", reached("127.0.0.1:1", "127.0.0.1"));
-        book.record("removed:1", reached("127.0.0.1:2", "127.0.0.1"));
-        book.record("seen-from-elsewhere:1", reached("127.0.0.1:3", "203.0.113.77"));
+        book.record("kept:1", endpoints("127.0.0.1:1", "127.0.0.1"));
+        book.record("removed:1", endpoints("127.0.0.1:2", "127.0.0.1"));
+        book.record("seen-from-elsewhere:1", endpoints("127.0.0.1:3", "203.0.113.77"));
         book.save(&FileAccess::default(), |address| address != "removed:1").await;
         let book = AddressBook::load(directory.path()).await;
         let known = ["kept:1", "removed:1", "seen-from-elsewhere:1"].map(|address| book.get(address));
@@ -194,8 +197,8 @@ mod tests {
     #[tokio::test]
     async fn a_member_is_found_only_at_its_own_ip_address() {
         let book = AddressBook::load(tempfile::tempdir().unwrap().path()).await;
-        book.record("a:1", reached("[::ffff:127.0.0.1]:1", "127.0.0.1"));
-        book.record("b:1", reached("127.0.0.2:1", "127.0.0.1"));
+        book.record("a:1", endpoints("[::ffff:127.0.0.1]:1", "127.0.0.1"));
+        book.record("b:1", endpoints("127.0.0.2:1", "127.0.0.1"));
         assert_eq!(book.members_at(Ipv4Addr::LOCALHOST.into()), ["a:1"]);
     }
 

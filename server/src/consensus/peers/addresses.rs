@@ -1,8 +1,8 @@
-//! Where this node reaches each member: at the address in its log, unless it has accepted a move that the log does not
-//! record yet. `identity` says when it may accept one.
+//! The peer address of each member: the address in this node's log, unless the node has accepted a move that the log
+//! does not record yet. `docs/internals/clones-and-moves.md` says when a node may accept a move.
 //!
-//! Every lookup first reads the latest membership. If a task kept the addresses up to date, a node could count a copy of a
-//! member towards a quorum for as long as that task is paused.
+//! Every lookup first reads the latest membership. If a background task updated the addresses instead, a node could
+//! count a member's clone towards a quorum for as long as that task is paused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -34,7 +34,8 @@ impl Addresses {
         Self { source: OnceLock::new(), known: Mutex::new(known) }
     }
 
-    /// Follows the log of this node, which needs its network before it exists. Must end before a leader can reach the node.
+    /// Starts following the membership in this node's log. A separate step, because openraft needs the network before
+    /// it starts. Must finish before a leader can reach the node.
     pub(crate) async fn follow(&self, raft: &Raft) {
         let memberships = raft.with_raft_state(|state| {
             (state.membership_state.effective().clone(), state.membership_state.committed().clone())
@@ -45,7 +46,8 @@ impl Addresses {
             known.update(&latest, &committed);
             known.review_confinement();
         }
-        // With a source that is not late, streams rarely lead to a former address, which would hide the missing guard.
+        // Without the guard, a lagging source is used too. Otherwise streams would rarely lead to a former address, and
+        // the simulation would not notice the missing guard.
         #[expect(clippy::disallowed_methods, reason = "`server_state` lags behind by a task")]
         self.source.get_or_init(|| if without!("stream-address") { server_state(raft) } else { raft.server_metrics() });
     }
@@ -65,42 +67,42 @@ impl Addresses {
 #[derive(Default)]
 pub(crate) struct KnownAddresses {
     node_id: u32,
-    /// The last one in the log, committed or not.
+    /// The last membership in the log, committed or not.
     membership: Arc<StoredMembership>,
     committed: Option<LogId>,
     /// The addresses in `initial_cluster` that this process has not seen committed, or replaced by a later entry.
     configured: BTreeMap<u32, String>,
     /// The new address of each member whose move this node has accepted.
     moves: BTreeMap<u32, String>,
-    /// `None` once it has ended.
+    /// `None` once the confinement has ended.
     confinement: Option<Confinement>,
 }
 
 impl KnownAddresses {
-    /// Where a member is reached. `member` may be an outdated record, which counts only if the log has no such member.
+    /// The address of a member. `member` may be an outdated record, and is used only if the log has no such member.
     pub(crate) fn of<'a>(&'a self, id: u32, member: &'a Member) -> &'a str {
         let latest = self.record(id).filter(|latest| latest.incarnation == member.incarnation);
         latest.map_or(&member.peer_address, |latest| self.moves.get(&id).unwrap_or(&latest.peer_address))
     }
 
-    /// Whether this node may be a copy that is not meant for the cluster in its log: see `confinement`.
+    /// Whether this node may be a clone that must stay out of the cluster in its log: see `confinement`.
     pub(crate) fn is_confined(&self) -> bool {
         self.confinement.is_some()
     }
 
-    /// Whether this node may do more at `address` than ask who is there.
+    /// Whether this node may send more to `address` than a hello that only asks for the receiver's identity.
     pub(crate) fn may_contact(&self, address: &str) -> bool {
         self.confinement.as_ref().is_none_or(|it| it.allows(address) || self.moves.values().any(|to| to == address))
     }
 
-    /// Takes note of a response from a node of this node's cluster.
+    /// Records a hello response from a node of this node's cluster.
     pub(crate) fn note_response(&mut self, address: &str, hello: &v1::HelloResponse) {
         self.confinement.take_if(|it| it.note_response(address, hello).is_break());
     }
 
-    /// Takes note of a hello from another node.
-    pub(crate) fn note_call(&mut self) {
-        self.confinement.take_if(|it| it.ends_when_called());
+    /// Records a hello request from another node.
+    pub(crate) fn note_incoming_hello(&mut self) {
+        self.confinement.take_if(|it| it.ends_on_incoming_hello());
     }
 
     /// Whether this node reaches any member at an address that the log does not record.
@@ -117,8 +119,9 @@ impl KnownAddresses {
         self.membership.membership().get_node(&id)
     }
 
-    /// The address to which the operator has moved a member, if the configuration can mean that. Once the log has recorded
-    /// a configured address, only the log counts: after the member's next move, a copy may run there.
+    /// The address to which the operator has moved a member, if the configuration can still mean a move. Once the log
+    /// has recorded a configured address, only the log counts: after the member's next move, a clone may run at that
+    /// address.
     pub(crate) fn configured_move(&self, id: u32) -> Option<&str> {
         self.configured.get(&id).map(String::as_str)
     }
@@ -128,13 +131,13 @@ impl KnownAddresses {
         self.moves.get(&id).map(String::as_str).or_else(|| self.configured_move(id))
     }
 
-    /// Whether the process that responds at `address` has not moved there, but was left there when its member moved away.
+    /// Whether the process that responds at `address` is a stale copy that was left there when its member moved away.
     pub(crate) fn is_left_behind(&self, address: &str, hello: &v1::HelloResponse) -> bool {
         let (id, latest) = (hello.node_id, *self.membership.log_id());
         let is_elsewhere = |member: &Member| member.incarnation == hello.incarnation && member.peer_address != address;
-        // If one of two voters gives up its move, the other one can neither commit that move nor undo it alone.
+        // If one of two voters abandons its move, the other voter can neither commit nor undo that move alone.
         let may_return = latest != self.committed && is_pair(self.membership.get_joint_config(), self.node_id, id);
-        // Its cluster has moved without it (`cluster_move`), and the operator says that it has stayed.
+        // The cluster has moved without this member (`cluster_move`), and the configuration says that it has stayed.
         let has_stayed = self.record(id).is_some_and(|member| member.client_address.is_empty())
             && self.configured_move(id) == Some(address);
         self.record(id).is_some_and(is_elsewhere)
@@ -144,9 +147,10 @@ impl KnownAddresses {
             && !without!("left-behind")
     }
 
-    /// Reaches a member at `address` until its record changes, if that is its recorded address or this node may decide the
-    /// move. Returns whether it does. The caller has found that the member does not respond at its known address, by the
-    /// record `member`. If the log has moved the member since, a copy may run at `address`.
+    /// Uses `address` for a member until the member's record changes, if that is the recorded address or this node may
+    /// decide the move. Returns whether the address was accepted. The caller has found that the member does not respond
+    /// at its known address, according to the record `member`. The move is rejected if the log has moved the member
+    /// since, because a clone may run at `address`.
     pub(super) fn accept_move(&mut self, id: u32, member: &Member, address: &str) -> bool {
         let is_same =
             |latest: &Member| latest.incarnation == member.incarnation && latest.peer_address == member.peer_address;
@@ -164,13 +168,13 @@ impl KnownAddresses {
         may_decide
     }
 
-    /// Whether this node alone may believe that a member that no longer answers at its old address is at the new one. A
-    /// learner is no exception, on either side, since it may be a voter in a newer log.
+    /// Whether this node may decide alone that a member that no longer responds at its old address has moved to
+    /// `address`. The rule also applies if either node is a learner, since a learner may be a voter in a newer log.
     pub(crate) fn may_decide_move(&self, voter_sets: &[BTreeSet<u32>], id: u32, address: &str) -> bool {
         guard!("move-quorum", self.configured_move(id) == Some(address) || is_pair(voter_sets, self.node_id, id))
     }
 
-    /// Whether every accepted move would stay in force under these sets of voters.
+    /// Whether every accepted move would remain valid under these sets of voters.
     pub(crate) fn keeps_moves(&self, voter_sets: &[BTreeSet<u32>]) -> bool {
         self.moves.iter().all(|(id, address)| self.may_decide_move(voter_sets, *id, address))
     }
@@ -199,7 +203,7 @@ impl KnownAddresses {
 }
 
 /// Whether these are the only two voters, and `other` can commit nothing without `me`. In joint consensus, `other` may
-/// already have gone on to the last set.
+/// already have switched to the last set.
 fn is_pair(voter_sets: &[BTreeSet<u32>], me: u32, other: u32) -> bool {
     let voters: BTreeSet<u32> = voter_sets.iter().flatten().copied().collect();
     voters == BTreeSet::from([me, other]) && voter_sets.last().is_some_and(|last| last.contains(&me))

@@ -1,7 +1,8 @@
-//! One stream of appends to one peer: requests out, answers in, in the same order.
+//! One pipelined stream of `AppendEntries` requests to one peer. The responses arrive in the order of the requests.
 //!
-//! openraft produces a request for every new commit position, and watches and reads on the peer wait for it. The response
-//! to such a request would only repeat the previous match, so the peer is asked to omit it. Older peers still send it.
+//! openraft produces a request for every new commit position, and watches and reads on the peer wait for it. The
+//! response to such a request would only repeat the previous match, so the peer is asked to omit it. Older peers still
+//! send it.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -23,14 +24,15 @@ use super::links::shared_transfer;
 use super::wire::{append_result_from_wire, append_to_wire, unreachable};
 use crate::consensus::types::{LogId, Payload, Types};
 
-/// Bytes in flight that extend a stream's timeout although its oldest request is smaller. On a congested link a lost
-/// packet delays even a small request, and giving up would send everything behind it again.
+/// Up to this many bytes in flight extend a stream's timeout, even if its oldest request is smaller. On a congested
+/// link, a lost packet delays even a small request, and a timeout would resend everything behind that request.
 const CONGESTED_BYTES: usize = 256 << 10;
 
 /// The largest commit position that this node has announced to any peer, as an index.
 ///
-/// A peer may apply an entry, and show it to a reader, before this node has applied it. A read from this node's memory
-/// that begins afterwards must show it too. So every lease read waits for what was announced before it began:
+/// A peer may apply an entry, and show it to a reader, before this node has applied the entry. A later read on this
+/// node must show the entry too. So every lease read waits for the commit index that was announced before the read
+/// began:
 /// ```text
 /// leader: commits X, tells B ──────────────────────── lease read: without the wait, before X ── applies X
 /// B:                   applies X, a linearizable read here shows it ──╯ ends before that begins
@@ -39,7 +41,7 @@ const CONGESTED_BYTES: usize = 256 << 10;
 pub(crate) struct AnnouncedCommit(AtomicU64);
 
 impl AnnouncedCommit {
-    /// To be called before the message leaves.
+    /// Records a commit position. Call it before the message is sent.
     pub(super) fn announce(&self, committed: Option<&LogId>) {
         if let Some(committed) = committed {
             self.0.fetch_max(committed.index(), Ordering::AcqRel);
@@ -51,8 +53,8 @@ impl AnnouncedCommit {
     }
 }
 
-/// Lets the other tasks that are ready run before a bare commit position is sent, so that the writers whose entries it
-/// commits get their responses first.
+/// Yields to the other ready tasks before a request with only a commit position is sent, so that the writers of the
+/// committed entries get their responses first.
 pub(super) async fn after_writers(request: v1::AppendRequest) -> v1::AppendRequest {
     if request.entries.is_empty() {
         tokio::task::yield_now().await;
@@ -62,23 +64,23 @@ pub(super) async fn after_writers(request: v1::AppendRequest) -> v1::AppendReque
 
 type Answer = Result<AppendResult<Types>, RPCError<Types>>;
 
-/// An open append stream to a peer, and when to give it up.
+/// An open append stream to a peer, and the conditions for closing it.
 pub(super) struct PeerStream<R> {
     pub(super) peer: u32,
     pub(super) requests: mpsc::Sender<v1::AppendRequest>,
     pub(super) responses: R,
-    /// How long the peer may be silent once even a slow link would have delivered a request. openraft purges nothing
-    /// that an open stream may still send, so a peer that hangs would keep the log from being purged. What it lacks
-    /// afterwards, it gets with a snapshot. A link that stops delivering is noticed sooner: see `links`.
-    pub(super) stall: Duration,
+    /// How long the peer may be silent after even a slow link would have delivered a request. openraft purges nothing
+    /// that an open stream may still send, so a hung peer would block log compaction. After a timeout, the peer may
+    /// need a snapshot. A link that stops delivering is detected sooner: see `links`.
+    pub(super) response_timeout: Duration,
     /// How many peers share the link.
     pub(super) peer_count: usize,
-    /// A peer that matches less than this index is too slow: the log that it holds back is to be purged, see
-    /// `compaction`.
+    /// A peer whose match index is below this index is too slow: the entries that it needs are to be purged. See
+    /// `log::compaction`.
     pub(super) snapshot_below: Arc<AtomicU64>,
 }
 
-/// The answers, as openraft expects them. Polling this stream also sends the requests.
+/// The stream of responses that openraft expects. Polling this stream also sends the requests.
 pub(super) struct Appends<S, R> {
     /// Taken from `input` before the stream was opened.
     first: Option<AppendEntriesRequest<Types>>,
@@ -90,13 +92,13 @@ pub(super) struct Appends<S, R> {
     route: Option<v1::Route>,
     announced_commit: Arc<AnnouncedCommit>,
     responses: R,
-    /// Where each request that awaits a response ends, and its bytes.
+    /// The last log ID and the size in bytes of each request that awaits a response.
     unanswered: VecDeque<(Option<LogId>, usize)>,
     /// When the peer last responded, or was sent a request while none was unanswered.
     silent_since: Instant,
-    /// Ends no later than the timeout of the oldest unanswered request, and is extended only then.
-    patience: Pin<Box<Sleep>>,
-    stall: Duration,
+    /// Fires no later than the deadline of the oldest unanswered request, and is extended only when it fires.
+    timer: Pin<Box<Sleep>>,
+    response_timeout: Duration,
     peer_count: usize,
     snapshot_below: Arc<AtomicU64>,
     /// The value of `snapshot_below` when the stream began. Only a later value ends the stream: a new stream sends only
@@ -117,7 +119,7 @@ where
         announced_commit: Arc<AnnouncedCommit>,
         peer_stream: PeerStream<R>,
     ) -> Self {
-        let PeerStream { peer, requests, responses, stall, peer_count, snapshot_below } = peer_stream;
+        let PeerStream { peer, requests, responses, response_timeout, peer_count, snapshot_below } = peer_stream;
         Self {
             leader: first.vote.leader_id().voted_for,
             first: Some(first),
@@ -128,8 +130,8 @@ where
             responses,
             unanswered: VecDeque::new(),
             silent_since: Instant::now(),
-            patience: Box::pin(tokio::time::sleep(stall)),
-            stall,
+            timer: Box::pin(tokio::time::sleep(response_timeout)),
+            response_timeout,
             peer_count,
             snapshot_below_at_start: snapshot_below.load(Ordering::Relaxed),
             snapshot_below,
@@ -137,12 +139,12 @@ where
         }
     }
 
-    /// Sends requests as long as openraft has any and the connection takes them. Always registers a waker.
+    /// Sends requests as long as openraft has any and the connection accepts them. Always registers a waker.
     fn send(&mut self, context: &mut Context<'_>) {
         while let Some((input, sender)) = &mut self.input {
             match sender.poll_reserve(context) {
                 Poll::Pending => return,
-                // The peer's end is gone; the responses tell why.
+                // The peer has closed the stream, and the response stream reports why.
                 Poll::Ready(Err(_)) => {
                     self.input = None;
                     return;
@@ -164,18 +166,18 @@ where
             if is_first || !request.entries.is_empty() {
                 if self.unanswered.is_empty() {
                     self.silent_since = Instant::now();
-                    self.patience.as_mut().reset(self.silent_since + self.stall);
+                    self.timer.as_mut().reset(self.silent_since + self.response_timeout);
                 }
                 self.unanswered.push_back((request.last_log_id(), entry_bytes(&request)));
             }
             self.announced_commit.announce(request.leader_commit.as_ref());
             let request = append_to_wire(self.route.take(), request);
-            // Cannot fail: the place was reserved, and the responses tell of a peer that is gone.
+            // Cannot fail for lack of capacity, which was reserved. The response stream reports a closed stream.
             let _ = sender.send_item(v1::AppendRequest { omit_repeated_matches: is_first, ..request });
         }
     }
 
-    /// Whether the log that a peer needs is to be purged, if it matches up to `matched`.
+    /// Whether a peer that matches up to `matched` needs entries that are to be purged.
     fn needs_snapshot(&self, matched: Option<&LogId>) -> bool {
         let index = self.snapshot_below.load(Ordering::Relaxed);
         index > self.snapshot_below_at_start && matched.map_or(0, LogId::index) < index
@@ -183,19 +185,19 @@ where
 
     /// Ready once the peer has been silent for too long.
     fn poll_timeout(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        ready!(self.patience.as_mut().poll(context));
+        ready!(self.timer.as_mut().poll(context));
         let oldest = self.unanswered.front().map_or(0, |(_, bytes)| *bytes);
         let all: usize = self.unanswered.iter().map(|(_, bytes)| bytes).sum();
         let transfer = shared_transfer(oldest.max(all.min(CONGESTED_BYTES)), self.peer_count);
-        let deadline = self.silent_since + self.stall + transfer;
-        self.patience.as_mut().reset(deadline);
-        self.patience.as_mut().poll(context)
+        let deadline = self.silent_since + self.response_timeout + transfer;
+        self.timer.as_mut().reset(deadline);
+        self.timer.as_mut().poll(context)
     }
 
     fn receive(&mut self, context: &mut Context<'_>) -> Poll<Option<Answer>> {
         let Some(response) = ready!(self.responses.poll_next_unpin(context)) else { return Poll::Ready(None) };
         self.silent_since = Instant::now();
-        self.patience.as_mut().reset(self.silent_since + self.stall);
+        self.timer.as_mut().reset(self.silent_since + self.response_timeout);
         let answer = response.map_err(unreachable).and_then(|answer| append_result_from_wire(answer, self.leader));
         let Ok(Ok(matched)) = answer else { return Poll::Ready(Some(answer)) };
         self.unanswered.drain(..self.unanswered.partition_point(|(last, _)| *last <= matched));
@@ -232,7 +234,7 @@ where
                 Some(Err(unreachable(Status::deadline_exceeded("the peer stopped responding to appends"))))
             }
         };
-        // Any answer but a match ends the stream; openraft starts another.
+        // Any response other than a match ends the stream. openraft then opens a new stream.
         this.ended = !matches!(answer, Some(Ok(Ok(_))));
         Poll::Ready(answer)
     }
@@ -290,7 +292,7 @@ mod tests {
         open_after(0, first)
     }
 
-    /// As [`open`], after peers that match less than `snapshot_below` were given up.
+    /// As [`open`], after the streams to peers that match less than `snapshot_below` were closed.
     fn open_after(
         snapshot_below: u64,
         first: AppendEntriesRequest<Types>,
@@ -300,12 +302,12 @@ mod tests {
         let (answers, responses) = mpsc::channel(16);
         let (input, responses) = (ReceiverStream::new(input), ReceiverStream::new(responses));
         let snapshot_below = Arc::new(AtomicU64::new(snapshot_below));
-        let stall = Duration::from_secs(5);
+        let response_timeout = Duration::from_secs(5);
         let peer_stream = PeerStream {
             peer: PEER,
             requests: outgoing,
             responses,
-            stall,
+            response_timeout,
             peer_count: 4,
             snapshot_below: snapshot_below.clone(),
         };

@@ -1,13 +1,14 @@
-//! Keeps a copy of a member's data away from the cluster that its log remembers.
+//! Quarantines a possible clone of a member, to keep it away from the cluster that its log records.
 //!
 //! ```text
-//! staging 1' starts on a copy of member 1, and lists only 2' and 3'
-//! 1 reboots ──► 1' tells 2 and 3, which its log names, that member 1 has moved ──► they believe it
+//! staging node 1' starts on a clone of member 1, and its configuration lists only 2' and 3'
+//! 1 reboots ──► 1' tells 2 and 3, which its log names, that member 1 has moved ──► they accept the move
 //! ```
-//! So a node that starts at another address than its log records is confined to the addresses in its configuration, until
-//! that configuration turns out to mean the cluster in the log. Elsewhere it only asks who is there, without introducing
-//! itself. That changes nothing at the receiver, and keeps the copies from electing a leader while their originals run.
-//! It names neither the members nor the leader to its clients, which would write to the originals.
+//! So a node that starts at another address than its log records is *confined* to the addresses in its configuration,
+//! until that configuration turns out to describe the cluster in the log. To other addresses, the node sends only hello
+//! requests that do not announce its own address. Those requests change nothing at the receiver, and keep the clones
+//! from electing a leader while their originals run. A confined node reports neither the members nor the leader to its
+//! clients, which would then write to the originals.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -17,12 +18,12 @@ use d_engine_proto::v1;
 
 use crate::consensus::types::StoredMembership;
 
-/// The addresses in a node's configuration.
+/// The addresses that a confined node may contact.
 pub(super) struct Confinement {
     /// `None` in etcd mode without a peer URL.
     own: Option<String>,
     listed: Vec<String>,
-    /// The address of the leader that the member at each listed address has named last.
+    /// For each configured address, the address of the leader that the member there has last reported.
     leaders: BTreeMap<String, String>,
 }
 
@@ -41,7 +42,8 @@ impl Confinement {
         self.listed.iter().any(|listed| listed == address)
     }
 
-    /// Whether there are other members, and the configuration has the address of no member, not even of this one.
+    /// Whether the node must be confined: there are other members, and the configuration has no member's recorded
+    /// address, not even this node's.
     pub(super) fn applies_under(&self, node_id: u32, membership: &StoredMembership) -> bool {
         let Some(own) = membership.get_node(&node_id) else { return false };
         membership.nodes().count() > 1
@@ -49,9 +51,9 @@ impl Confinement {
             && !membership.nodes().any(|(_, member)| self.lists(&member.peer_address))
     }
 
-    /// Takes note of the response of a node of the cluster. The confinement ends if an unlisted member's configuration
-    /// shares an address, however outdated, with this one. A listed member only vouches for its leader: it may belong to
-    /// a cluster of copies, while this node's log still names the originals.
+    /// Records a hello response from a node of the cluster. The confinement ends if an unlisted member's configuration
+    /// shares an address, however outdated, with this node's configuration. A listed member only makes its leader's
+    /// address allowed: that member may belong to a cluster of clones, while this node's log still names the originals.
     pub(super) fn note_response(&mut self, address: &str, hello: &v1::HelloResponse) -> ControlFlow<()> {
         if !self.allows(address) && hello.initial_cluster.iter().any(|theirs| self.lists(&theirs.address)) {
             return ControlFlow::Break(());
@@ -62,8 +64,9 @@ impl Confinement {
         ControlFlow::Continue(())
     }
 
-    /// A node without a configured address is in no copy's list, so it is called only at the member's address.
-    pub(super) fn ends_when_called(&self) -> bool {
+    /// Whether an incoming hello ends the confinement. A node without a configured address is in no clone's
+    /// configuration, so requests reach it only at the member's address.
+    pub(super) fn ends_on_incoming_hello(&self) -> bool {
         self.own.is_none()
     }
 }

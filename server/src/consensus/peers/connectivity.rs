@@ -1,12 +1,12 @@
 //! Keeps a node that has just started from being ready until it and the other voters reach each other.
 //!
-//! A pod restarts with a new IP address, and each DNS cache learns of that at its own time:
+//! A pod restarts with a new IP address, and each DNS cache picks up that address at a different time:
 //! ```text
 //! leader 1 reaches the new pod 3, and voter 2 still has its old address
-//! 3 is ready, so the rollout stops 1 ──► 2 and 3 elect nobody until that cache entry expires
+//! 3 is ready, so the rollout stops 1 ──► 2 and 3 elect no leader until that cache entry expires
 //! ```
-//! Every member therefore reports the processes to which it is connected. A voter that no member reports is down, and is
-//! not waited for.
+//! Every member therefore reports the processes to which it is connected. A voter that no member reports is down, and
+//! is not waited for.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -28,14 +28,14 @@ const WAIT_MAX: Duration = Duration::from_secs(120);
 pub(crate) struct Connectivity {
     own: v1::MemberProcess,
     started: Moment,
-    /// The last response of each member that has responded on all standing connections.
+    /// The last response of each member that has responded on all persistent connections.
     reached: Mutex<BTreeMap<u32, v1::HelloResponse>>,
-    /// Those of them that have called this node.
+    /// The members in `reached` that have sent a request to this node.
     callers: Mutex<BTreeSet<u32>>,
     /// Once set, it stays set: a link that breaks later must not take both of its ends out of service.
     has_connected: AtomicBool,
     was_called: AtomicBool,
-    /// Notified when a process calls that this node is not connected to.
+    /// Notified when a request arrives from a process that this node is not connected to.
     pub(super) new_caller: Notify,
 }
 
@@ -53,7 +53,7 @@ impl Connectivity {
         }
     }
 
-    /// `hello` is `None` unless the member has responded on all standing connections.
+    /// Records the result of a check. `hello` is `None` unless the member has responded on all persistent connections.
     pub(super) fn note(&self, id: u32, hello: Option<v1::HelloResponse>) {
         match hello {
             Some(hello) => self.reached.lock().insert(id, hello),
@@ -66,7 +66,7 @@ impl Connectivity {
         self.callers.lock().retain(|id| is_member(*id));
     }
 
-    /// The processes to which this one is connected, and itself, for the response to a hello.
+    /// The processes to which this process is connected, including itself, for the response to a hello.
     pub(crate) fn report_to(&self, caller: &v1::Route) -> Vec<v1::MemberProcess> {
         self.was_called.fetch_or(caller.from != self.own.id, Ordering::Relaxed);
         let reached = self.reached.lock();
@@ -79,7 +79,7 @@ impl Connectivity {
         report
     }
 
-    /// Whether a hello of another node has arrived since the last call.
+    /// Whether a hello from another node has arrived since this method was last called.
     pub(super) fn take_was_called(&self) -> bool {
         self.was_called.swap(false, Ordering::Relaxed)
     }
@@ -103,7 +103,7 @@ impl Connectivity {
 
     fn is_reached_by(&self, id: u32, hello: &v1::HelloResponse) -> bool {
         if hello.connected.is_empty() {
-            // 0.5.0 reports nothing, but calls regularly. A release without feature levels may do neither.
+            // 0.5.0 reports nothing, but sends hellos regularly. A release without feature levels may do neither.
             return hello.feature_level == 0 || self.callers.lock().contains(&id);
         }
         hello.connected.contains(&self.own)
@@ -119,7 +119,7 @@ impl Connectivity {
         };
         voters.iter().filter(|id| **id != self.own.id).find_map(|id| match reached.get(id) {
             Some(hello) if self.is_reached_by(*id, hello) => None,
-            // It reaches nobody, and must not keep all others from being ready after a restart of the cluster.
+            // That member reaches no other member, and must not keep them all from being ready after a cluster restart.
             Some(hello) if hello.connected.len() == 1 => None,
             Some(_) => Some(format!("member {id} does not reach this node")),
             None if is_down(*id) => None,
@@ -132,8 +132,8 @@ impl Connectivity {
 mod tests {
     use super::*;
 
-    /// What process 10 of member 1 misses, if these members respond, each connected to these processes. The first digit of
-    /// a process is its member.
+    /// The link that process 10 of member 1 is missing, if these members respond, each connected to these processes.
+    /// The first digit of a process ID is its member's ID.
     fn missing(responses: &[(u32, &[u32])]) -> Option<String> {
         let connectivity = Connectivity::new(1, 10);
         for (id, processes) in responses {
@@ -151,7 +151,7 @@ mod tests {
         assert_eq!(missing(&[(2, &[10, 20, 30])]).unwrap(), "this node does not reach member 3");
         assert_eq!(missing(&[]).unwrap(), "this node does not reach member 2");
         assert_eq!(missing(&[(2, &[10, 20])]), None, "member 3 is down");
-        assert_eq!(missing(&[(2, &[10, 20, 30]), (3, &[30])]), None, "member 3 reaches nobody");
+        assert_eq!(missing(&[(2, &[10, 20, 30]), (3, &[30])]), None, "member 3 reaches no member");
         assert_eq!(missing(&[(2, &[]), (3, &[])]), None, "they run an earlier release");
     }
 }

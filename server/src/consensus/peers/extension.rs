@@ -1,8 +1,9 @@
-//! By how much a voter extends its promise when its leader asks: see `lease_heartbeats`.
+//! Decides by how much a voter extends its promise not to vote when the leader requests an extension: see
+//! `lease_heartbeats`.
 //!
-//! An extension beyond the leader timeout delays a failover, so it needs evidence that no faster quorum could take over.
-//! A leader also asks when this node was merely paused. Its heartbeats then arrive in a burst, while those on a slow link
-//! keep their interval.
+//! An extension beyond the leader timeout delays a failover, so it needs evidence that no faster quorum could take
+//! over. A leader also requests an extension when this node was merely paused. Its heartbeats then arrive in a burst,
+//! while heartbeats on a slow link keep their interval.
 
 use std::time::Duration;
 
@@ -14,26 +15,27 @@ use crate::clock::Moment;
 use crate::config::consensus::Timings;
 use crate::consensus::types::RaftVote;
 
-/// What a voter responds to the request for an extension.
+/// A voter's response to a request for a lease extension.
 pub(crate) struct Extension {
     pub(crate) confirmed: Duration,
-    /// Whether it is limited because this node has fast links to a quorum without the leader.
+    /// Whether the extension was limited because this node has fast links to a quorum without the leader.
     pub(crate) has_fast_quorum: bool,
 }
 
 impl Peers {
-    /// To be called with every heartbeat, before openraft sees it. `gap` is the time since the previous one arrived.
-    pub(crate) async fn extend_promise(&self, leader: &RaftVote, asked: Duration, gap: Duration) -> Extension {
+    /// Extends this node's promise. Call it for every heartbeat, before openraft sees the heartbeat. `gap` is the time
+    /// since the previous heartbeat arrived.
+    pub(crate) async fn extend_promise(&self, leader: &RaftVote, requested: Duration, gap: Duration) -> Extension {
         let (Timings { election_max, heartbeat, .. }, leader) = (self.latency.timings, leader.leader_id());
-        let make = |limit| self.leadership.promise.make(Moment::now(), leader.term, asked, limit, election_max);
+        let extend = |limit| self.leadership.promise.extend(Moment::now(), leader.term, requested, limit, election_max);
         let harmless = self.latency.leader_timeout.saturating_sub(election_max);
-        let limited = Extension { confirmed: make(harmless), has_fast_quorum: false };
-        if asked <= harmless {
+        let limited = Extension { confirmed: extend(harmless), has_fast_quorum: false };
+        if requested <= harmless {
             return limited;
         }
         if !self.latency.is_slow_without(leader.voted_for) && !without!("extension-limit") {
             let is_regular = (heartbeat / 2..2 * heartbeat).contains(&gap);
-            // Boxed, so that other heartbeats do not carry its size.
+            // Boxed, so that the future of an ordinary heartbeat stays small.
             if !is_regular || !Box::pin(self.measure_links(leader.voted_for)).await {
                 return limited;
             }
@@ -42,16 +44,16 @@ impl Peers {
                 return Extension { has_fast_quorum: true, ..limited };
             }
         }
-        Extension { confirmed: make(Duration::MAX), ..limited }
+        Extension { confirmed: extend(Duration::MAX), ..limited }
     }
 
-    /// Measures the links that count as fast, because the regular hellos would notice too late that all have become
+    /// Measures the links that count as fast, because the periodic hellos would detect too late that all have become
     /// slow. Returns false if this node was paused meanwhile.
     async fn measure_links(&self, leader: u32) -> bool {
-        // With a margin, so that a timeout counts as slow although timers have a clock of their own.
+        // With a margin, so that a timeout counts as slow although timers use a different clock.
         let (sent, timeout) = (Moment::now(), self.latency.fast_round_trip_max() * 9 / 8);
         let is_running = || Moment::now().since(sent) < 2 * timeout;
-        let measure = async |id: u32| match tokio::time::timeout(timeout, self.ask_member(id)).await {
+        let measure = async |id: u32| match tokio::time::timeout(timeout, self.probe_member(id)).await {
             Ok(None) => self.latency.note_failure(id),
             Ok(Some(_)) | Err(_) if is_running() => self.latency.note_round_trip(id, sent),
             Ok(Some(_)) | Err(_) => {}

@@ -1,6 +1,6 @@
-//! The stream on which calls are forwarded to the leader of a term, and answers come back as they are ready.
+//! A stream that forwards requests to the leader of one term. Responses return as soon as they are ready, in any order.
 //!
-//! Each call is sent once. When the stream breaks, nobody knows whether those without an answer were done.
+//! Each request is sent once. When the stream breaks, the outcome of the requests without a response is unknown.
 
 use std::collections::HashMap;
 use std::error::Error;
@@ -20,13 +20,13 @@ use tonic::{Code, ConnectError, Status};
 use crate::consensus::election::LeaderInfo;
 use crate::limits::FORWARDED_WAITING_MAX;
 
-/// Why there is no answer.
+/// Why a forwarded request has no response.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ForwardError {
-    /// No leader took the call, so it has certainly not been done.
+    /// No leader accepted the request, so it was certainly not executed.
     #[error("{0}")]
     NotTaken(String),
-    /// It may have been done, or may still be.
+    /// The request may have been executed, or may still be.
     #[error("{0}")]
     Unanswered(String),
 }
@@ -40,7 +40,7 @@ pub(crate) struct Forwarder {
     waiting: Arc<Mutex<Waiting>>,
 }
 
-/// The calls that wait for their answers, by number.
+/// The requests that wait for their responses, by request number.
 #[derive(Debug, Default)]
 struct Waiting {
     last: u64,
@@ -65,18 +65,18 @@ impl Forwarder {
         self.waiting.lock().has_ended
     }
 
-    pub(crate) async fn forward(&self, call: Bytes, patience: Duration) -> Answer {
-        let timeout_us = u64::try_from(patience.as_micros()).unwrap_or(u64::MAX);
+    pub(crate) async fn forward(&self, call: Bytes, timeout: Duration) -> Answer {
+        let timeout_us = u64::try_from(timeout.as_micros()).unwrap_or(u64::MAX);
         let answered = async {
             let slot = self.calls.reserve().await.map_err(|_| not_sent())?;
-            // No `await` from here to `send`: a call that waits for its answer was sent.
+            // No `await` from here to `send`, so that every request that waits for a response was sent.
             let (caller, answer) = oneshot::channel();
             let number = self.waiting.lock().add(caller).ok_or_else(not_sent)?;
             slot.send(v1::ForwardRequest { route: None, timeout_us, call, number });
             answer.await.unwrap_or_else(|_| Err(not_sent()))
         };
-        let late = || ForwardError::Unanswered(format!("the request timed out after {patience:?}"));
-        tokio::time::timeout(patience, answered).await.unwrap_or_else(|_| Err(late()))
+        let late = || ForwardError::Unanswered(format!("the request timed out after {timeout:?}"));
+        tokio::time::timeout(timeout, answered).await.unwrap_or_else(|_| Err(late()))
     }
 }
 
@@ -95,8 +95,8 @@ impl Waiting {
     }
 }
 
-/// The requests of the stream: the route first, then the calls. A call that was already taken on is sent even if the
-/// leader has changed: it is refused, and certainly not done.
+/// The messages of the stream: the route first, then the requests. A request that is already queued is sent even if the
+/// leader has changed. The former leader rejects it, so it is certainly not executed.
 fn until_deposed(
     route: v1::Route,
     calls: mpsc::Receiver<v1::ForwardRequest>,
@@ -117,8 +117,8 @@ fn until_deposed(
     stream::once(std::future::ready(begin)).chain(rest)
 }
 
-/// Lets the other tasks that are ready run before a message is sent, so that their messages share its packet. Otherwise
-/// Tokio runs the connection's task first, and each message costs both members a system call.
+/// Yields to the other ready tasks before a message is sent, so that their messages share its packet. Otherwise Tokio
+/// runs the connection's task first, and each message costs both members a system call.
 pub(crate) fn coalesced<S: Stream>(messages: S) -> impl Stream<Item = S::Item> {
     stream::unfold(Box::pin(messages), |mut messages| async move {
         if let Some(ready) = poll_immediate(messages.next()).await {
@@ -144,7 +144,7 @@ async fn run(
                 match responses.message().await {
                     Ok(Some(v1::ForwardResponse { number, answer })) => {
                         let caller = waiting.lock().callers.remove(&number);
-                        // It may have given up.
+                        // The caller may have timed out.
                         let _ = caller.map(|caller| caller.send(Ok(answer)));
                     }
                     Ok(None) => break ForwardError::Unanswered("it closed the connection".to_owned()),
@@ -152,7 +152,7 @@ async fn run(
                 }
             }
         }
-        Err(status) if was_refused(&status) => ForwardError::NotTaken(status.message().to_owned()),
+        Err(status) if was_rejected(&status) => ForwardError::NotTaken(status.message().to_owned()),
         Err(status) => ForwardError::Unanswered(status.message().to_owned()),
     };
     let left = {
@@ -165,8 +165,8 @@ async fn run(
     }
 }
 
-/// Whether no call can have been done: there was no connection to send any on, or the other node has looked at none.
-fn was_refused(status: &Status) -> bool {
+/// Whether no request can have been executed: there was no connection, or the other node rejected the whole stream.
+fn was_rejected(status: &Status) -> bool {
     if matches!(status.code(), Code::FailedPrecondition | Code::Unimplemented) {
         return true;
     }

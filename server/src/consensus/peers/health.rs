@@ -1,5 +1,5 @@
-//! What keeps this node from leading well. The same list makes a leader transfer leadership, and tells the leader which
-//! follower to avoid.
+//! The health problems ([`Obstacle`]s) that make this node a poor leader. The same list makes a leader transfer
+//! leadership, and tells the leader which followers to avoid as successors.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -12,16 +12,16 @@ use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 
 use super::network::Peers;
-use crate::consensus::election::{LAG_ROUND, LeaderLag, Obstacle, responsive_members};
+use crate::consensus::election::{LAG_SAMPLE_INTERVAL, LeaderLag, Obstacle, responsive_members};
 use crate::consensus::failure::Poison;
-use crate::consensus::log::{Raft, Stalls};
+use crate::consensus::log::{Raft, StallMonitor};
 use crate::consensus::snapshots::Snapshots;
 
-/// The parts of a node that can be an obstacle. Clones share them.
+/// The components of a node that can report an obstacle. Clones share them.
 #[derive(Clone)]
 pub(crate) struct Health {
     pub(crate) peers: Peers,
-    pub(crate) stalls: Stalls,
+    pub(crate) stalls: StallMonitor,
     pub(crate) lag: Arc<Mutex<LeaderLag>>,
     /// Weak, so that no task keeps a directory locked after the node has stopped.
     pub(crate) snapshots: Weak<Snapshots>,
@@ -29,7 +29,8 @@ pub(crate) struct Health {
 }
 
 impl Health {
-    /// The obstacles that this node has now. A stalled disk comes last, because a leader may overlook it.
+    /// This node's current obstacles. A stalled disk comes last, because only the first is reported, and a leader may
+    /// tolerate a stalled disk.
     pub(super) fn obstacles(&self) -> impl Iterator<Item = Obstacle> + use<> {
         let Peers { latency, priorities, failover, replication, .. } = &self.peers;
         let lags = self.lag.lock().is_slow();
@@ -41,14 +42,14 @@ impl Health {
             (!failover.may_campaign()).then_some(Obstacle::Restarted),
             self.poison.failure().borrow().is_some().then_some(Obstacle::Failed),
             replication.problem().map(|_| Obstacle::Replication),
-            self.snapshots.upgrade().filter(|it| it.is_current_damaged()).map(|_| Obstacle::CorruptSnapshot),
+            self.snapshots.upgrade().filter(|it| it.is_current_corrupt()).map(|_| Obstacle::CorruptSnapshot),
             priorities.obstacle(),
             is_stalled.then_some(Obstacle::StalledDisk),
         ];
         obstacles.into_iter().flatten()
     }
 
-    /// What this node reports about itself in the response to a hello.
+    /// This node's fitness to lead, for the response to a hello.
     pub(crate) fn candidacy(&self) -> v1::Candidacy {
         v1::Candidacy {
             priority: self.peers.priorities.of(self.peers.local.node_id),
@@ -61,31 +62,34 @@ impl Health {
     /// Compares this node's progress with that of the other voters, until openraft stops.
     pub(crate) async fn measure_lag(self, raft: Raft) {
         // No round waits for a response: one slow voter would make all of them look slow.
-        let (mut asked, mut reports) = (Vec::new(), FuturesUnordered::new());
+        let (mut pending, mut reports) = (Vec::new(), FuturesUnordered::new());
         while let Some((last_index, committed, mut voters)) = self.progress(&raft) {
             let needs_reports = {
                 let mut lag = self.lag.lock();
                 lag.observe(last_index, self.stalls.applied_index());
                 if voters.is_empty() {
-                    lag.start_over();
+                    lag.reset();
                 }
                 lag.needs_reports(committed)
             };
-            voters.retain(|id| needs_reports && !asked.contains(id));
+            voters.retain(|id| needs_reports && !pending.contains(id));
             reports.extend(voters.iter().map(|id| self.applied_by(*id, committed)));
-            asked.append(&mut voters);
+            pending.append(&mut voters);
             let collecting = async {
                 while let Some((id, applied, round_trip)) = reports.next().await {
-                    asked.retain(|other| *other != id);
+                    pending.retain(|other| *other != id);
                     self.lag.lock().note_report(applied, round_trip);
                 }
             };
-            let _ = tokio::join!(tokio::time::timeout(LAG_ROUND, collecting), tokio::time::sleep(LAG_ROUND));
+            let _ = tokio::join!(
+                tokio::time::timeout(LAG_SAMPLE_INTERVAL, collecting),
+                tokio::time::sleep(LAG_SAMPLE_INTERVAL)
+            );
         }
     }
 
-    /// The last and the last committed entry, and the other voters that respond to this node as their leader. `None`
-    /// once openraft has stopped.
+    /// The last index, the commit index, and the other voters that respond to this node as their leader. `None` once
+    /// openraft has stopped.
     fn progress(&self, raft: &Raft) -> Option<(u64, u64, Vec<u32>)> {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -98,8 +102,8 @@ impl Health {
 
     /// A voter, the last index that it has applied, and the round trip to it. The index is 0 if it does not respond.
     async fn applied_by(&self, id: u32, committed: u64) -> (u32, u64, Duration) {
-        // An earlier release does not report its progress, and is assumed to work.
-        let applied = self.peers.ask_member(id).await.map_or(0, |hello| hello.applied_index.unwrap_or(committed));
+        // An earlier release does not report its progress, and is assumed to keep up.
+        let applied = self.peers.probe_member(id).await.map_or(0, |hello| hello.applied_index.unwrap_or(committed));
         let round_trip = self.peers.latency.slow_round_trip(id).filter(|_| !without!("report-delay"));
         (id, applied, round_trip.unwrap_or_default())
     }

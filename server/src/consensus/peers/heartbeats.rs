@@ -1,10 +1,11 @@
-//! The heartbeats by which a leader confirms reads.
+//! The heartbeats by which a leader confirms `ReadIndex` reads.
 //!
-//! openraft sends a member its next heartbeat only when the last one has been answered, so under load a read would wait
-//! for two round trips. These heartbeats are pipelined instead, on one stream per voter. They do not renew the leader
-//! lease, because openraft does not see the responses.
+//! openraft sends a member its next heartbeat only after the response to the last heartbeat, so under load a read would
+//! wait for two round trips. These heartbeats are pipelined instead, on one stream per voter. They do not renew the
+//! leader lease, because openraft does not see the responses.
 //!
-//! While a quorum responds quickly, the other voters are not asked. Across zones none does, so all are always asked.
+//! While one quorum responds quickly, the other voters get no such heartbeats. Across zones no quorum is that quick, so
+//! all voters always get them.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -23,7 +24,8 @@ use crate::consensus::failure::Poison;
 use crate::consensus::types::{Member, RaftVote};
 use crate::limits::READ_ROUNDS_MAX;
 
-/// A quorum that responds within this time is quick. If it then fails to, the other voters are asked too.
+/// A quorum that responds within this time is quick. If it later takes longer, the heartbeat is hedged to the other
+/// voters.
 const HEDGE_DELAY: Duration = Duration::from_millis(1);
 
 /// How long a quick quorum is preferred. Then all voters are asked again, in case others have become quicker.
@@ -32,7 +34,7 @@ const PREFERENCE_TIME: Duration = Duration::from_millis(100);
 /// Receives the ids of the voters that acknowledge one round of heartbeats.
 type Round = mpsc::Sender<u32>;
 
-/// The streams to the other voters, for one term and one membership. Dropping this closes them.
+/// The streams to the other voters, for one term and one membership. Dropping this value closes them.
 pub(crate) struct Heartbeats {
     voters: Vec<(u32, mpsc::Sender<Round>)>,
     /// The voters to ask first, and until when.
@@ -55,7 +57,8 @@ impl Heartbeats {
         Self { voters: voters.map(start).collect(), preferred: Mutex::default() }
     }
 
-    /// Whether a quorum acknowledges heartbeats that are sent from now on. Waits for as long as one still can.
+    /// Whether a quorum acknowledges heartbeats that are sent from now on. Waits for as long as a quorum is still
+    /// possible.
     pub(crate) async fn confirm(&self, is_quorum: impl Fn(&[u32]) -> bool) -> bool {
         let began = Instant::now();
         let (round, mut acknowledgements) = mpsc::channel(self.voters.len().max(1));
@@ -89,9 +92,9 @@ impl Heartbeats {
         true
     }
 
-    /// Skips a voter that has left many heartbeats unanswered.
-    fn send(&self, round: &Round, is_asked: impl Fn(u32) -> bool) {
-        for (_, voter) in self.voters.iter().filter(|(id, _)| is_asked(*id)) {
+    /// Sends a heartbeat to the selected voters. Skips a voter that has left many heartbeats unanswered.
+    fn send(&self, round: &Round, is_selected: impl Fn(u32) -> bool) {
+        for (_, voter) in self.voters.iter().filter(|(id, _)| is_selected(*id)) {
             let _ = voter.try_send(round.clone());
         }
     }
@@ -101,7 +104,7 @@ struct Voter {
     peers: Peers,
     id: u32,
     member: Member,
-    /// The leader's.
+    /// The leader's vote.
     vote: RaftVote,
 }
 
@@ -113,7 +116,7 @@ impl Voter {
     }
 
     /// Returns `None` when the stream breaks or the queue is closed. The unanswered rounds end with their stream, so a
-    /// response is never taken for that to a later heartbeat.
+    /// response is never mistaken for the response to a later heartbeat.
     async fn serve_stream(&self, first: Round, queued: &mut mpsc::Receiver<Round>) -> Option<()> {
         let (beats, outgoing) = mpsc::channel(READ_ROUNDS_MAX);
         let mut responses =
@@ -165,7 +168,7 @@ mod tests {
             assert!(poll!(&mut read).is_pending());
             let asked = (2..).zip(&self.1).filter(|(_, queue)| !queue.is_empty()).map(|(id, _)| id).collect();
             advance(delay).await;
-            assert!(poll!(&mut read).is_pending(), "nobody has acknowledged this read");
+            assert!(poll!(&mut read).is_pending(), "no voter has acknowledged this read");
             let rounds: Vec<_> = self.1.iter_mut().map(mpsc::Receiver::try_recv).collect();
             rounds[voter as usize - 2].as_ref().expect("the voter was asked").try_send(voter).unwrap();
             assert!(read.await);

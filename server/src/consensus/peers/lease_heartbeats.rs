@@ -1,18 +1,19 @@
-//! openraft's heartbeats to one member, which renew the leader lease, also over a link that is slower than that lease.
+//! Sends openraft's heartbeats to one member. They renew the leader lease, even over a link whose round trip is longer
+//! than the lease.
 //!
-//! openraft sends a heartbeat only after the response to the last one. While it waits, this sends further ones, so that
-//! the member hears its leader in every interval, however slow the link is.
+//! openraft sends a heartbeat only after the response to the last heartbeat. While openraft waits, this module repeats
+//! the heartbeat, so that the member hears from its leader in every interval, however slow the link is.
 //!
-//! An acknowledgement counts from when its heartbeat was sent. Over a slow link it has expired when it arrives, and
-//! openraft takes no writes. So the leader asks such a member to extend its promise: see `extension`. During
-//! the extension, the member has already promised all that a further heartbeat could ask for, and the leader
-//! acknowledges openraft's heartbeats in its place:
+//! An acknowledgement counts from the time at which its heartbeat was sent. Over a slow link, it has expired when it
+//! arrives, and openraft accepts no writes. So the leader asks such a member to extend its promise not to vote: see
+//! `extension`. During the extension, the member has already promised all that a further heartbeat could ask for, and
+//! the leader acknowledges openraft's heartbeats on the member's behalf:
 //! ```text
 //! leader    sent ───── round trip ─────► acknowledges in the member's place ──┤ lease ┤
 //! member         └──► received ─────────────── extension ─────────────────────────┤ election timeout ┤ may vote
 //! ```
 //! Such an acknowledgement relies on clocks, as the lease does. It must not confirm a linearizable read: see
-//! [`Extensions::was_used_since`].
+//! [`LeaseExtensions::was_used_since`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -40,20 +41,22 @@ use crate::limits::{HEARTBEATS_IN_FLIGHT_MAX, lease_ms_below};
 
 type Answer = Result<AppendResult<Types>, RPCError<Types>>;
 
-/// The extensions that members have confirmed. They outlast openraft's clients, which a membership change replaces.
+/// The lease extensions that members have confirmed. They outlive openraft's clients, which a membership change
+/// replaces.
 #[derive(Debug, Default)]
-pub(crate) struct Extensions {
+pub(crate) struct LeaseExtensions {
     ends: Mutex<BTreeMap<u32, (Follower, Moment)>>,
     last_used: Mutex<Option<Moment>>,
 }
 
-impl Extensions {
-    /// Whether openraft has got an acknowledgement since `moment` that no member has sent.
+impl LeaseExtensions {
+    /// Whether the leader has acknowledged a heartbeat on a member's behalf since `moment`.
     pub(crate) fn was_used_since(&self, moment: Moment) -> bool {
         *self.last_used.lock() >= Some(moment)
     }
 
-    /// A member never shortens its promise, so a shorter extension ends no earlier one.
+    /// Records a confirmed extension. A member never shortens its promise, so a shorter extension does not end an
+    /// earlier one.
     fn note(&self, follower: Follower, sent: Moment, extension_ms: u64) {
         let end = sent + Duration::from_millis(lease_ms_below(extension_ms));
         if extension_ms > 0 && !self.covers(follower, end) {
@@ -101,13 +104,13 @@ impl LeaseHeartbeats {
     }
 }
 
-/// The responses arrive in the order of the heartbeats. Those without one end with their stream, so a response is never
-/// taken for that to a later heartbeat.
+/// A stream of heartbeats, whose responses arrive in order. Unanswered heartbeats end with their stream, so a response
+/// is never mistaken for the response to a later heartbeat.
 struct HeartbeatStream {
     requests: mpsc::Sender<v1::AppendRequest>,
     responses: BoxStream<'static, Result<v1::AppendResponse, Status>>,
     unanswered: VecDeque<Heartbeat>,
-    /// How long the next response has been waited for. Counted in intervals, so that a pause of this process does not
+    /// The time spent waiting for the next response. Counted in intervals, so that a pause of this process does not
     /// count.
     waited: Duration,
     /// When this stream was last polled, and when this process last resumed from a pause.
@@ -118,8 +121,8 @@ struct HeartbeatStream {
 struct Heartbeat {
     sent: Moment,
     extension_ms: u64,
-    /// Whether it names a later entry than openraft knows the member to have: see `acknowledged`.
-    names_more: bool,
+    /// Whether its `prev_log_id` is later than openraft's match index for the member: see `acknowledged`.
+    has_later_prev_log_id: bool,
 }
 
 impl HeartbeatStream {
@@ -132,7 +135,8 @@ impl HeartbeatStream {
         Ok(Self { requests, responses, unanswered: VecDeque::new(), waited: Duration::ZERO, polled: now, resumed: now })
     }
 
-    /// While no heartbeat needs a response, nothing but the end of the stream can arrive.
+    /// Returns the stream unless it has ended. While no heartbeat awaits a response, only the end of the stream can
+    /// arrive.
     fn if_open(mut self) -> Option<Self> {
         (!self.unanswered.is_empty() || self.responses.next().now_or_never().is_none()).then_some(self)
     }
@@ -145,7 +149,7 @@ impl HeartbeatStream {
         request: &AppendEntriesRequest<Types>,
         timeout: Duration,
     ) -> Result<Answer, Status> {
-        // A sole voter elects itself without a request that its promise could hold back.
+        // A sole voter elects itself without a vote request, so its promise could not stop it.
         let is_covered =
             || peers.extensions.covers(follower, Moment::now()) && !peers.latency.is_sole_voter(follower.id);
         let timings @ Timings { heartbeat: interval, .. } = peers.latency.timings;
@@ -153,7 +157,7 @@ impl HeartbeatStream {
         loop {
             // During a transfer, openraft stops its heartbeats, so that the others can elect a leader.
             let is_repeat = self.unanswered.len() > earlier;
-            let is_transferring = is_repeat && peers.leadership.lease_was_given_up(follower.leader.leader_id().term);
+            let is_transferring = is_repeat && peers.leadership.is_lease_suspended(follower.leader.leader_id().term);
             if !peers.failover.is_silent() && !is_transferring {
                 self.send(peers, follower, request.clone());
             } else if self.unanswered.is_empty() {
@@ -178,7 +182,7 @@ impl HeartbeatStream {
             }
             if is_covered() {
                 reached!("lease/extended");
-                // The clock is read under the lock, so that the value never goes back.
+                // The clock is read under the lock, so that the value never decreases.
                 peers.extensions.last_used.lock().replace(Moment::now());
                 return Ok(Ok(Ok(None)));
             }
@@ -190,17 +194,17 @@ impl HeartbeatStream {
             return;
         }
         peers.announced_commit.announce(request.leader_commit.as_ref());
-        let named_by_openraft = request.prev_log_id;
-        request.prev_log_id = peers.acknowledged.last(follower).max(named_by_openraft);
-        let names_more = request.prev_log_id > named_by_openraft;
+        let openraft_prev_log_id = request.prev_log_id;
+        request.prev_log_id = peers.acknowledged.last(follower).max(openraft_prev_log_id);
+        let has_later_prev_log_id = request.prev_log_id > openraft_prev_log_id;
         let (extension_ms, sent) = (milliseconds(peers.latency.extension(follower.id)), Moment::now());
         let route = Some(peers.route(follower.id, follower.incarnation));
-        // There is room, and the responses tell of a stream that has ended.
+        // The channel has capacity, and the response stream reports a closed stream.
         let _ = self.requests.try_send(v1::AppendRequest { extension_ms, ..append_to_wire(route, request) });
         if self.unanswered.is_empty() {
             (self.polled, self.waited) = (sent, Duration::ZERO);
         }
-        self.unanswered.push_back(Heartbeat { sent, extension_ms, names_more });
+        self.unanswered.push_back(Heartbeat { sent, extension_ms, has_later_prev_log_id });
         peers.latency.note_heartbeat(follower.id, sent);
     }
 
@@ -214,7 +218,7 @@ impl HeartbeatStream {
         let Ok(response) = response else { return Ok(None) };
         let ended = || Status::unavailable("the peer closed the heartbeat stream");
         let response = response.ok_or_else(ended)??;
-        let Heartbeat { sent, extension_ms, names_more } = self.unanswered.pop_front().ok_or_else(ended)?;
+        let Heartbeat { sent, extension_ms, has_later_prev_log_id } = self.unanswered.pop_front().ok_or_else(ended)?;
         self.waited = Duration::ZERO;
         peers.latency.note_acknowledgement(id, sent, !self.unanswered.is_empty());
         if sent >= self.resumed {
@@ -223,15 +227,15 @@ impl HeartbeatStream {
                 peers.latency.note_fast_quorum(id);
             }
         }
-        peers.promises.note(id, &response);
+        peers.promise_durations.note(id, &response);
         let answer = match append_result_from_wire(response, peers.local.node_id) {
-            // openraft knows already, or learns it by its next append.
-            Ok(Err(AppendError::Conflict { .. })) if names_more => Ok(Ok(None)),
+            // openraft already knows of the conflict, or finds it with its next append.
+            Ok(Err(AppendError::Conflict { .. })) if has_later_prev_log_id => Ok(Ok(None)),
             answer => answer,
         };
         match answer {
             Ok(Ok(_)) => peers.extensions.note(follower, sent, response.extension_ms.min(extension_ms)),
-            // So that openraft gets the response to a later heartbeat.
+            // The extension ends, so that openraft gets the member's real response to a later heartbeat.
             _ => peers.extensions.end(id),
         }
         Ok(Some(answer))
@@ -245,7 +249,7 @@ mod tests {
 
     #[test]
     fn extension_counts_for_one_term_and_data_directory_and_allows_for_clock_drift() {
-        let (extensions, at) = (Extensions::default(), |ms| Moment::default() + Duration::from_millis(ms));
+        let (extensions, at) = (LeaseExtensions::default(), |ms| Moment::default() + Duration::from_millis(ms));
         let follower = Follower { id: 2, incarnation: 7, leader: RaftVote::new_committed(3, 1) };
         extensions.note(follower, at(0), 0);
         assert!(!extensions.covers(follower, at(0)), "as from a release that knows no extensions");

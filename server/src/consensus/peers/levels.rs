@@ -1,9 +1,9 @@
 //! The [feature level](crate::feature_level) that each member last reported, saved so that the first use of a feature
 //! needs only a quorum, also after a restart.
 //!
-//! The levels are in a file of their own, which older releases ignore. A record in the log or the store would itself
-//! prevent a rollback. Each line has a member's ID, its incarnation in hexadecimal, and its level. A member without a
-//! readable line has to respond.
+//! The levels are in a separate file, which older releases ignore. A record in the log or the store would itself
+//! prevent a downgrade. Each line has a member's ID, its incarnation in hexadecimal, and its level. A member without a
+//! readable line has to respond before a feature is used.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -21,7 +21,7 @@ use crate::storage::FileAccess;
 use crate::storage::durable_file;
 use crate::storage::layout::PEER_LEVELS_FILE;
 
-/// Bytes that are read of the file: enough for thousands of members.
+/// The maximum bytes to read from the file: enough for thousands of members.
 const FILE_BYTES_MAX: u64 = 256 << 10;
 
 /// Each member's incarnation and level, by its ID.
@@ -76,7 +76,7 @@ impl PeerLevels {
             if let Some(path) = &*path
                 && let Err(error) = write(path, &entries)
             {
-                // It may have the level from before a downgrade.
+                // The old file may have the level from before a downgrade.
                 let _ = fs::remove_file(path);
                 tracing::warn!(
                     file = %text::path(path),

@@ -1,5 +1,5 @@
-//! The HTTP/2 connections to other nodes, by address: several to each, so that heartbeats and votes never wait behind
-//! data. Knows nothing of members or of what is sent.
+//! The HTTP/2 connections to other nodes, by address. There are several to each node, so that heartbeats and votes
+//! never wait behind data. This module knows nothing of members or of the requests.
 //!
 //! A connection that carries log entries, a snapshot or forwarded requests is broken when it makes no progress, not
 //! when it is slow. An HTTP/2 ping cannot tell the two apart, since it waits behind the data. TCP can, since it sees
@@ -25,7 +25,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
-use super::address_book::{AddressBook, Reached};
+use super::address_book::{AddressBook, Endpoints};
 use super::addresses::Addresses;
 use super::timeouts::LinkTimeout;
 use crate::clock::Moment;
@@ -33,18 +33,18 @@ use crate::consensus::election::GROWTH_MAX;
 use crate::limits::{CONNECTION_WINDOW_BYTES, PEER_MESSAGE_BYTES_MAX, STREAM_WINDOW_BYTES, slowest_transfer};
 use crate::tls::Tls;
 
-/// Flow-control window for the responses of one stream. Those to forwarded requests can be large.
+/// Flow-control window for the responses of one stream. Responses to forwarded requests can be large.
 const RESPONSE_WINDOW_BYTES: u32 = 8 << 20;
 
-/// How long TCP may retransmit without any acknowledgement, in multiples of the link's timeout. On a congested link, a few
-/// retransmissions in a row are normal.
-const UNACKNOWLEDGED_STALLS: u32 = 5;
+/// How long TCP may retransmit without any acknowledgement, in multiples of the link's timeout. On a congested link, a
+/// few retransmissions in a row are normal.
+const UNACKNOWLEDGED_TIMEOUT_FACTOR: u32 = 5;
 
-/// By how much a link's timeout outlasts the leader timeout, so that no pause that the members tolerate breaks a connection.
-/// By default, neither does a round trip that jumps to a second.
+/// By how much a link's timeout exceeds the leader timeout, so that no pause that the members tolerate breaks a
+/// connection. With the default settings, a round trip that jumps to a second breaks no connection either.
 const TIMEOUT_MARGIN: Duration = Duration::from_millis(500);
 
-/// What a connection carries.
+/// The kind of traffic on a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ConnectionClass {
     /// Log entries.
@@ -56,21 +56,21 @@ pub(super) enum ConnectionClass {
     Forwarding,
 }
 
-/// One connection, which is made when it is first used, and again after it breaks.
+/// One connection, which is opened on first use, and reopened after it breaks.
 #[derive(Clone)]
 pub(super) struct Link {
     channel: Channel,
     pub(super) dialer: Dialer,
-    /// The ends of the latest connection, and whether DNS had not confirmed its address.
-    latest: Arc<Mutex<Option<(Reached, bool)>>>,
+    /// The endpoints of the latest connection, and whether it used a cached address that DNS had not confirmed.
+    latest: Arc<Mutex<Option<(Endpoints, bool)>>>,
     pinned: Pinned,
     aborted: CancellationToken,
     /// How long a small request may go without a response.
     pub(super) timeout: Duration,
 }
 
-/// The IP address at which the member behind a name responds. New connections go there, until one fails: a DNS cache may
-/// still have the member's previous address.
+/// The IP address at which the member behind a host name responds. New connections use that address until one of them
+/// fails, because a DNS cache may still have the member's previous address.
 type Pinned = Arc<Mutex<Option<SocketAddr>>>;
 
 /// Runs the tasks of one [`Link`] until it is aborted.
@@ -84,7 +84,7 @@ impl hyper::rt::Executor<BoxFuture<'static, ()>> for Tasks {
 }
 
 impl Link {
-    /// Closes the connection for good, and fails the streams on it.
+    /// Closes the connection permanently, and fails its streams.
     pub(super) fn abort(&self) {
         self.aborted.cancel();
     }
@@ -95,7 +95,7 @@ impl Link {
             .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
     }
 
-    /// Sends a hello. An error says, for people, why there is no response.
+    /// Sends a hello request. An error is a human-readable reason why there is no response.
     pub(super) async fn hello(
         &self,
         request: v1::HelloRequest,
@@ -105,19 +105,20 @@ impl Link {
         response.map(tonic::Response::into_inner).map_err(|status| self.unresolved().unwrap_or_else(|| reason(&status)))
     }
 
-    /// Why there is no IP address to connect to. Requests time out before a slow lookup does, and do not say so.
+    /// The DNS error, if there is no IP address to connect to. Requests time out before a slow lookup does, and their
+    /// errors do not mention DNS.
     pub(super) fn unresolved(&self) -> Option<String> {
         self.dialer.dns_problem().filter(|_| !self.dialer.has_address())
     }
 
-    pub(super) fn reached(&self) -> Option<Reached> {
-        self.latest.lock().map(|(reached, _)| reached)
+    pub(super) fn endpoints(&self) -> Option<Endpoints> {
+        self.latest.lock().map(|(endpoints, _)| endpoints)
     }
 
-    /// Makes new connections of all classes lead where this one does.
+    /// Makes new connections of all classes use this connection's IP address.
     pub(super) fn pin(&self) {
         // A simulation has no DNS.
-        *self.pinned.lock() = self.reached().map(|reached| reached.remote).filter(|_| !cfg!(simulation));
+        *self.pinned.lock() = self.endpoints().map(|endpoints| endpoints.remote).filter(|_| !cfg!(simulation));
     }
 
     /// Makes new connections follow DNS again.
@@ -125,7 +126,7 @@ impl Link {
         *self.pinned.lock() = None;
     }
 
-    /// Whether it leads to a last known address that DNS had not confirmed.
+    /// Whether the connection uses a last known address that DNS had not confirmed.
     pub(super) fn is_unconfirmed(&self) -> bool {
         self.latest.lock().is_some_and(|(_, is_unconfirmed)| is_unconfirmed)
     }
@@ -136,7 +137,7 @@ struct Destination {
     pinned: Pinned,
     links: BTreeMap<ConnectionClass, Link>,
     timeout: Arc<Mutex<LinkTimeout>>,
-    /// Ends the measurement of `timeout`.
+    /// Cancels the measurement of `timeout` when dropped.
     measurement: Option<DropGuard>,
 }
 
@@ -145,31 +146,31 @@ pub(crate) struct Links {
     destinations: Mutex<BTreeMap<String, Destination>>,
     pub(super) address_book: Arc<AddressBook>,
     tls: Option<Arc<Tls>>,
-    /// The unit of the pauses and timeouts between members.
-    pub(super) stall: Duration,
+    /// The base timeout between members. Longer timeouts and intervals are multiples of it.
+    pub(super) base_timeout: Duration,
     /// How long a small request may go without a response, unless its link is slow.
     shortest_timeout: Duration,
     /// How many other members share this node's uplink.
     peer_count: AtomicUsize,
-    /// Decides where this node may connect to. `None`: anywhere.
+    /// Decides which addresses this node may connect to. `None`: all addresses.
     addresses: Option<Arc<Addresses>>,
 }
 
 impl Links {
-    pub(crate) fn new(address_book: Arc<AddressBook>, tls: Option<Arc<Tls>>, stall: Duration) -> Self {
+    pub(crate) fn new(address_book: Arc<AddressBook>, tls: Option<Arc<Tls>>, base_timeout: Duration) -> Self {
         Self {
             destinations: Mutex::default(),
             address_book,
             tls,
-            stall,
-            shortest_timeout: stall,
+            base_timeout,
+            shortest_timeout: base_timeout,
             peer_count: AtomicUsize::new(0),
             addresses: None,
         }
     }
 
     pub(crate) fn outlasting(self, leader_timeout: Duration) -> Self {
-        Self { shortest_timeout: self.stall.max(leader_timeout + TIMEOUT_MARGIN), ..self }
+        Self { shortest_timeout: self.base_timeout.max(leader_timeout + TIMEOUT_MARGIN), ..self }
     }
 
     pub(super) fn confined_by(self, addresses: Arc<Addresses>) -> Self {
@@ -194,7 +195,8 @@ impl Links {
         self.get_unconfined(address, class)
     }
 
-    /// As [`get`](Self::get), also where a confined node may only ask who is there: see `confinement`.
+    /// As [`get`](Self::get), but also to an address to which a confined node may send only a plain hello: see
+    /// `confinement`.
     pub(super) fn get_unconfined(&self, address: &str, class: ConnectionClass) -> Result<Link, Status> {
         if address.is_empty() {
             return Err(Status::unavailable("its address is unknown: start it with the other members' addresses"));
@@ -227,7 +229,8 @@ impl Links {
         measured.unwrap_or(self.shortest_timeout)
     }
 
-    /// Sends a hello on `link`, which leads to `address`. If it is slow, later requests may get more time.
+    /// Sends a hello on `link`, which is connected to `address`. If the hello is slow, later requests may get a longer
+    /// timeout.
     pub(super) async fn hello(
         &self,
         address: &str,
@@ -297,20 +300,20 @@ impl Links {
         class: ConnectionClass,
         dialer: Dialer,
         pinned: Pinned,
-        stall: Duration,
+        timeout: Duration,
     ) -> Result<Link, Status> {
         // A simulated network has no bandwidth limit, and no TCP to notice a partition.
         let is_bulk = class != ConnectionClass::Control && !cfg!(simulation);
         let queued_bytes = if is_bulk { STREAM_WINDOW_BYTES as usize } else { 0 };
-        let ping_timeout = stall + shared_transfer(queued_bytes, self.peer_count());
+        let ping_timeout = timeout + shared_transfer(queued_bytes, self.peer_count());
         let aborted = CancellationToken::new();
         let scheme = if self.tls.is_some() { "https" } else { "http" };
         let endpoint = Endpoint::from_shared(format!("{scheme}://{address}"))
             .map_err(|error| Status::invalid_argument(format!("peer address {address}: {error}")))?
             .executor(Tasks(aborted.clone()))
-            // Each IP address gets `stall`; the rest is for DNS and TLS.
-            .connect_timeout(2 * stall)
-            .http2_keep_alive_interval(stall)
+            // Each IP address gets `timeout`. The rest is for DNS and TLS.
+            .connect_timeout(2 * timeout)
+            .http2_keep_alive_interval(timeout)
             .keep_alive_timeout(ping_timeout)
             .keep_alive_while_idle(true)
             .initial_stream_window_size(RESPONSE_WINDOW_BYTES)
@@ -321,7 +324,7 @@ impl Links {
             dialer: dialer.clone(),
             pinned: Arc::clone(&pinned),
             tls: self.tls.clone(),
-            stall,
+            timeout,
             latest: Arc::clone(&latest),
         };
         let channel = endpoint.connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
@@ -334,17 +337,18 @@ impl Links {
                 io::Result::Ok(TokioIo::new(stream))
             }
         }));
-        Ok(Link { channel, dialer, latest, pinned, aborted, timeout: stall })
+        Ok(Link { channel, dialer, latest, pinned, aborted, timeout })
     }
 }
 
-/// How long this many bytes may take to one of `peer_count` members that all receive as much over the slowest link.
+/// How long this many bytes may take to reach one of `peer_count` members, if all of them receive as much over the
+/// slowest supported link.
 pub(super) fn shared_transfer(bytes: usize, peer_count: usize) -> Duration {
-    // `slowest_transfer` allows for two peers. Half as much again is for headers, retransmissions and uneven shares.
+    // `slowest_transfer` allows for two peers. Another 50% is for headers, retransmissions and uneven shares.
     slowest_transfer(bytes.saturating_mul(peer_count.max(2)).saturating_mul(3) / 4)
 }
 
-/// What went wrong, for people: the innermost cause, such as `Connection refused`. The outer ones only say "transport
+/// A human-readable reason: the innermost cause, such as `Connection rejected`. The outer errors only say "transport
 /// error".
 pub(super) fn reason(status: &Status) -> String {
     let Some(mut cause) = status.source() else { return status.message().to_owned() };
@@ -368,23 +372,23 @@ struct Connector {
     dialer: Dialer,
     pinned: Pinned,
     tls: Option<Arc<Tls>>,
-    stall: Duration,
-    latest: Arc<Mutex<Option<(Reached, bool)>>>,
+    timeout: Duration,
+    latest: Arc<Mutex<Option<(Endpoints, bool)>>>,
 }
 
 impl Connector {
     async fn dial(&self) -> io::Result<TcpStream> {
         let Dialed { stream, is_unconfirmed } = self.connect().await?;
-        // Without it, the slower timeouts of requests and pings apply.
-        let _ = require_progress(&stream, UNACKNOWLEDGED_STALLS * self.stall);
-        let reached = Reached { remote: stream.peer_addr()?, local: stream.local_addr()?.ip() };
-        *self.latest.lock() = Some((reached, is_unconfirmed));
+        // If this fails, the longer timeouts of requests and pings apply.
+        let _ = require_progress(&stream, UNACKNOWLEDGED_TIMEOUT_FACTOR * self.timeout);
+        let endpoints = Endpoints { remote: stream.peer_addr()?, local: stream.local_addr()?.ip() };
+        *self.latest.lock() = Some((endpoints, is_unconfirmed));
         Ok(stream)
     }
 
     async fn connect(&self) -> io::Result<Dialed> {
-        let Some(remote) = *self.pinned.lock() else { return self.dialer.connect(self.stall).await };
-        let dialed = Dialer::new(&remote.to_string(), None).connect(self.stall).await;
+        let Some(remote) = *self.pinned.lock() else { return self.dialer.connect(self.timeout).await };
+        let dialed = Dialer::new(&remote.to_string(), None).connect(self.timeout).await;
         let Dialed { stream, .. } = dialed.inspect_err(|_| *self.pinned.lock() = None)?;
         Ok(Dialed { stream, is_unconfirmed: self.dialer.is_outdated(remote) || self.dialer.dns_problem().is_some() })
     }

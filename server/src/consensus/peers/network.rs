@@ -1,6 +1,7 @@
 //! The requests that this node sends to its peers, over the connections of `links`.
 //!
-//! Every call begins with a [`v1::Route`]: who sends it, and for which incarnation it is meant, see `peer_service`.
+//! Every request or stream begins with a [`v1::Route`], which identifies the sender and the incarnation of the intended
+//! receiver: see `peer_service`.
 
 use std::collections::{BTreeMap, HashMap};
 use std::future::ready;
@@ -29,13 +30,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status, Streaming};
 
-use super::acknowledged::{Acknowledged, Follower};
+use super::acknowledged::{AcknowledgedEntries, Follower};
 use super::addresses::Addresses;
 use super::appends::{AnnouncedCommit, Appends, PeerStream, after_writers, entry_bytes};
 use super::connectivity::Connectivity;
 use super::forwarder::{ForwardError, Forwarder};
 use super::identity::LocalIdentity;
-use super::lease_heartbeats::{Extensions, LeaseHeartbeats};
+use super::lease_heartbeats::{LeaseExtensions, LeaseHeartbeats};
 use super::levels::PeerLevels;
 use super::links::{ConnectionClass, Link, Links, reason, within};
 use super::replication_monitor::ReplicationHealth;
@@ -47,7 +48,9 @@ use super::wire::{
     vote_response_from_wire, vote_to_wire,
 };
 use crate::clock::Moment;
-use crate::consensus::election::{Failover, Latency, LeaderInfo, Leadership, Priorities, Promises, VOTE_TIMEOUT};
+use crate::consensus::election::{
+    Failover, Latency, LeaderInfo, Leadership, Priorities, PromiseDurations, VOTE_TIMEOUT,
+};
 use crate::consensus::log::RaftSnapshot;
 use crate::consensus::snapshots::{CatchUps, Snapshot};
 use crate::consensus::types::{LogId, Member, RaftVote, Types, to_position};
@@ -56,21 +59,22 @@ use crate::metrics::Metrics;
 use crate::state_machine::StoreTime;
 use crate::storage::FileAccess;
 
-/// Bytes of entries from which it pays to ask a member first whether it needs them.
-const ASK_FIRST_BYTES: usize = 64 << 10;
+/// From this many bytes of entries, it pays to probe first whether a member needs them.
+const PROBE_FIRST_BYTES: usize = 64 << 10;
 
-/// Bytes of entries from which a request, with its headers, may be lost on a link with a wrong MTU.
+/// From this many bytes of entries, a request with its headers may be lost on a link with a wrong MTU.
 const LARGE_PACKET_BYTES: usize = 512;
 
 /// How many reasons for failed snapshot transfers are remembered, so that they are not logged again.
 const SNAPSHOT_FAILURES_MAX: usize = 8;
 
-/// What a quorum has confirmed to the current leader.
+/// The result of a `ReadIndex` round, which a quorum has confirmed to the current leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Confirmation {
-    /// Everything up to here has to be applied before the read is answered.
+    /// The log has to be applied up to this index before the read is served.
     pub(crate) index: LogIndex,
-    /// The leader's store time after the confirmation, so after every read that shares it had arrived.
+    /// The leader's store time after the confirmation, and so after the arrival of every read that shares the
+    /// confirmation.
     pub(crate) store_time: StoreTime,
 }
 
@@ -81,25 +85,25 @@ pub(crate) struct Peers {
     pub(super) links: Arc<Links>,
     pub(super) leadership: Arc<Leadership>,
     pub(crate) addresses: Arc<Addresses>,
-    /// Where each member was last looked for, and the process that responded there.
+    /// For each member, the address that was last checked, and the ID of the process that responded there.
     processes: Arc<Mutex<HashMap<u32, (String, u64)>>>,
-    /// Why each member could not be reached the last time that a call to it failed.
+    /// The reason for the last failed request to each member.
     failures: Arc<Mutex<HashMap<u32, String>>>,
-    /// Each member's last response to the regular hello, and when it arrived. It tells the member's clock even
-    /// while the member is down.
+    /// Each member's last response to the periodic hello, and when it arrived. The response gives the member's clock
+    /// even while the member is down.
     pub(crate) last_hellos: Arc<Mutex<HashMap<u32, (v1::HelloResponse, Moment)>>>,
     pub(crate) levels: Arc<PeerLevels>,
     pub(crate) catch_ups: Arc<CatchUps>,
     pub(crate) connectivity: Arc<Connectivity>,
     pub(crate) announced_commit: Arc<AnnouncedCommit>,
-    pub(crate) promises: Arc<Promises>,
+    pub(crate) promise_durations: Arc<PromiseDurations>,
     pub(crate) priorities: Arc<Priorities>,
     pub(crate) latency: Arc<Latency>,
-    pub(crate) extensions: Arc<Extensions>,
+    pub(crate) extensions: Arc<LeaseExtensions>,
     pub(crate) failover: Arc<Failover>,
-    pub(super) acknowledged: Arc<Acknowledged>,
-    /// Up to this index the log is purged even if a peer still needs it: a peer that matches less gets a snapshot
-    /// instead.
+    pub(super) acknowledged: Arc<AcknowledgedEntries>,
+    /// Up to this index, the log is purged even if a peer still needs it. A peer with a lower match index gets a
+    /// snapshot instead.
     pub(crate) snapshot_below: Arc<AtomicU64>,
     pub(crate) replication: Arc<ReplicationHealth>,
     pub(super) metrics: Arc<Metrics>,
@@ -132,7 +136,7 @@ impl Peers {
             catch_ups: Arc::default(),
             failures: Arc::default(),
             announced_commit: Arc::default(),
-            promises: Arc::default(),
+            promise_durations: Arc::default(),
             priorities,
             acknowledged: Arc::default(),
             snapshot_below: Arc::default(),
@@ -153,7 +157,7 @@ impl Peers {
         is_accepted
     }
 
-    /// Forgets the nodes that are not among these members, and the connections to former addresses.
+    /// Drops the state for nodes that are not among these members, and the connections to former addresses.
     pub(crate) fn keep_only(&self, members: &BTreeMap<u32, Member>) {
         let used: Vec<String> = members.iter().map(|(id, member)| self.address_of(*id, member)).collect();
         self.links.retain(|address| used.iter().any(|used| used == address));
@@ -174,8 +178,15 @@ impl Peers {
         self.addresses.current().record(self.local.node_id).map(|own| own.peer_address.clone()).unwrap_or_default()
     }
 
-    /// Whether `process` is the one that answers as this member at `address`. An error says why nobody does.
-    pub(crate) async fn is_at(&self, address: &str, id: u32, incarnation: u64, process: u64) -> Result<bool, String> {
+    /// Whether `process` is the process that responds as this member at `address`. An error says why the member does
+    /// not respond there.
+    pub(crate) async fn is_process_at(
+        &self,
+        address: &str,
+        id: u32,
+        incarnation: u64,
+        process: u64,
+    ) -> Result<bool, String> {
         if self.processes.lock().get(&id).is_some_and(|(at, found)| at == address && *found == process) {
             return Ok(true);
         }
@@ -183,15 +194,15 @@ impl Peers {
         if (hello.node_id, hello.incarnation) != (id, incarnation) {
             return Err(format!("node {} responds at that address with another data directory", hello.node_id));
         }
-        // Only the members' own addresses are checked regularly: see `standing`.
+        // Cached only for the member's own address, which `persistent_connections` checks regularly.
         if self.address_of_id(id).is_some_and(|known| known == address) {
             self.processes.lock().insert(id, (address.to_owned(), hello.process));
         }
         Ok(hello.process == process)
     }
 
-    /// Makes [`is_at`](Self::is_at) ask again, unless it last found `process`.
-    pub(super) fn forget_other_process(&self, id: u32, process: Option<u64>) {
+    /// Invalidates the cache of [`is_process_at`](Self::is_process_at), unless it holds `process`.
+    pub(super) fn invalidate_other_process(&self, id: u32, process: Option<u64>) {
         self.processes.lock().retain(|member, (_, found)| *member != id || Some(*found) == process);
     }
 
@@ -200,19 +211,19 @@ impl Peers {
         addresses.record(id).map(|member| addresses.of(id, member).to_owned())
     }
 
-    /// Why a member could not be reached the last time that a call to it failed.
+    /// The reason for the last failed request to a member.
     pub(crate) fn last_failure(&self, id: u32) -> Option<String> {
         let link = self.address_of_id(id).and_then(|address| self.links.get(&address, ConnectionClass::Control).ok());
         let lookup = link.as_ref().and_then(Link::unresolved);
         lookup.or_else(|| self.failures.lock().get(&id).cloned())
     }
 
-    /// Forgets why a member could not be reached, now that it has responded.
+    /// Clears the reason for the last failure, now that the member has responded.
     pub(super) fn clear_failure(&self, id: u32) {
         self.failures.lock().remove(&id);
     }
 
-    /// As the function [`unreachable`], and keeps the reason for the log.
+    /// As the function [`unreachable`], but also keeps the reason for logging.
     pub(super) fn unreachable(&self, id: u32, status: Status) -> RPCError<Types> {
         self.failures.lock().insert(id, reason(&status));
         unreachable(status)
@@ -223,8 +234,8 @@ impl Peers {
         self.links.timeout(&self.address_of(id, member))
     }
 
-    /// Says hello to a member. `None` unless that member responds.
-    pub(super) async fn ask_member(&self, id: u32) -> Option<v1::HelloResponse> {
+    /// Sends a hello request to a member. `None` unless that member responds.
+    pub(super) async fn probe_member(&self, id: u32) -> Option<v1::HelloResponse> {
         let member = self.addresses.current().record(id)?.clone();
         let hello = self.hello(id, &self.address_of(id, &member), Vec::new(), None).await.ok()?;
         ((hello.node_id, hello.incarnation) == (id, member.incarnation)).then_some(hello)
@@ -245,9 +256,9 @@ impl Peers {
         }
     }
 
-    /// Prepares a stream of this leader's requests to a member. Each request says, at the moment it is sent, whether the
-    /// leader has lost its quorum. The stream ends once the member has another address, because the process at the former
-    /// one is a copy, whose acknowledgements must not count.
+    /// Prepares a stream of this leader's requests to a member. Each request says, at the moment it is sent, whether
+    /// the leader has lost its quorum. The stream ends once the member has another address, because the process at the
+    /// former address is a clone, whose acknowledgements must not count.
     pub(super) fn stream_to<S>(
         &self,
         id: u32,
@@ -268,7 +279,7 @@ impl Peers {
         Ok((client, requests))
     }
 
-    /// Says hello to the node at `address`, which is expected to be `to`; 0: any node.
+    /// Sends a hello request to the node at `address`, which is expected to have the ID `to`; 0: any node.
     pub(crate) async fn hello(
         &self,
         to: u32,
@@ -280,9 +291,9 @@ impl Peers {
         let request = v1::HelloRequest { initial_cluster, addresses, ..self.hello_request(to) };
         let link = self.links.get_unconfined(address, ConnectionClass::Control).map_err(|status| reason(&status))?;
         let answer = self.links.hello(address, &link, request).await;
-        // Callers take a stranger for a configuration error, but a last known address may simply be stale.
-        let is_stale = link.is_unconfirmed() && answer.as_ref().is_ok_and(|hello| self.is_stranger(to, hello));
-        // A node that looks for itself has nothing else to say there.
+        // Callers treat an unexpected node as a configuration error, but a last known address may simply be stale.
+        let is_stale = link.is_unconfirmed() && answer.as_ref().is_ok_and(|hello| self.is_unexpected_node(to, hello));
+        // A node that checks for its own clone needs the connection for nothing else.
         if is_stale || to == self.local.node_id {
             self.links.close(address, ConnectionClass::Control);
         }
@@ -292,7 +303,7 @@ impl Peers {
         answer
     }
 
-    /// Says hello to a member. Fails if another node responds.
+    /// Sends a hello request to a member. Fails if a different node responds.
     pub(crate) async fn hello_to_member(
         &self,
         id: u32,
@@ -306,13 +317,13 @@ impl Peers {
         if is_member { Ok(hello) } else { Err("another node responds at its address".to_owned()) }
     }
 
-    /// Whether a hello that was meant for node `to` was answered by another node, or by one of another cluster.
-    pub(super) fn is_stranger(&self, to: u32, hello: &v1::HelloResponse) -> bool {
+    /// Whether the response to a hello for node `to` comes from a different node, or from a node of another cluster.
+    pub(super) fn is_unexpected_node(&self, to: u32, hello: &v1::HelloResponse) -> bool {
         let is_of_another_cluster = self.local.cluster_id().is_some_and(|own| ![0, own].contains(&hello.cluster_id));
         to != 0 && (hello.node_id != to || is_of_another_cluster)
     }
 
-    /// A hello that tells the receiver nothing but who asks.
+    /// A hello request that carries only the sender's identity.
     pub(super) fn hello_request(&self, to: u32) -> v1::HelloRequest {
         v1::HelloRequest {
             protocol_version: d_engine_proto::PEER_PROTOCOL_VERSION,
@@ -321,7 +332,7 @@ impl Peers {
         }
     }
 
-    /// Asks the leader what a linearizable read has to wait for. `vote` must have been read after that read began.
+    /// Asks the leader for the read index of a linearizable read. `vote` must have been read after that read began.
     pub(crate) async fn read_index(&self, to: u32, member: &Member, vote: &RaftVote) -> Result<Confirmation, Status> {
         let route = Some(self.route(to, member.incarnation));
         let request = v1::ReadIndexRequest { route, vote: Some(vote_to_wire(vote)) };
@@ -340,7 +351,7 @@ impl Peers {
         Ok(Confirmation { index: LogIndex(response.index), store_time })
     }
 
-    /// Sends a heartbeat for each item of `beats`, without waiting for the responses. They arrive in the same order.
+    /// Sends a heartbeat for each item of `beats`, without waiting for the responses, which arrive in the same order.
     pub(super) async fn heartbeats(
         &self,
         to: u32,
@@ -360,7 +371,7 @@ impl Peers {
         Ok(client.heartbeat(requests).await?.into_inner())
     }
 
-    /// Opens the stream on which calls are forwarded to a leader.
+    /// Opens the stream on which requests are forwarded to a leader.
     pub(crate) fn forwarder(
         &self,
         to: u32,
@@ -376,8 +387,8 @@ impl Peers {
         let forwarder = Forwarder::start(client, self.route(to, member.incarnation), leader.clone());
         // In a simulation, pings have a short timeout on every connection.
         if !cfg!(simulation) {
-            let (forwarder, hello, stall) = (forwarder.clone(), self.hello_request(to), control.timeout);
-            tokio::spawn(SilentLeaderCheck { forwarder, forwarding, control, hello, stall }.run(leader));
+            let (forwarder, hello, response_timeout) = (forwarder.clone(), self.hello_request(to), control.timeout);
+            tokio::spawn(SilentLeaderCheck { forwarder, forwarding, control, hello, response_timeout }.run(leader));
         }
         Ok(forwarder)
     }
@@ -388,17 +399,17 @@ impl Peers {
         to: u32,
         member: &Member,
         index: LogIndex,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Option<StateHash>, Status> {
         let request = v1::StateHashRequest { route: Some(self.route(to, member.incarnation)), index: index.get() };
         let mut client = self.client(&member.peer_address, ConnectionClass::Control)?;
-        let v1::StateHashResponse { hash, kind } = within(patience, client.state_hash(request)).await?.into_inner();
+        let v1::StateHashResponse { hash, kind } = within(timeout, client.state_hash(request)).await?.into_inner();
         Ok(hash.map(|hash| StateHash { index, kind, hash }))
     }
 
-    /// Tells a member that its state is not the cluster's.
-    pub(crate) async fn diverged(&self, to: u32, member: &Member, right: StateHash) -> Result<(), Status> {
-        let StateHash { index, kind, hash } = right;
+    /// Tells a member that its state has diverged from the cluster's.
+    pub(crate) async fn diverged(&self, to: u32, member: &Member, expected: StateHash) -> Result<(), Status> {
+        let StateHash { index, kind, hash } = expected;
         let route = Some(self.route(to, member.incarnation));
         let request = v1::DivergedRequest { route, index: index.get(), hash, kind };
         let mut client = self.client(&member.peer_address, ConnectionClass::Control)?;
@@ -414,7 +425,7 @@ impl RaftNetworkFactory<Types> for Peers {
     }
 
     async fn new_heartbeat_client(&mut self, target: u32, node: &Member) -> Connection {
-        self.latency.forget_heartbeats(target);
+        self.latency.clear_heartbeats(target);
         Connection::new(self, target, node, ConnectionClass::Control)
     }
 }
@@ -426,7 +437,7 @@ pub(crate) struct Connection {
     member: Member,
     class: ConnectionClass,
     heartbeats: LeaseHeartbeats,
-    /// Why snapshots did not arrive, as logged.
+    /// The reasons for failed snapshot transfers that have been logged.
     snapshot_failures: Vec<String>,
 }
 
@@ -474,19 +485,20 @@ impl Connection {
 
     /// Fails while this node must not campaign. openraft tries again after its election timeout.
     fn check_campaign(&self, request: &VoteRequest<Types>) -> Result<(), Unreachable<Types>> {
-        if self.peers.failover.delays(request) {
+        if self.peers.failover.must_delay_campaign(request) {
             Err(Unreachable::from_string("it is too early to campaign"))
         } else {
             Ok(())
         }
     }
 
-    /// Finds the response to a request that opens a stream without sending its entries, if the member has some of them
-    /// already or would reject them. A new leader searches for the end of a member's log with such requests, and must
-    /// find it even if large packets are lost. A stream that broke may have delivered more than was acknowledged.
+    /// Probes with empty appends before the first request of a stream is sent. Returns the response to that request if
+    /// the member already has some of its entries or would reject them. A new leader searches for the end of a member's
+    /// log with such requests, and must find it even if large packets are lost. Also, a broken stream may have
+    /// delivered more than was acknowledged.
     ///
     /// openraft accepts a match anywhere from `prev_log_id` to the last entry, and continues from there.
-    async fn answer_without_entries(
+    async fn probe_before_sending(
         &mut self,
         request: &AppendEntriesRequest<Types>,
     ) -> Result<Option<AppendResult<Types>>, RPCError<Types>> {
@@ -494,12 +506,12 @@ impl Connection {
         if bytes < LARGE_PACKET_BYTES {
             return Ok(None);
         }
-        // The last entry of an earlier leader is the last that the member can have without this leader's help.
+        // The last entry of an earlier term is the last entry that the member can have received from another leader.
         let mut latest_first = request.entries.iter().rev().map(|entry| entry.log_id);
-        let last = latest_first.clone().next().filter(|_| bytes >= ASK_FIRST_BYTES);
+        let last = latest_first.clone().next().filter(|_| bytes >= PROBE_FIRST_BYTES);
         let inherited = latest_first.find(|id| to_position(id).term.get() < request.vote.leader_id().term);
         if let Some(entry) = inherited.or(last) {
-            let answer = self.ask_for_entry(request.vote, entry).await?;
+            let answer = self.probe_entry(request.vote, entry).await?;
             if !matches!(answer, Err(AppendError::Conflict { .. })) {
                 return Ok(Some(answer));
             }
@@ -508,13 +520,13 @@ impl Connection {
         let Some(previous) = request.prev_log_id.filter(|previous| Some(*previous) != acknowledged) else {
             return Ok(None);
         };
-        let answer = self.ask_for_entry(request.vote, previous).await?;
-        // A match that is no news would make openraft repeat this request for ever.
+        let answer = self.probe_entry(request.vote, previous).await?;
+        // A match that openraft already knows would make it repeat this request forever.
         Ok((answer.is_err() || Some(previous) > acknowledged).then_some(answer))
     }
 
-    /// Asks whether the member has an entry on its disk, by appending nothing after it.
-    async fn ask_for_entry(&mut self, vote: RaftVote, entry: LogId) -> Result<AppendResult<Types>, RPCError<Types>> {
+    /// Checks whether the member has an entry on its disk, with an empty append after that entry.
+    async fn probe_entry(&mut self, vote: RaftVote, entry: LogId) -> Result<AppendResult<Types>, RPCError<Types>> {
         let empty = AppendEntriesRequest { vote, prev_log_id: Some(entry), entries: Vec::new(), leader_commit: None };
         let requests = stream::iter([append_to_wire(Some(self.route()), empty)]);
         let (mut client, requests) =
@@ -524,7 +536,7 @@ impl Connection {
             answer.ok_or_else(|| Status::unavailable("the peer closed the append stream"))
         });
         let answer = answered.await.map_err(|status| self.peers.unreachable(self.target, status))?;
-        self.peers.promises.note(self.target, &answer);
+        self.peers.promise_durations.note(self.target, &answer);
         self.peers.acknowledged.note(self.follower(vote), &answer);
         append_result_from_wire(answer, self.peers.local.node_id)
     }
@@ -555,16 +567,16 @@ impl NetStreamAppend<Types> for Connection {
         }
         Box::pin(async move {
             let Some(first) = input.next().await else { return Ok(stream::empty().boxed()) };
-            // A stream that is open goes on. Without a quorum, it gets no new entries.
+            // An open stream is not affected. Without a quorum, it gets no new entries.
             self.check_silence()?;
             let (peer, replication) = (self.target, Arc::clone(&self.peers.replication));
-            let (stall, began) = (self.append_timeout(), Moment::now());
+            let (response_timeout, began) = (self.append_timeout(), Moment::now());
             let latency = Arc::clone(&self.peers.latency);
             let note_failure = move |_: &RPCError<Types>| {
                 replication.note_failure(peer);
-                latency.note_append_failure(peer, began, stall);
+                latency.note_append_failure(peer, began, response_timeout);
             };
-            if let Some(answer) = self.answer_without_entries(&first).await.inspect_err(&note_failure)? {
+            if let Some(answer) = self.probe_before_sending(&first).await.inspect_err(&note_failure)? {
                 return Ok(stream::iter([Ok(answer)]).boxed());
             }
             let (requests, outgoing) = mpsc::channel(APPENDS_IN_FLIGHT_MAX);
@@ -572,21 +584,22 @@ impl NetStreamAppend<Types> for Connection {
                 .peers
                 .stream_to(peer, &self.member, self.class, ReceiverStream::new(outgoing).then(after_writers))
                 .map_err(unreachable)?;
-            // Opened by whoever asks for the first answer, so that the first request travels along: a new leader opens
-            // one stream after the other until it has found where its log and the peer's part.
+            // The stream is opened on the first poll for a response, so that the first request is sent along: a new
+            // leader opens one stream after another until it has found where its log and the peer's diverge.
             let opened = async move { client.append(outgoing).await.map(Response::into_inner) };
-            let Peers { announced_commit, promises, acknowledged, snapshot_below, failures, .. } = self.peers.clone();
+            let Peers { announced_commit, promise_durations, acknowledged, snapshot_below, failures, .. } =
+                self.peers.clone();
             let follower = self.follower(first.vote);
             let responses = opened
                 .try_flatten_stream()
                 .inspect_ok(move |answer| {
-                    promises.note(peer, answer);
+                    promise_durations.note(peer, answer);
                     acknowledged.note(follower, answer);
                 })
                 .inspect_err(move |status| drop(failures.lock().insert(peer, reason(status))))
                 .boxed();
             let peer_count = self.peers.links.peer_count();
-            let peer_stream = PeerStream { peer, requests, responses, stall, peer_count, snapshot_below };
+            let peer_stream = PeerStream { peer, requests, responses, response_timeout, peer_count, snapshot_below };
             Ok(Appends::new(first, input, Some(self.route()), announced_commit, peer_stream)
                 .inspect_err(note_failure)
                 .boxed())
@@ -618,10 +631,10 @@ impl NetVote<Types> for Connection {
         self.check_campaign(&rpc)?;
         let mut client = self.control_client()?;
         let call = client.pre_vote(vote_request_to_wire(self.route(), &rpc, &self.peers.own_address()));
-        // The voter may first have to find this node at its address.
+        // The voter may first have to verify this node at its address.
         let response = within(2 * self.timeout(), call).await.map_err(unreachable)?.into_inner();
         if response.granted {
-            // This node may have heard its leader meanwhile, or have deferred to another candidate.
+            // Meanwhile, this node may have heard from its leader, or have deferred to another candidate.
             self.check_campaign(&rpc)?;
         }
         vote_response_from_wire(response, self.peers.local.node_id)
@@ -676,7 +689,8 @@ impl NetSnapshot<Types> for Connection {
             Err(status) => {
                 self.peers.replication.note_failure(self.target);
                 let reason = reason(&status);
-                // Once per reason: openraft tries again several times a second, and behind a proxy the reasons alternate.
+                // Logged once per reason: openraft retries several times a second, and behind a proxy the reasons
+                // alternate.
                 if !self.snapshot_failures.contains(&reason) {
                     let failed = match status.code() {
                         Code::ResourceExhausted => {

@@ -1,55 +1,58 @@
-//! A process can outlive its membership. It is paused or partitioned, another process takes over its ID, and it returns.
+//! Fences a *predecessor*: a process that was paused or partitioned, and returns after another process has taken over
+//! its node ID.
 //!
-//! Votes name IDs, and openraft takes every vote with its own ID for its own election:
+//! Votes contain node IDs, and openraft treats every vote with its own ID as its own election:
 //! ```text
 //! 1, leader in term 1            voter 2                         1', which replaces 1
 //! is paused                      votes for 1' ─────────────────► leads in term 3
 //! resumes, heartbeat ──────────► "my vote is for 1, in term 3"
 //! leads in term 3, too ◄─────────╯
 //! ```
-//! A copy of the data directory has the same incarnation, so no check of incarnations can prevent this. Instead, a node
-//! learns of its own votes only by casting them. It rejects a request that names it, and a rejection tells it only the
-//! term of a vote that names it. Both ends [remove the name](without_name), because either may run an earlier release.
+//! A clone of the data directory has the same incarnation, so no check of incarnations can prevent this. Instead, a
+//! node learns of votes for itself only by casting them. It rejects a request whose vote has its own ID, and from a
+//! rejection with such a vote it takes only the term. Both ends [remove the ID](without_node_id), because either may
+//! run an earlier release.
 //!
-//! A plain error would not do in place of that term. A leader that was rolled back and then elected in an earlier term
-//! would keep leading without that member, whose log would win a later election and replace everything written since.
+//! A plain error could not replace that term. A leader that was rolled back and then elected in an earlier term would
+//! keep leading without the rejecting member, whose log would win a later election and replace everything written
+//! since.
 //!
-//! A member also rejects every request of a data directory that it knows to be [superseded](is_superseded). The
-//! predecessor then hears no leader or loses its quorum, asks the members why, and stops (`membership::bootstrap`).
+//! A member also rejects every request from a data directory that it knows to be [superseded](is_superseded). The
+//! predecessor then hears from no leader or loses its quorum, asks the members why, and stops
+//! (`membership::bootstrap`).
 
 use d_engine_common::{reached, without};
 use d_engine_proto::v1;
 
-use crate::consensus::types::{NOBODY, RaftVote, StoredMembership, to_position};
+use crate::consensus::types::{NO_NODE, RaftVote, StoredMembership, to_position};
 
 /// Whether `vote` is for the node with this ID, whichever process that was.
-pub(crate) fn names(vote: &RaftVote, id: u32) -> bool {
+pub(crate) fn is_vote_for(vote: &RaftVote, id: u32) -> bool {
     vote.leader_id().voted_for == id
 }
 
-/// `vote`, or only its term if it names `id`. A node that adopts the result follows no leader, and votes for no
+/// `vote`, or only its term if the vote is for `id`. A node that adopts the result follows no leader, and votes for no
 /// candidate in that term.
-pub(crate) fn without_name(vote: RaftVote, id: u32) -> RaftVote {
-    if names(&vote, id) && !without!("own-vote") {
+pub(crate) fn without_node_id(vote: RaftVote, id: u32) -> RaftVote {
+    if is_vote_for(&vote, id) && !without!("own-vote") {
         reached!("vote/name-removed");
-        RaftVote::new(vote.leader_id().term, NOBODY)
+        RaftVote::new(vote.leader_id().term, NO_NODE)
     } else {
         vote
     }
 }
 
-/// What the leader that sent a snapshot with the vote `sent` may learn of the `receivers` vote. The same vote means
-/// success.
-pub(crate) fn snapshot_result(sent: RaftVote, receivers: RaftVote) -> RaftVote {
-    if receivers == sent { sent } else { without_name(receivers, sent.leader_id().voted_for) }
+/// The vote to return to a leader that sent a snapshot with the vote `sent`. The same vote means success.
+pub(crate) fn snapshot_result(sent: RaftVote, receiver_vote: RaftVote) -> RaftVote {
+    if receiver_vote == sent { sent } else { without_node_id(receiver_vote, sent.leader_id().voted_for) }
 }
 
 /// Whether the sender's ID has passed to another data directory.
 ///
-/// Incarnations have no order, so to a member that is behind, a successor looks like a predecessor. `term` tells them
-/// apart: it is the sender's term if it leads, and the last term in its log if it campaigns. A successor has every
-/// committed entry, so its term is at least that of the `committed` membership. Requests without such a term are of no
-/// use to a member that is behind.
+/// Incarnations have no order, so to a lagging member, a successor looks like a predecessor. `term` tells them apart:
+/// it is the sender's term if the sender leads, and the last term in its log if it campaigns. A successor has every
+/// committed entry, so its term is at least the term of the `committed` membership. Requests without such a term are of
+/// no use to a lagging member.
 pub(crate) fn is_superseded(
     route: &v1::Route,
     term: Option<u64>,

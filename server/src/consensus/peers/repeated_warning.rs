@@ -1,4 +1,4 @@
-//! Limits how often a warning is logged that every request of a peer would repeat.
+//! Rate-limits a warning that every request from a peer would repeat.
 
 use parking_lot::Mutex;
 
@@ -10,7 +10,7 @@ use crate::limits::OTHER_CLUSTER_LOG_PAUSE;
 pub(crate) struct RepeatedWarning(Mutex<Moment>);
 
 impl RepeatedWarning {
-    /// Whether to log it now. If so, it is due again after [`OTHER_CLUSTER_LOG_PAUSE`].
+    /// Whether to log the warning now. If so, it is due again after [`OTHER_CLUSTER_LOG_PAUSE`].
     pub(crate) fn is_due(&self) -> bool {
         let (now, mut next) = (Moment::now(), self.0.lock());
         let is_due = now >= *next;

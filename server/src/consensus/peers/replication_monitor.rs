@@ -1,14 +1,14 @@
-//! A leader notices members that respond to heartbeats but take no log entries, and finds out why.
+//! Detects members that respond to this leader's heartbeats but accept no log entries, and diagnoses the cause.
 //!
 //! Heartbeats are small and need no disk, so they prove little:
 //! ```text
 //! leader A, with a wrong MTU           voters B and C
-//! heartbeats ────────────────────────► arrive: nobody campaigns, and every member is ready
+//! heartbeats ────────────────────────► arrive: no voter campaigns, and every member is ready
 //! an entry of 3 kB ─────╳              no write is ever committed again
 //! ```
-//! To tell the network from the member's disk, the leader sends a small and a large hello on a new connection. A
-//! transfer of leadership helps only if the network is at fault, and the other voters are a quorum. A quorum of hung disks could
-//! elect nobody, and this leader at least serves reads.
+//! To tell a network problem from a problem with the member's disk, the leader sends a small and a large hello on a new
+//! connection. A leadership transfer helps only if the network is the cause, and the other voters are a quorum. A
+//! quorum with hung disks could elect no leader, and this leader at least serves reads.
 //!
 //! The former leader still gets no large entries, and as a follower it reports that it is not ready.
 
@@ -33,23 +33,24 @@ use crate::consensus::log::Raft;
 use crate::consensus::types::Member;
 use crate::storage::LogPosition;
 
-/// How long a member may take no entries, and how long a diagnosis is believed, in multiples of `Links::stall`.
-const STALLED_AFTER_STALLS: u32 = 3;
-const DIAGNOSIS_STALLS: u32 = 10;
+/// How long a member may accept no entries, and how long a diagnosis stays valid, in multiples of
+/// `Links::base_timeout`.
+const STALLED_AFTER_TIMEOUTS: u32 = 3;
+const DIAGNOSIS_VALID_TIMEOUTS: u32 = 10;
 
-/// How long a follower may wait for the next committed entry and still be ready, in multiples of `Links::stall`.
-const STARVED_AFTER_STALLS: u32 = 5;
+/// How long a follower may wait for the next committed entry and still be ready, in multiples of `Links::base_timeout`.
+const STARVED_AFTER_TIMEOUTS: u32 = 5;
 
 const STARVED: &str = "this node is behind: it receives the leader's heartbeats but no log entries; the link is slow \
                        or loses large packets, or a snapshot is on its way";
 
 /// The pause between two checks.
-const ROUND: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The padding of the large hello: more than a jumbo frame.
 const PROBE_BYTES: usize = 12 << 10;
 
-/// How sending to the members goes, as the senders report it, and what the monitor concludes.
+/// The state of replication to each member, as the senders report it, and the monitor's diagnosis.
 #[derive(Debug, Default)]
 pub(crate) struct ReplicationHealth {
     /// When entries or a snapshot last failed to reach each member.
@@ -57,8 +58,8 @@ pub(crate) struct ReplicationHealth {
     /// The members that are storing or installing a snapshot, which has timeouts of its own.
     receiving_snapshot: Mutex<BTreeSet<u32>>,
     /// The members to which this node has sent a snapshot, until a consistency check has confirmed their state.
-    pub(crate) copies: Mutex<BTreeSet<u32>>,
-    /// With whether a transfer of leadership would solve it.
+    pub(crate) snapshot_recipients: Mutex<BTreeSet<u32>>,
+    /// A description of the problem, and whether a leadership transfer would solve it.
     problem: Mutex<Option<(String, bool)>>,
 }
 
@@ -71,10 +72,10 @@ impl ReplicationHealth {
         self.receiving_snapshot.lock().insert(id);
     }
 
-    /// The transfer of a snapshot to a member ends when the result is dropped.
+    /// Records a snapshot transfer to a member, which ends when the returned guard is dropped.
     pub(super) fn snapshot_transfer(&self, id: u32) -> SnapshotTransfer<'_> {
-        // Now, because the member may install the snapshot even if its response is lost.
-        self.copies.lock().insert(id);
+        // Recorded at the start, because the member may install the snapshot even if its response is lost.
+        self.snapshot_recipients.lock().insert(id);
         SnapshotTransfer { health: self, id }
     }
 
@@ -106,7 +107,7 @@ impl Drop for SnapshotTransfer<'_> {
     }
 }
 
-/// Why a member takes no entries.
+/// Why a member accepts no entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Cause {
     LargePacketsLost,
@@ -134,10 +135,10 @@ impl fmt::Display for Cause {
 
 /// A member that responds to heartbeats and lacks entries.
 struct Lag {
-    /// The index up to which it has the log, and since when.
+    /// The member's match index, and since when it has not changed.
     matched: u64,
     since: Moment,
-    /// Set once it counts as stalled: why, and when that was found.
+    /// Set once the member counts as stalled: the cause, and when it was found.
     cause: Option<(Cause, Moment)>,
 }
 
@@ -154,7 +155,7 @@ struct View {
 
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
-    /// Entries reach a quorum, or the lease already shows that there is none.
+    /// Entries reach a quorum, or no quorum responds at all, which the lease already shows.
     Fine,
     NotReady,
     Transfer,
@@ -201,12 +202,12 @@ impl ReplicationMonitor {
                     *self.peers.replication.problem.lock() = is_starved.then(|| (STARVED.to_owned(), false));
                 }
             }
-            tokio::time::sleep(ROUND).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
 
-    /// Whether this follower has long been waiting for a committed entry, although it hears its leader and its disk is
-    /// idle. `waiting` has the end of its log, and since when it has been waiting there.
+    /// Whether this follower has long been waiting for a committed entry, although it hears from its leader and its
+    /// disk is idle. `waiting` has the follower's last index, and since when that index has not changed.
     fn is_starved(&self, waiting: &mut Option<(u64, Moment)>) -> bool {
         let (last, committed) = {
             let metrics = self.raft.metrics();
@@ -223,7 +224,7 @@ impl ReplicationMonitor {
         let now = Moment::now();
         let since = waiting.filter(|(at, _)| *at == last).map_or(now, |(_, since)| since);
         *waiting = Some((last, since));
-        now.since(since) >= STARVED_AFTER_STALLS * self.peers.links.stall
+        now.since(since) >= STARVED_AFTER_TIMEOUTS * self.peers.links.base_timeout
     }
 
     /// `None` unless this node leads.
@@ -261,11 +262,14 @@ impl ReplicationMonitor {
 
     /// Finds out why members are stalled, and logs each new cause.
     async fn diagnose_stalled(&self, view: &View, lags: &mut BTreeMap<u32, Lag>) {
-        let (now, stall) = (Moment::now(), self.peers.links.stall);
+        let (now, base_timeout) = (Moment::now(), self.peers.links.base_timeout);
         let due = lags.iter_mut().filter(|(id, lag)| {
-            now.since(lag.since) >= STALLED_AFTER_STALLS * stall
+            now.since(lag.since) >= STALLED_AFTER_TIMEOUTS * base_timeout
                 && self.peers.replication.has_failed_since(**id, lag.since)
-                && lag.cause.as_ref().is_none_or(|(_, found)| now.since(*found) >= DIAGNOSIS_STALLS * stall)
+                && lag
+                    .cause
+                    .as_ref()
+                    .is_none_or(|(_, found)| now.since(*found) >= DIAGNOSIS_VALID_TIMEOUTS * base_timeout)
         });
         let diagnoses: Vec<_> = due.map(|(id, lag)| self.diagnose(view, *id, lag)).collect();
         join_all(diagnoses).await;
@@ -289,7 +293,8 @@ impl ReplicationMonitor {
         lag.cause = Some((cause, Moment::now()));
     }
 
-    /// `None` if the member is too busy to tell: then it does not respond in time on the standing connection either.
+    /// Finds the cause; `None` if the member is too busy for a diagnosis, and does not respond in time on the
+    /// persistent connection either.
     async fn probe(&self, id: u32, address: &str) -> Option<Cause> {
         let cause = self.probe_new_connection(id, address).await;
         let control = self.peers.links.get(address, ConnectionClass::Control).ok()?;
@@ -305,7 +310,7 @@ impl ReplicationMonitor {
         if let Err(reason) = link.hello(self.peers.hello_request(id), timeout).await {
             return Cause::NoConnection(reason);
         }
-        // Every release ignores the list of a hello that has no addresses.
+        // Every release ignores `initial_cluster` in a hello without addresses.
         let padding = v1::InitialMember { address: " ".repeat(PROBE_BYTES), ..v1::InitialMember::default() };
         let large = v1::HelloRequest { initial_cluster: vec![padding], ..self.peers.hello_request(id) };
         match link.hello(large, timeout).await {
@@ -315,12 +320,12 @@ impl ReplicationMonitor {
     }
 }
 
-/// Up to which index a member has the log, if it responds to heartbeats and lacks entries.
+/// A member's match index, if it responds to heartbeats and lacks entries.
 fn matched(view: &View, id: u32) -> Option<u64> {
     view.responsive.get(&id).filter(|behind| **behind > 0).map(|behind| view.last_index.saturating_sub(*behind))
 }
 
-/// Starts over with every member that has taken entries or has fallen silent.
+/// Restarts the tracking of every member that has accepted entries or has stopped responding.
 fn update(lags: &mut BTreeMap<u32, Lag>, view: &View) {
     lags.retain(|id, lag| matched(view, *id) == Some(lag.matched));
     for (id, matched) in view.responsive.keys().filter_map(|id| Some((*id, matched(view, *id)?))) {

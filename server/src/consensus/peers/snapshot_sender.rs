@@ -1,4 +1,4 @@
-//! Sends a snapshot to one member, from wherever an earlier attempt stopped.
+//! Sends a snapshot to one member, resuming where an earlier attempt stopped.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,14 +18,14 @@ use crate::consensus::snapshots::{Outgoing, Snapshot};
 use crate::consensus::types::RaftVote;
 use crate::limits::{SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNKS_IN_FLIGHT_MAX};
 
-/// How long the receiver may take to store a chunk that has arrived, in multiples of `Links::stall`: that may include
-/// the fsync of a large file.
-const WRITE_STALLS: u32 = 10;
-/// The same for accepting a transfer, which includes the round trips of a new connection.
-const OPEN_STALLS: u32 = 10;
+/// How long the receiver may take to store a chunk that has arrived, in multiples of `Links::base_timeout`. Storing a
+/// chunk may include the fsync of a large file.
+const WRITE_TIMEOUT_FACTOR: u32 = 10;
+/// How long the receiver may take to accept a transfer, in the same unit. Includes the round trips of a new connection.
+const OPEN_TIMEOUT_FACTOR: u32 = 10;
 
-/// Sends what the receiver does not have yet, a bounded number of chunks ahead of what it has written. Returns the
-/// receiver's vote once it has installed the snapshot.
+/// Sends the chunks that the receiver does not have yet, with a bounded number in flight. Returns the receiver's vote
+/// once it has installed the snapshot.
 pub(super) async fn send_snapshot(
     peers: &Peers,
     route: v1::Route,
@@ -33,7 +33,7 @@ pub(super) async fn send_snapshot(
     vote: RaftVote,
     snapshot: Arc<Snapshot>,
 ) -> Result<RaftVote, Status> {
-    let stall = peers.links.stall;
+    let base_timeout = peers.links.base_timeout;
     let manifest = snapshot.manifest().encode();
     let begin = v1::SnapshotBegin {
         route: Some(route),
@@ -46,11 +46,12 @@ pub(super) async fn send_snapshot(
     let done = |found| vote_from_wire(Some(found)).map(|found| snapshot_result(vote, found));
     let ended = || Status::unavailable("the peer ended the snapshot transfer");
     requests.send(v1::SnapshotRequest { part: Some(Part::Begin(begin)) }).await.map_err(|_| ended())?;
-    // Closed with the transfer: an idle connection would be pinged for ever.
+    // A separate connection, which closes with the transfer: an idle connection would be pinged forever.
     let mut client = peers.links.separate(address, ConnectionClass::Snapshot)?.client();
-    let mut answers = within(OPEN_STALLS * stall, client.snapshot(ReceiverStream::new(outgoing))).await?.into_inner();
+    let mut answers =
+        within(OPEN_TIMEOUT_FACTOR * base_timeout, client.snapshot(ReceiverStream::new(outgoing))).await?.into_inner();
     let mut progress = peers.catch_ups.begin(route.to, snapshot.position().index.get());
-    // No timeout: the receiver may have to read what it already has.
+    // No timeout: the receiver may have to checksum the files that it already has.
     let resume = match answers.message().await?.and_then(|answer| answer.result) {
         Some(Answer::Resume(resume)) => resume,
         Some(Answer::Done(vote)) => {
@@ -85,9 +86,9 @@ pub(super) async fn send_snapshot(
         }
         let answer = if !in_flight.is_empty() {
             let transfer = shared_transfer(SNAPSHOT_CHUNK_BYTES, peers.links.peer_count());
-            within(WRITE_STALLS * stall + transfer, answers.message()).await?
+            within(WRITE_TIMEOUT_FACTOR * base_timeout + transfer, answers.message()).await?
         } else {
-            // The receiver is installing it. If the receiver is gone, the connection's pings notice.
+            // The receiver is installing the snapshot. If the receiver is gone, the connection's pings detect that.
             answers.message().await?
         };
         match answer.and_then(|answer| answer.result) {

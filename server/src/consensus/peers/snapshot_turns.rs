@@ -1,7 +1,7 @@
-//! Members take turns at the snapshots of an application's state machine, whose commands may wait while it is saved. All
+//! Staggers the snapshots of an application's state machine, whose commands may have to wait while it is saved. All
 //! members apply the same entries, so their snapshots would otherwise be due at the same moment.
 //!
-//! Nothing depends on a turn being exclusive, so a member that does not respond holds up no other.
+//! Correctness does not depend on mutual exclusion, so a member that does not respond blocks no other member.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::consensus::types::Membership;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Peers {
-    /// Whether no other member builds a snapshot, and none with a lower ID waits to.
+    /// Whether no other member is building a snapshot, and no member with a lower ID is waiting to build one.
     pub(crate) async fn may_build_snapshot(self, membership: Membership) -> bool {
         let (peers, own) = (&self, self.local.node_id);
         let others = membership.members.iter().filter(|(id, _)| id.get() != own);

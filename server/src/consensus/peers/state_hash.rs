@@ -1,5 +1,5 @@
-//! Members exchange hashes of their states after a given log entry, and tell a member that its hash is wrong. What is
-//! hashed, and who is right, is decided in `engine::admin::check`.
+//! Members exchange hashes of their states after a given log entry, and tell a member if its hash is wrong.
+//! `engine::admin::check` decides what is hashed, and which hash is correct.
 
 use std::time::Duration;
 
@@ -13,44 +13,44 @@ use crate::state_machine::StateDigest;
 pub struct StateHash {
     /// The entry.
     pub index: LogIndex,
-    /// How it was computed; hashes of two kinds say nothing about each other.
+    /// The version of the hash function. Hashes of different kinds are not comparable.
     pub kind: u32,
     /// The hash.
     pub hash: u64,
 }
 
 impl StateHash {
-    /// Whether the two cannot both be right: they are comparable, and differ.
+    /// Whether the two hashes are comparable, and differ.
     pub(crate) fn contradicts(self, other: Self) -> bool {
         (self.index, self.kind) == (other.index, other.kind) && self.hash != other.hash
     }
 }
 
-/// The last hash of this node's state, and what it should have been.
+/// The last hash of this node's state, and any mismatch that was reported for it.
 #[derive(Debug, Default)]
 pub(crate) struct StateHashes {
     pub(crate) own: watch::Sender<Option<StateHash>>,
-    /// What the hash should have been, once another member has said that it is wrong.
-    pub(crate) accused: watch::Sender<Option<StateHash>>,
-    /// What the applier has got from an application's state machine: see `state_check`.
+    /// The correct hash, once the consistency check has reported that this node's hash is wrong.
+    pub(crate) mismatch: watch::Sender<Option<StateHash>>,
+    /// The digests that the applier got from an application's state machine: see `state_check`.
     pub(crate) digests: watch::Sender<Option<(LogIndex, StateDigest)>>,
 }
 
 impl StateHashes {
-    /// The hash after this entry, once there is one; `None` if there never will be, or not within `patience`.
-    pub(crate) async fn after(&self, index: LogIndex, patience: Duration) -> Option<StateHash> {
+    /// Waits for the hash after this entry; `None` if there will be no such hash, or none within `timeout`.
+    pub(crate) async fn after(&self, index: LogIndex, timeout: Duration) -> Option<StateHash> {
         let mut own = self.own.subscribe();
         let reached = own.wait_for(|own| own.is_some_and(|own| own.index >= index));
-        let own = *tokio::time::timeout(patience, reached).await.ok()?.ok()?;
+        let own = *tokio::time::timeout(timeout, reached).await.ok()?.ok()?;
         own.filter(|own| own.index == index)
     }
 
-    /// Whether `right` shows that this node's hash is wrong. If so, publishes it to `accused`.
-    pub(crate) fn accuse(&self, right: StateHash) -> bool {
+    /// Returns whether `expected` shows that this node's hash is wrong. If so, publishes `expected` to `mismatch`.
+    pub(crate) fn report_mismatch(&self, expected: StateHash) -> bool {
         let own = *self.own.borrow();
-        let is_wrong = own.is_some_and(|own| own.contradicts(right));
+        let is_wrong = own.is_some_and(|own| own.contradicts(expected));
         if is_wrong {
-            self.accused.send_replace(Some(right));
+            self.mismatch.send_replace(Some(expected));
         }
         is_wrong
     }
@@ -64,16 +64,16 @@ mod tests {
     async fn only_a_hash_of_the_same_moment_and_kind_is_compared() {
         let state_hashes = StateHashes::default();
         let own = StateHash { index: LogIndex(5), kind: 1, hash: 7 };
-        let patience = Duration::from_secs(60);
-        assert!(!state_hashes.accuse(StateHash { hash: 8, ..own }), "nothing is known yet");
+        let timeout = Duration::from_secs(60);
+        assert!(!state_hashes.report_mismatch(StateHash { hash: 8, ..own }), "nothing is known yet");
         state_hashes.own.send_replace(Some(own));
-        assert_eq!(state_hashes.after(LogIndex(5), patience).await, Some(own));
-        assert_eq!(state_hashes.after(LogIndex(4), patience).await, None, "gone by");
+        assert_eq!(state_hashes.after(LogIndex(5), timeout).await, Some(own));
+        assert_eq!(state_hashes.after(LogIndex(4), timeout).await, None, "gone by");
         for other in [own, StateHash { index: LogIndex(4), hash: 8, ..own }, StateHash { kind: 2, hash: 8, ..own }] {
-            assert!(!state_hashes.accuse(other), "{other:?}");
+            assert!(!state_hashes.report_mismatch(other), "{other:?}");
         }
-        assert!(state_hashes.accused.borrow().is_none());
-        assert!(state_hashes.accuse(StateHash { hash: 8, ..own }));
-        assert!(state_hashes.accused.borrow().is_some());
+        assert!(state_hashes.mismatch.borrow().is_none());
+        assert!(state_hashes.report_mismatch(StateHash { hash: 8, ..own }));
+        assert!(state_hashes.mismatch.borrow().is_some());
     }
 }

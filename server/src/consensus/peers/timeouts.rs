@@ -1,5 +1,5 @@
-//! A timeout that grows for an address that is slow, and stays short for one that is down or partitioned, so that its
-//! return is noticed soon.
+//! An adaptive timeout. It grows for a slow address, and stays short for an address that is down or partitioned, so
+//! that its recovery is detected soon.
 
 use std::time::Duration;
 
@@ -32,8 +32,9 @@ impl LinkTimeout {
         self.next_measurement.take_if(|next| is_in_doubt && now >= *next).is_some()
     }
 
-    /// `took` is for two new connections with one hello each; `None`: one failed. The first may have waited for the end
-    /// of an outage. Each change replaces the connections, so small differences are ignored.
+    /// `took` has the durations of two new connections with one hello each; `None` if either failed. The first may have
+    /// waited for the end of an outage. Each change of the timeout replaces the connections, so small differences are
+    /// ignored.
     pub(super) fn end_measurement(&mut self, now: Moment, took: Option<(Duration, Duration)>) {
         self.next_measurement = Some(now + MEASUREMENT_PAUSE);
         let (first, second) = took.unwrap_or_default();

@@ -1,16 +1,18 @@
-//! Decides when a leader transfers leadership by itself, and to which voter.
+//! Decides when a leader transfers leadership automatically, and to which voter.
 //!
-//! A slow disk or link is no error. The other members hear their leader and elect no other, and yet every client waits:
+//! A slow disk or link causes no error. The other members hear from their leader and hold no election, yet every client
+//! waits:
 //! ```text
 //! leader A                                   voters B and C
 //! heartbeats, entry X ─────────────────────► on both disks: committed and applied
 //! has yet to store and apply X: responds to no write, and to no read that has to show it
 //! ```
-//! So a leader with an [obstacle](super::health) gives way to a voter that does better in that respect. A healthy leader
-//! gives way to a voter of higher priority. While it has neither reason, it sends nothing.
+//! So a leader with an [obstacle](super::health), a health problem, transfers leadership to a voter without that
+//! problem. A healthy leader transfers leadership to a voter of higher priority. While there is neither reason, this
+//! task sends no requests.
 //!
 //! openraft blocks once it waits for the disk to store the vote for the successor. By then this node has given up its
-//! lease, and rejects requests for a leader by itself: see `Leadership::lease_was_given_up`.
+//! lease, and rejects leader-only requests without asking openraft: see `Leadership::is_lease_suspended`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,17 +27,17 @@ use openraft::async_runtime::watch::WatchReceiver;
 use super::health::Health;
 use crate::clock::Moment;
 use crate::consensus::election::{
-    Candidate, Ineligible, LAG_ROUND, MANUAL_TRANSFER_HOLD, Obstacle, Preference, Reason, Requirements, Transfer,
-    TransferBackoff, TransferError, responsive_members,
+    Candidate, Ineligible, LAG_SAMPLE_INTERVAL, MANUAL_TRANSFER_HOLD, Obstacle, PrioritySelector, Reason, Requirements,
+    Transfer, TransferBackoff, TransferError, responsive_members,
 };
 use crate::consensus::types::{LogId, StoredMembership};
 use crate::limits::LEARNER_LAG_ENTRIES_MAX;
 
-/// For how long the links must be slow, or incoming connections fail. The other voters have noticed by then whether
-/// theirs do too.
+/// How long the links must be slow, or incoming connections must fail, before a transfer. By then, the other voters
+/// have noticed whether they have the same problem.
 const NETWORK_PROBLEM_MIN: Duration = Duration::from_secs(10);
 
-/// The pause between two searches for a successor, while no voter does better.
+/// The pause between two searches for a successor, while no voter would be a better leader.
 const SEARCH_PAUSE: Duration = Duration::from_secs(1);
 
 /// The cluster as its leader sees it.
@@ -72,17 +74,18 @@ impl View {
     }
 }
 
-/// What a leader remembers while its term and the membership stay the same.
+/// The monitor's state, which is reset when the term or the membership changes.
 #[derive(Default)]
-struct Memory {
-    of: (u64, Option<LogId>),
+struct MonitorState {
+    /// The term and the membership to which this state belongs.
+    scope: (u64, Option<LogId>),
     /// For how long each obstacle has lasted, counted in rounds.
     obstacles: BTreeMap<Obstacle, Duration>,
     next_search: Moment,
-    /// When the voters of higher priority were last checked, and the last and the last committed entry then.
+    /// When the voters of higher priority were last checked, and the last index and commit index at that time.
     priority_check: Option<(Moment, u64, u64)>,
-    preference: Preference,
-    /// What was logged last, so that it is not repeated.
+    selector: PrioritySelector,
+    /// The last messages that were logged, so that they are not repeated.
     ineligible: BTreeMap<u32, Ineligible>,
     warning: String,
     has_logged_hold: bool,
@@ -93,27 +96,27 @@ pub(crate) struct TransferMonitor {
     health: Health,
     transfer: Transfer,
     backoff: TransferBackoff,
-    memory: Memory,
+    state: MonitorState,
 }
 
 impl TransferMonitor {
     pub(crate) fn new(health: Health, transfer: Transfer) -> Self {
-        Self { health, transfer, backoff: TransferBackoff::default(), memory: Memory::default() }
+        Self { health, transfer, backoff: TransferBackoff::default(), state: MonitorState::default() }
     }
 
     /// Runs until openraft stops.
     pub(crate) async fn run(mut self) {
         while self.transfer.raft.metrics().borrow_watched().running_state.is_ok() {
             if let Some(view) = self.view() {
-                let of = (view.term, *view.membership.log_id());
-                if self.memory.of != of {
-                    self.memory = Memory { of, ..Memory::default() };
+                let scope = (view.term, *view.membership.log_id());
+                if self.state.scope != scope {
+                    self.state = MonitorState { scope, ..MonitorState::default() };
                 }
                 if !self.check_obstacles(&view).await {
                     self.check_priorities(&view).await;
                 }
             }
-            tokio::time::sleep(LAG_ROUND).await;
+            tokio::time::sleep(LAG_SAMPLE_INTERVAL).await;
         }
     }
 
@@ -135,39 +138,40 @@ impl TransferMonitor {
                 retained: metrics.purged.as_ref().map_or(u64::MAX, |purged| last_index.saturating_sub(purged.index())),
             }
         };
-        (!self.transfer.leadership.lease_was_given_up(view.term)).then_some(view)
+        (!self.transfer.leadership.is_lease_suspended(view.term)).then_some(view)
     }
 
-    /// Returns whether it has tried a transfer.
+    /// Transfers leadership if an obstacle calls for it. Returns whether a transfer was attempted.
     async fn check_obstacles(&mut self, view: &View) -> bool {
         let obstacles = self.health.obstacles().chain(self.is_unreachable(view).then_some(Obstacle::Unreachable));
-        let before = std::mem::take(&mut self.memory.obstacles);
-        self.memory.obstacles =
-            obstacles.map(|it| (it, before.get(&it).copied().unwrap_or_default() + LAG_ROUND)).collect();
-        let due = self.memory.obstacles.iter().filter(|(obstacle, lasted)| self.is_due(view, **obstacle, **lasted));
+        let before = std::mem::take(&mut self.state.obstacles);
+        self.state.obstacles =
+            obstacles.map(|it| (it, before.get(&it).copied().unwrap_or_default() + LAG_SAMPLE_INTERVAL)).collect();
+        let due = self.state.obstacles.iter().filter(|(obstacle, lasted)| self.is_due(view, **obstacle, **lasted));
         let mut due: Vec<Obstacle> = due.map(|(obstacle, _)| *obstacle).collect();
-        if due.is_empty() || Moment::now() < self.memory.next_search {
+        if due.is_empty() || Moment::now() < self.state.next_search {
             return false;
         }
-        // These have said so already, and asking again would take another slow round trip.
+        // These voters have already reported a fast quorum, and asking again would take another slow round trip.
         let faster = self.transfer.latency.faster_voters();
         let faster = view.responsive_voters().filter(|id| faster.contains(id) && due.contains(&Obstacle::SlowLinks));
         if let Some(successor) = faster.max_by_key(|id| self.transfer.priorities.of_healthy(*id)) {
-            self.give_way(view, Obstacle::SlowLinks, successor).await;
+            self.transfer_for_obstacle(view, Obstacle::SlowLinks, successor).await;
             return true;
         }
-        let candidates = self.ask(view, view.responsive_voters()).await;
-        self.memory.next_search = Moment::now() + SEARCH_PAUSE;
+        let candidates = self.fetch_reports(view, view.responsive_voters()).await;
+        self.state.next_search = Moment::now() + SEARCH_PAUSE;
         // The obstacle may have gone meanwhile.
         let Some(view) = self.view().filter(|now| now.term == view.term) else { return false };
-        // The regular hellos are rare if the lease is long, so what they said may be out of date.
+        // The periodic hellos are rare if the lease is long, so their responses may be out of date.
         let is_reachable = candidates.iter().any(|(_, hello)| connects(hello, view.me));
         due.retain(|obstacle| *obstacle != Obstacle::Unreachable || !is_reachable);
         let required = self.requirements(&view, 0, 0);
         for obstacle in due {
-            let better = candidates.iter().filter(|(voter, hello)| self.does_better(&view, obstacle, voter, hello));
+            let better =
+                candidates.iter().filter(|(voter, hello)| self.is_better_leader(&view, obstacle, voter, hello));
             if let Some((successor, _)) = better.max_by_key(|(voter, _)| voter.rank(&required)) {
-                self.give_way(&view, obstacle, successor.id).await;
+                self.transfer_for_obstacle(&view, obstacle, successor.id).await;
                 return true;
             } else if let Some(member) = view.needs_snapshot().filter(|_| obstacle == Obstacle::CorruptSnapshot) {
                 self.warn(format!(
@@ -180,7 +184,7 @@ impl TransferMonitor {
         false
     }
 
-    /// Whether an obstacle calls for a transfer now. The back-off delays none while this leader serves nothing.
+    /// Whether an obstacle calls for a transfer now. The backoff does not apply while this leader serves no requests.
     fn is_due(&self, view: &View, obstacle: Obstacle, lasted: Duration) -> bool {
         let peers = &self.health.peers;
         let (is_due, is_urgent) = match obstacle {
@@ -195,7 +199,7 @@ impl TransferMonitor {
             Obstacle::Unreachable => (lasted >= NETWORK_PROBLEM_MIN && !without!("unreachable-leader"), false),
             Obstacle::Replication => (peers.replication.others_could_replicate(), false),
             Obstacle::CorruptSnapshot => (view.needs_snapshot().is_some(), false),
-            // These cause lag, or other parts of the node deal with them.
+            // These obstacles cause lag, or other parts of the node handle them.
             Obstacle::HungStateMachine
             | Obstacle::StalledDisk
             | Obstacle::Restarted
@@ -207,7 +211,7 @@ impl TransferMonitor {
     }
 
     /// Whether a voter would lead without this obstacle.
-    fn does_better(&self, view: &View, obstacle: Obstacle, voter: &Candidate, hello: &v1::HelloResponse) -> bool {
+    fn is_better_leader(&self, view: &View, obstacle: Obstacle, voter: &Candidate, hello: &v1::HelloResponse) -> bool {
         match obstacle {
             // If this node's disk lacks the entry, that also proves that the others are a quorum.
             Obstacle::Lag => {
@@ -220,8 +224,8 @@ impl TransferMonitor {
             Obstacle::Unreachable => {
                 Quorum::is_reached_in(view.membership.get_joint_config(), |id| connects(hello, id))
             }
-            // It lacks entries, so it declines to take over at once. But openraft sends no more heartbeats after a
-            // transfer has begun, and so the others elect a leader among themselves.
+            // The voter lacks entries, so it cannot take over at once. But openraft sends no more heartbeats after a
+            // transfer has begun, and so the other voters elect a leader among themselves.
             Obstacle::Replication => self.health.peers.replication.others_could_replicate(),
             Obstacle::CorruptSnapshot => voter.log.is_some_and(|(_, behind)| view.can_catch_up(behind)),
             _ => false,
@@ -238,7 +242,7 @@ impl TransferMonitor {
         !view.responsive_voters().any(|id| hellos.get(&id).is_some_and(|(hello, _)| connects(hello, view.me)))
     }
 
-    async fn give_way(&mut self, view: &View, obstacle: Obstacle, successor: u32) {
+    async fn transfer_for_obstacle(&mut self, view: &View, obstacle: Obstacle, successor: u32) {
         self.warn(self.explain(view, obstacle, successor));
         self.transfer_to(successor, Reason::Obstacle(obstacle)).await;
     }
@@ -272,37 +276,37 @@ impl TransferMonitor {
         let (priorities, now) = (Arc::clone(&self.transfer.priorities), Moment::now());
         let is_preferred = |id: &u32| priorities.of(*id) > priorities.of(view.me);
         if !view.voters().any(|id| is_preferred(&id)) {
-            return self.memory.preference.start_over();
+            return self.state.selector.reset();
         }
         if priorities.is_chosen(view.term, now) {
-            if !std::mem::replace(&mut self.memory.has_logged_hold, true) {
+            if !std::mem::replace(&mut self.state.has_logged_hold, true) {
                 tracing::info!(
                     "leader priorities are ignored for {MANUAL_TRANSFER_HOLD:?} after a manual leadership transfer"
                 );
             }
-            return self.memory.preference.start_over();
+            return self.state.selector.reset();
         }
         // A voter gets as much time to store and apply an entry as a transfer would give it.
         let allowed = self.transfer.timings.election_min + self.transfer.slow_store_time().unwrap_or_default();
         let mark = (now, view.last_index, view.committed_index);
-        let (checked, last_index, committed_index) = *self.memory.priority_check.get_or_insert(mark);
+        let (checked, last_index, committed_index) = *self.state.priority_check.get_or_insert(mark);
         if now.since(checked) < allowed {
             return;
         }
-        self.memory.priority_check = Some(mark);
-        let asked = self.ask(view, view.voters().filter(is_preferred)).await;
+        self.state.priority_check = Some(mark);
+        let reports = self.fetch_reports(view, view.voters().filter(is_preferred)).await;
         // A response may have brought a new priority.
         let candidates: Vec<Candidate> =
-            asked.into_iter().map(|(it, _)| it).filter(|it| is_preferred(&it.id)).collect();
+            reports.into_iter().map(|(it, _)| it).filter(|it| is_preferred(&it.id)).collect();
         let required = self.requirements(view, last_index, committed_index);
-        let decision = self.memory.preference.decide(Moment::now(), &required, &candidates, &self.backoff);
-        for (id, reason) in decision.ineligible.iter().filter(|(id, it)| self.memory.ineligible.get(id) != Some(it)) {
+        let decision = self.state.selector.decide(Moment::now(), &required, &candidates, &self.backoff);
+        for (id, reason) in decision.ineligible.iter().filter(|(id, it)| self.state.ineligible.get(id) != Some(it)) {
             tracing::info!(
                 reason = reason.to_string(),
                 "member {id} has a higher leader priority, but cannot lead yet"
             );
         }
-        self.memory.ineligible = decision.ineligible;
+        self.state.ineligible = decision.ineligible;
         // Without a lease, this leader has no quorum or is transferring leadership already.
         let may_transfer = self.transfer.leadership.lease_is_valid()
             && self.view().is_some_and(|now| now.term == view.term && !now.is_membership_changing)
@@ -311,7 +315,7 @@ impl TransferMonitor {
         let (priority, own_priority) = (priorities.of(successor), priorities.of(view.me));
         reached!("transfer/priority");
         tracing::info!(priority, own_priority, "member {successor} has a higher leader priority and is ready to lead");
-        self.memory.preference.start_over();
+        self.state.selector.reset();
         if let Some(has_taken_over) = self.transfer_to(successor, Reason::Priority(successor)).await {
             self.transfer.metrics.priority_transfer(has_taken_over);
             if !has_taken_over {
@@ -331,33 +335,33 @@ impl TransferMonitor {
         }
     }
 
-    /// Asks these voters how they are. One that does not respond to heartbeats is not waited for.
-    async fn ask(&self, view: &View, ids: impl Iterator<Item = u32>) -> Vec<(Candidate, v1::HelloResponse)> {
-        let ask = async |id: u32| {
+    /// Fetches the health reports of these voters. Skips a voter that does not respond to heartbeats.
+    async fn fetch_reports(&self, view: &View, ids: impl Iterator<Item = u32>) -> Vec<(Candidate, v1::HelloResponse)> {
+        let fetch_report = async |id: u32| {
             let behind = *view.responsive.get(&id)?;
-            let hello = self.health.peers.ask_member(id).await?;
+            let hello = self.health.peers.probe_member(id).await?;
             self.transfer.priorities.note_response(id, hello.candidacy.as_ref());
             let (report, matched) =
                 (hello.candidacy.clone().unwrap_or_default(), view.last_index.saturating_sub(behind));
             Some((Candidate { id, process: hello.process, report, log: Some((matched, behind)) }, hello))
         };
         let ids: Vec<u32> = ids.collect();
-        let asked = ids.iter().zip(join_all(ids.iter().copied().map(ask)).await);
-        asked
+        let reports = ids.iter().zip(join_all(ids.iter().copied().map(fetch_report)).await);
+        reports
             .map(|(id, it)| it.unwrap_or_else(|| (Candidate { id: *id, ..Default::default() }, Default::default())))
             .collect()
     }
 
     /// Returns whether `successor` has taken over; `None` if the transfer has not begun, so that no write was paused.
     async fn transfer_to(&mut self, successor: u32, reason: Reason) -> Option<bool> {
-        // This node may learn of its successor only when its slow part continues.
+        // This node may learn of its successor only when its slow disk or state machine resumes.
         let has_taken_over = match self.transfer.run(Some(successor)).await {
             Ok(leader) => leader.leader_id == successor,
             Err(TransferError::NotTaken { .. }) => false,
             Err(TransferError::NotLeader | TransferError::Stopped) => return None,
             Err(error) => {
                 tracing::warn!(%error, "cannot transfer leadership");
-                self.memory.next_search = Moment::now() + NETWORK_PROBLEM_MIN;
+                self.state.next_search = Moment::now() + NETWORK_PROBLEM_MIN;
                 return None;
             }
         };
@@ -366,9 +370,9 @@ impl TransferMonitor {
     }
 
     fn warn(&mut self, warning: String) {
-        if warning != self.memory.warning {
+        if warning != self.state.warning {
             tracing::warn!("{warning}");
-            self.memory.warning = warning;
+            self.state.warning = warning;
         }
     }
 }

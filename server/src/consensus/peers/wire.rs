@@ -1,4 +1,4 @@
-//! Conversion of the messages between peers, both ways.
+//! Conversions between openraft's messages and the protobuf messages of the peer protocol.
 
 use d_engine_proto::v1;
 use openraft::errors::{RPCError, Unreachable};
@@ -6,12 +6,12 @@ use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteReques
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Status};
 
-use super::predecessor::without_name;
+use super::predecessor::without_node_id;
 use crate::consensus::types::{LogId, RaftVote, Types, entry, from_vote, to_position, to_vote};
 use crate::storage::{LogPosition, LogRecord, Vote};
 
 pub(super) fn unreachable(status: Status) -> RPCError<Types> {
-    // openraft backs off from an unreachable peer, and every failure here is worth that.
+    // openraft backs off from an unreachable peer, which is right for every failure here.
     RPCError::Unreachable(Unreachable::from_string(format!("{:?}: {}", status.code(), status.message())))
 }
 
@@ -92,14 +92,14 @@ pub(super) fn append_result_from_wire(
         Some(Wire::Matched(matched)) => Ok(matched.last.map(log_id_from_wire)),
         Some(Wire::Conflict(id)) => Err(AppendError::Conflict { log_id: log_id_from_wire(id), hint: None }),
         Some(Wire::HigherVote(vote)) => {
-            Err(AppendError::HigherVote(without_name(vote_from_wire(Some(vote)).map_err(unreachable)?, leader)))
+            Err(AppendError::HigherVote(without_node_id(vote_from_wire(Some(vote)).map_err(unreachable)?, leader)))
         }
         None => return Err(unreachable(Status::invalid_argument("an append response has no result"))),
     })
 }
 
-/// The peer address that a candidate's own log records for it. It is gRPC metadata because `v1::VoteRequest` was released
-/// as `Copy`, and so cannot get a string.
+/// The peer address that a candidate's own log records for it. It is gRPC metadata because `v1::VoteRequest` was
+/// released as `Copy`, and so cannot get a string.
 pub(crate) const CANDIDATE_ADDRESS: &str = "d-engine-candidate-address-bin";
 
 pub(super) fn vote_request_to_wire(
@@ -123,22 +123,23 @@ pub(crate) fn candidate_address_from_wire(request: &Request<v1::VoteRequest>) ->
     Some(String::from_utf8_lossy(&address).into_owned())
 }
 
-/// The message does not name the leader that asked for a transfer. A successor campaigns in the term after that
-/// leader's, and a term has one leader. So if `promised`, this node's vote, is for the leader of that term, it is the
-/// one. Any other transfer is an ordinary election here: it must not override the lease of another leader.
+/// Decodes a vote request. The message does not name the leader that requested a transfer. A successor campaigns in the
+/// term after that leader's, and a term has one leader. So if `own_vote` is for the leader of the previous term, that
+/// leader requested the transfer. Any other transfer counts as an ordinary election: it must not override the lease of
+/// another leader.
 pub(crate) fn vote_request_from_wire(
     request: &v1::VoteRequest,
-    promised: RaftVote,
+    own_vote: RaftVote,
 ) -> Result<VoteRequest<Types>, Status> {
     let mut vote = VoteRequest::<Types>::new(vote_from_wire(request.vote)?, request.last_log.map(log_id_from_wire));
-    let is_next_term = promised.leader_id().term.checked_add(1) == Some(vote.vote.leader_id().term);
+    let is_next_term = own_vote.leader_id().term.checked_add(1) == Some(vote.vote.leader_id().term);
     vote.leadership_transfer_from =
-        (request.leadership_transfer && promised.is_committed() && is_next_term).then_some(promised);
+        (request.leadership_transfer && own_vote.is_committed() && is_next_term).then_some(own_vote);
     Ok(vote)
 }
 
 pub(crate) fn vote_response_to_wire(response: &VoteResponse<Types>, candidate: u32) -> v1::VoteResponse {
-    let vote = if response.vote_granted { response.vote } else { without_name(response.vote, candidate) };
+    let vote = if response.vote_granted { response.vote } else { without_node_id(response.vote, candidate) };
     v1::VoteResponse {
         vote: Some(vote_to_wire(&vote)),
         granted: response.vote_granted,
@@ -151,7 +152,7 @@ pub(super) fn vote_response_from_wire(
     candidate: u32,
 ) -> Result<VoteResponse<Types>, RPCError<Types>> {
     let vote = vote_from_wire(response.vote).map_err(unreachable)?;
-    let vote = if response.granted { vote } else { without_name(vote, candidate) };
+    let vote = if response.granted { vote } else { without_node_id(vote, candidate) };
     Ok(VoteResponse::new(vote, response.last_log.map(log_id_from_wire), response.granted))
 }
 

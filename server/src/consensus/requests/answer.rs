@@ -1,10 +1,10 @@
-//! What becomes of a proposal.
+//! The outcome of a proposal.
 
 use bytes::Bytes;
 
 use crate::limits::COMMAND_BYTES_MAX;
 
-/// What the state machine answered, or why it was not asked.
+/// The state machine's response to a command, or why there is none.
 pub type Answer = Result<Bytes, ProposeError>;
 
 /// Why a proposal has no answer.
@@ -13,22 +13,22 @@ pub enum ProposeError {
     /// Certainly not applied: this node does not lead, or has no quorum.
     #[error("this node is not the leader")]
     NotLeader,
-    /// Certainly not applied: too much is pending.
+    /// Certainly not applied: too many bytes of proposals are pending.
     #[error("too many writes are pending: the limit is {pending_bytes_max} bytes")]
     Overloaded {
-        /// The bound that is reached.
+        /// The limit that was reached.
         pending_bytes_max: usize,
     },
-    /// Certainly not applied: one log entry could not carry it to the peers.
+    /// Certainly not applied: the command does not fit into a log entry.
     #[error("the command has {bytes} bytes, the limit is {COMMAND_BYTES_MAX}")]
     TooLarge {
         /// Its size.
         bytes: usize,
     },
-    /// Not known: a successor may or may not commit it.
+    /// Outcome unknown: the next leader may or may not commit the command.
     #[error("leadership was lost after the proposal was accepted")]
     LeadershipLost,
-    /// Not known: the node stopped.
+    /// Outcome unknown: the node stopped.
     #[error("the node stopped after it had accepted the proposal")]
     Stopped,
 }

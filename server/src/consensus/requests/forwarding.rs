@@ -1,9 +1,8 @@
-//! Forwarding: requests of a member's own clients that only the leader can serve. Consensus carries them as bytes and
-//! knows nothing of what they mean.
+//! Forwards the requests of a member's clients that only the leader can serve. Consensus carries them as opaque bytes.
 //!
-//! A stream is a FIFO, so there is one for each [`Lane`]: lease renewals and the requests of a client with little
-//! outstanding do not wait behind those of a busy client before they reach the leader's [queue](super::queue). The
-//! leader serves forwarded requests concurrently, so they have no order, on one stream or on several.
+//! A stream is a FIFO, so there is one stream for each [`Lane`]. Lease renewals and the requests of a lightly loaded
+//! client then do not wait behind a busy client's requests before they reach the leader's [queue](super::queue). The
+//! leader serves forwarded requests concurrently, so they are unordered, whether on one stream or on several.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -32,18 +31,18 @@ enum Lane {
     Heavy,
 }
 
-/// What serves forwarded requests on this node, and the streams to the leader.
+/// This node's handler for forwarded requests, and its streams to the leader.
 #[derive(Default)]
 pub(crate) struct Forwarding {
     handler: OnceLock<ForwardHandler>,
     level: OnceLock<Box<dyn Fn() -> FeatureLevel + Send + Sync>>,
-    /// The streams to the last leader that was needed, by [`Lane`].
+    /// The streams to the last leader that requests were forwarded to, by [`Lane`].
     forwarders: [Mutex<Option<(LeaderInfo, Forwarder)>>; 3],
     /// The cost of each flow's requests that wait for their responses.
     outstanding: Mutex<BTreeMap<Flow, usize>>,
 }
 
-/// A request that counts for its flow until this is dropped.
+/// A forwarded request, whose cost counts for its flow until this value is dropped.
 pub(crate) struct Outstanding<'a> {
     forwarding: &'a Forwarding,
     flow: Flow,

@@ -1,5 +1,5 @@
-//! Collects the answers to many proposals of one caller, so that one log entry wakes the caller once. It also tells the
-//! proposer whether anybody still waits for an answer, and which commands were withdrawn.
+//! Collects the answers to many proposals of one caller, so that one log entry wakes the caller once. A [`Gathering`]
+//! also tells the proposer whether the caller is still waiting, and which commands were withdrawn.
 
 use std::collections::BTreeSet;
 use std::mem;
@@ -16,17 +16,17 @@ use super::answer::Answer;
 pub struct Ticket {
     /// Chosen by the caller.
     pub id: u64,
-    /// Ascends from proposal to proposal of one [`Gathering`].
+    /// Increases with each proposal of one [`Gathering`].
     pub serial: u64,
 }
 
-/// Collects the answers to a caller's proposals. Once it is dropped, those still in the queue are not proposed any
-/// more.
+/// Collects the answers to a caller's proposals. Once it is dropped, the commands that are still queued are not
+/// proposed.
 #[derive(Debug, Default)]
 pub struct Gathering(Arc<Shared>);
 
 impl Gathering {
-    /// Appends the answers that are there to `answers`. If there are none, the next one wakes the task.
+    /// Appends the available answers to `answers`. If there are none, the next answer wakes the task.
     pub fn poll_take(&self, context: &mut Context<'_>, answers: &mut Vec<(Ticket, Answer)>) -> Poll<()> {
         let mut state = self.0.state.lock();
         if state.answers.is_empty() {
@@ -45,17 +45,17 @@ impl Gathering {
         Poll::Ready(())
     }
 
-    /// Frees memory that no answer needs.
+    /// Frees unused buffer capacity.
     pub fn shrink(&self) {
         self.0.state.lock().answers.shrink_to_fit();
     }
 
-    /// Withdraws a proposal, unless a log entry may hold it already. Returns whether it did: then the command is never
-    /// proposed, and gets no answer.
+    /// Withdraws a proposal, unless a log entry may already hold it. Returns whether the proposal was withdrawn: then
+    /// the command is never proposed, and gets no answer.
     #[must_use]
     pub fn withdraw(&self, serial: u64) -> bool {
         let mut state = self.0.state.lock();
-        // Also false for one that was refused, whose answer waits to be taken.
+        // Also false for a rejected proposal whose answer has not been taken yet.
         let waits = state.taken.is_none_or(|taken| serial > taken);
         if waits {
             state.withdrawn.insert(serial);
@@ -87,16 +87,16 @@ pub(super) struct Shared {
 struct State {
     answers: Vec<(Ticket, Answer)>,
     waker: Option<Waker>,
-    /// The last proposal that left the queue: the proposals of one caller leave it in the order of their serials.
+    /// The serial of the last dequeued proposal. One caller's proposals are dequeued in the order of their serials.
     taken: Option<u64>,
-    /// Serials of withdrawn proposals that have not left the queue yet.
+    /// Serials of withdrawn proposals that have not been dequeued yet.
     withdrawn: BTreeSet<u64>,
     closed: bool,
 }
 
 impl Shared {
-    /// Appends answers, and wakes the caller. Takes all of them in any case, since answers to other callers may come
-    /// behind them.
+    /// Appends answers, and wakes the caller. Always consumes all of `answers`, since the underlying iterator may
+    /// continue with the answers to other callers.
     pub(super) fn answer(&self, answers: impl Iterator<Item = (Ticket, Answer)>) {
         let mut state = self.state.lock();
         if state.closed {
@@ -114,22 +114,22 @@ impl Shared {
         }
     }
 
-    /// Locks the state while proposals leave the queue: none can be withdrawn meanwhile.
-    pub(super) fn leaving(&self) -> Leaving<'_> {
-        Leaving(self.state.lock())
+    /// Locks the state while proposals are dequeued, so that none can be withdrawn meanwhile.
+    pub(super) fn lock_for_dequeue(&self) -> DequeueGuard<'_> {
+        DequeueGuard(self.state.lock())
     }
 }
 
-/// See [`Shared::leaving`].
-pub(super) struct Leaving<'a>(parking_lot::MutexGuard<'a, State>);
+/// See [`Shared::guard`].
+pub(super) struct DequeueGuard<'a>(parking_lot::MutexGuard<'a, State>);
 
-impl Leaving<'_> {
-    /// Whether nobody waits for any answer.
+impl DequeueGuard<'_> {
+    /// Whether the caller has dropped its [`Gathering`].
     pub(super) fn closed(&self) -> bool {
         self.0.closed
     }
 
-    /// Lets a proposal leave the queue. Returns whether it is still wanted.
+    /// Records that a proposal is dequeued. Returns false if it was withdrawn.
     pub(super) fn take(&mut self, serial: u64) -> bool {
         let state = &mut *self.0;
         state.taken = Some(serial);

@@ -1,5 +1,5 @@
-//! What clients ask of consensus: to propose commands, to confirm reads, and to forward calls to the leader. May use
-//! `peers` and what that uses.
+//! Client requests to consensus: proposing commands, confirming reads, and forwarding requests to the leader. May use
+//! `peers` and its dependencies.
 
 mod answer;
 mod flow;
@@ -20,4 +20,4 @@ pub use gathering::{Gathering, Ticket};
 pub(crate) use proposal::{EntryNeeds, Load};
 pub(crate) use proposer::{Proposed, Proposer};
 pub use read_index::ReadIndexError;
-pub(crate) use read_index::{Asker, ReadIndex};
+pub(crate) use read_index::{ReadIndex, ReadIndexRequester};

@@ -1,4 +1,4 @@
-//! Commands of one caller on their way into a log entry, and where their responses go.
+//! A proposal: the commands of one caller on their way into a log entry, and the recipient of their responses.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -13,21 +13,22 @@ use crate::consensus::types::COMMAND_OVERHEAD_BYTES;
 use crate::feature_level::FeatureLevel;
 use crate::limits::{BATCH_BYTES_MAX, BATCH_COMMANDS_MAX, PROPOSAL_OVERHEAD_BYTES};
 
-/// What a command needs of the log entry that carries it.
+/// A command's requirements for the log entry that carries it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct EntryNeeds {
     pub(crate) level: FeatureLevel,
-    /// That the command is the first one of its entry, so that the whole answer budget is free.
-    pub(crate) first_place: bool,
+    /// Whether the command must be the first of its entry, so that the entry's whole response budget is available to
+    /// it.
+    pub(crate) must_be_first: bool,
     /// The only term that the entry may have.
     pub(crate) term: Option<u64>,
 }
 
 impl EntryNeeds {
-    pub(crate) const NOTHING: Self = Self { level: FeatureLevel::Base, first_place: false, term: None };
+    pub(crate) const NOTHING: Self = Self { level: FeatureLevel::Base, must_be_first: false, term: None };
 }
 
-/// What pending commands take of the node.
+/// The resources that pending commands use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Load {
     /// Memory, which counts towards `raft.backpressure.max_pending_bytes`.
@@ -65,14 +66,14 @@ impl Command {
     }
 }
 
-/// Who gets the responses.
+/// The recipient of a proposal's responses.
 pub(super) enum Recipient {
-    /// The caller of a single command; `None` once the command has moved on to an entry.
+    /// The caller of a single command; `None` once the command has been moved into an entry.
     One(Option<oneshot::Sender<Answer>>),
     Many(Arc<Shared>),
 }
 
-/// Commands of one caller, in their order. Those that are left when this is dropped fail with `Stopped`.
+/// Commands of one caller, in order. Any commands that remain when the proposal is dropped fail with `Stopped`.
 pub(super) struct Proposal {
     pub(super) commands: VecDeque<Command>,
     pub(super) needs: EntryNeeds,
@@ -122,8 +123,8 @@ impl Proposal {
     /// Fails the commands of a queued proposal, except those that were withdrawn.
     pub(super) fn reject(mut self, error: &ProposeError) {
         if let Recipient::Many(gathering) = &self.recipient {
-            let mut leaving = gathering.leaving();
-            self.commands.retain(|command| leaving.take(command.ticket.serial));
+            let mut guard = gathering.lock_for_dequeue();
+            self.commands.retain(|command| guard.take(command.ticket.serial));
         }
         self.fail(error);
     }
@@ -142,15 +143,16 @@ impl Proposal {
         Self { commands, needs: self.needs, committed, recipient }
     }
 
-    /// Splits off the first commands, while they fit into `room` and until they cost `cost_max`. Returns those that
-    /// the caller still waits for, and the load of all of them; `None` if the first one does not fit.
-    pub(super) fn cut(&mut self, room: &mut Room, cost_max: usize) -> Option<(Self, Load)> {
-        if self.needs.first_place && !room.is_empty() {
+    /// Splits off the first commands, while they fit into `budget` and until they cost `cost_max`. Returns the commands
+    /// that the caller still waits for, and the load of all commands that were split off; `None` if the first command
+    /// does not fit.
+    pub(super) fn take_prefix(&mut self, budget: &mut EntryBudget, cost_max: usize) -> Option<(Self, Load)> {
+        if self.needs.must_be_first && !budget.is_empty() {
             return None;
         }
         let (mut count, mut load) = (0, Load::default());
         for command in &self.commands {
-            if load.cost >= cost_max || !room.take(&command.encoded) {
+            if load.cost >= cost_max || !budget.take(&command.encoded) {
                 break;
             }
             count += 1;
@@ -161,12 +163,12 @@ impl Proposal {
         }
         let mut taken = self.split_to(count);
         match &taken.recipient {
-            // No client was told that it was applied.
+            // Safe to drop: no client was told that the command was applied.
             Recipient::One(_) if taken.is_withdrawn() => taken.commands.clear(),
             Recipient::One(_) => {}
             Recipient::Many(gathering) => {
-                let mut leaving = gathering.leaving();
-                taken.commands.retain(|command| !leaving.closed() && leaving.take(command.ticket.serial));
+                let mut guard = gathering.lock_for_dequeue();
+                taken.commands.retain(|command| !guard.closed() && guard.take(command.ticket.serial));
             }
         }
         Some((taken, load))
@@ -182,19 +184,19 @@ impl Drop for Proposal {
     }
 }
 
-/// What a log entry holds so far.
+/// The commands and bytes in a log entry so far, which count against the limits of a batch.
 #[derive(Default)]
-pub(super) struct Room {
+pub(super) struct EntryBudget {
     commands: usize,
     bytes: usize,
 }
 
-impl Room {
+impl EntryBudget {
     fn is_empty(&self) -> bool {
         self.commands == 0
     }
 
-    /// Takes the room for a command, if it fits. The first command fits whatever its size.
+    /// Reserves space for a command, if it fits. The first command fits whatever its size.
     fn take(&mut self, command: &Bytes) -> bool {
         let bytes = self.bytes + command.len() + COMMAND_OVERHEAD_BYTES;
         let fits = self.is_empty() || (self.commands < BATCH_COMMANDS_MAX && bytes <= BATCH_BYTES_MAX);

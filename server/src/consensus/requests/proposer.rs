@@ -1,7 +1,8 @@
-//! From commands to log entries: proposes what the [queue](super::queue) selects, and delivers the responses.
+//! Batches commands into log entries: proposes what the [queue](super::queue) selects, and delivers the responses.
 //!
-//! No command waits for others to arrive: an idle system adds no delay, a busy one fills its batches while earlier ones
-//! are in flight. What waits is bounded in bytes; past the bound a proposal is rejected at once, and nothing is lost.
+//! No command waits for others to arrive: an idle system adds no delay, and a busy system fills its batches while
+//! earlier batches are in flight. The queue is bounded in bytes. Beyond that bound, a proposal is rejected at once, so
+//! nothing is lost.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use super::answer::{Answer, ProposeError};
 use super::flow::Flow;
 use super::gathering::{Gathering, Ticket};
 use super::proposal::{Command, EntryNeeds, Proposal, Recipient};
-use super::queue::{Queue, Receipt};
+use super::queue::{Queue, Reservation};
 use crate::consensus::election::{LeaderInfo, Leadership, Role};
 use crate::consensus::failure::Poison;
 use crate::consensus::log::Raft;
@@ -37,14 +38,14 @@ pub(crate) struct Proposer {
 
 /// A single command that was accepted. If `answer` is dropped while the command is queued, it is never proposed.
 pub(crate) struct Proposed {
-    /// Ready once a quorum has the command, which may be long before it is applied.
+    /// Ready once the command is committed, which may be long before it is applied.
     pub(crate) committed: oneshot::Receiver<()>,
     pub(crate) answer: oneshot::Receiver<Answer>,
 }
 
 struct Shared {
     state: Mutex<State>,
-    /// Wakes the batcher: there are new commands, or there is room for more in flight.
+    /// Wakes the batcher when there are new commands, or when more entries may be in flight.
     changed: Notify,
 }
 
@@ -155,11 +156,12 @@ impl Drop for Proposer {
     }
 }
 
-/// An entry in flight. Dropping it frees its room, also if openraft drops the entry without a response.
+/// An entry in flight. Dropping it releases its reservation in the queue, also if openraft drops the entry without a
+/// response.
 struct InFlight {
     shared: Arc<Shared>,
     number: u64,
-    receipt: Receipt,
+    reservation: Reservation,
     applied: Option<Instant>,
 }
 
@@ -172,7 +174,7 @@ impl InFlight {
 impl Drop for InFlight {
     fn drop(&mut self) {
         let mut state = self.shared.state.lock();
-        state.queue.finish(&self.receipt, self.applied);
+        state.queue.finish(&self.reservation, self.applied);
         let (_batch, is_waited_for) = (state.unapplied.remove(&self.number), state.queue.has_queued());
         drop(state);
         if is_waited_for {
@@ -192,10 +194,10 @@ struct Batcher {
 impl Batcher {
     async fn run(mut self) {
         for number in 0.. {
-            let Some((proposals, receipt)) = self.next_entry().await else { return };
-            let in_flight = InFlight { shared: self.shared.clone(), number, receipt, applied: None };
+            let Some((proposals, reservation)) = self.next_entry().await else { return };
+            let in_flight = InFlight { shared: self.shared.clone(), number, reservation, applied: None };
             // openraft would reject it, or never respond.
-            if self.leadership.lease_was_given_up(self.leadership.term().get()) {
+            if self.leadership.is_lease_suspended(self.leadership.term().get()) {
                 drop(in_flight);
                 proposals.into_iter().for_each(|proposal| proposal.fail(&ProposeError::NotLeader));
             } else if !proposals.is_empty() {
@@ -205,7 +207,7 @@ impl Batcher {
     }
 
     /// Waits until the queue has an entry; `None` once the proposer is gone.
-    async fn next_entry(&mut self) -> Option<(Vec<Proposal>, Receipt)> {
+    async fn next_entry(&mut self) -> Option<(Vec<Proposal>, Reservation)> {
         loop {
             let is_leaderless = self.leader.borrow_and_update().is_none();
             let (blocked, has_queued) = {
@@ -218,8 +220,8 @@ impl Batcher {
                 {
                     return Some(entry);
                 }
-                // On a partitioned leader, the window stays full of entries that no quorum acknowledges. What would
-                // wait behind them is certainly not applied.
+                // On a partitioned leader, the window stays full of entries that no quorum acknowledges. The commands
+                // behind them are rejected as certainly not applied.
                 (if is_leaderless { state.queue.drain() } else { Vec::new() }, state.queue.has_queued())
             };
             blocked.into_iter().for_each(|proposal| proposal.reject(&ProposeError::NotLeader));
@@ -298,11 +300,11 @@ impl Drop for Batcher {
 
 fn explain(error: ClientWriteError<crate::consensus::types::Types>) -> ProposeError {
     match error {
-        // Refused before it was appended.
+        // Rejected before the entry was appended.
         ClientWriteError::ForwardToLeader(_) => ProposeError::NotLeader,
-        // It was appended, and other logs may hold it: a truncation here proves nothing about them.
+        // The entry was appended, and other logs may hold it: a truncation here proves nothing about those logs.
         ClientWriteError::LogEntryDiscarded(_) => ProposeError::LeadershipLost,
-        // Only membership changes and preconditions, neither of which is proposed here.
+        // These errors are for membership changes and preconditions, neither of which is proposed here.
         ClientWriteError::ChangeMembershipError(_) | ClientWriteError::PreconditionFailed(_) => {
             ProposeError::LeadershipLost
         }

@@ -7,9 +7,9 @@
 //! ```
 //!
 //! Each flow is a FIFO. Virtual time counts the cost that a busy flow has been served, and the flow whose next command
-//! would finish first in virtual time goes next. So busy flows get equal cost, and a small command passes large ones,
-//! but not for ever. A *light* flow, one with little pending, does not wait for the [window](Window) that *heavy* flows
-//! have filled, and finds memory when they have used up theirs.
+//! would finish first in virtual time goes next. So busy flows get equal cost, and a small command overtakes large
+//! commands, but cannot starve them. A *light* flow, one with little pending, does not wait for the [window](Window)
+//! that *heavy* flows have filled, and has memory in reserve when they have used up theirs.
 //!
 //! The queue reads no clock and uses ordered maps only, so a simulation is reproducible.
 
@@ -20,14 +20,15 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::flow::Flow;
-use super::proposal::{Load, Proposal, Room};
+use super::proposal::{EntryBudget, Load, Proposal};
 use super::window::{COST_MIN, Window};
 use crate::limits::{ENTRIES_IN_FLIGHT_MAX, SLOW_CALL_LOG_PAUSE};
 
-/// A flow with at most this cost pending is light: about 30 small puts. Also what a heavy flow may take in one turn.
+/// A flow with at most this cost pending is light: about 30 small puts. Also the most that a heavy flow may take in one
+/// turn.
 pub(super) const LIGHT_COST_MAX: usize = 16 << 10;
 
-/// Heavy flows leave one part in this many of the memory to light flows.
+/// Heavy flows leave `1 / RESERVE_PARTS` of the memory to light flows.
 const RESERVE_PARTS: usize = 64;
 
 /// Heavy flows fill the window with this many entries, so that replication, fsync and apply overlap.
@@ -43,16 +44,16 @@ const LIGHT_WINDOWS: usize = 8;
 /// renewals make at most 80 entries a second.
 const LEASE_ENTRIES_MAX: usize = 1024;
 
-/// How many waiting heavy flows a light flow can pass. Bounds the search for the next turn.
+/// How many waiting heavy flows a light flow can overtake. Bounds the search for the next turn.
 const TURNS_SEARCHED_MAX: usize = 256;
 
-/// Time that an entry may spend behind others while light flows share the log with heavy ones.
+/// The target queueing delay of an entry while light flows share the log with heavy flows.
 const QUEUEING_SHARED: Duration = Duration::from_millis(10);
 
-/// The same at other times. A deeper pipeline keeps its throughput on disks whose latency varies.
+/// The target queueing delay at other times. A deeper pipeline keeps its throughput on disks whose latency varies.
 const QUEUEING_ALONE: Duration = Duration::from_millis(40);
 
-/// How long the log counts as shared after a light flow has met a heavy one.
+/// How long the log counts as shared after a light flow and a heavy flow were in flight together.
 const SHARED_TIME: Duration = Duration::from_secs(5);
 
 /// A flow whose queue has not been empty for this long is logged.
@@ -78,7 +79,7 @@ pub(super) struct Queue {
 
 struct Backlog {
     proposals: VecDeque<Proposal>,
-    /// Of its commands that are queued or in flight.
+    /// The cost of the flow's commands that are queued or in flight.
     cost: usize,
     /// The virtual time at which its next command starts.
     start: u64,
@@ -89,15 +90,15 @@ struct Backlog {
 #[derive(Default)]
 struct InFlight {
     lease_entries: usize,
-    /// Of all other flows.
+    /// The entries of all other flows.
     entries: usize,
     heavy_entries: usize,
     light_cost: usize,
     heavy_cost: usize,
 }
 
-/// What an entry holds of the queue's resources, until it is [finished](Queue::finish).
-pub(super) struct Receipt {
+/// The queue's resources that an entry holds until it is [finished](Queue::finish).
+pub(super) struct Reservation {
     loads: Vec<(Flow, Load)>,
     light_cost: usize,
     heavy_cost: usize,
@@ -106,7 +107,7 @@ pub(super) struct Receipt {
     made: Instant,
 }
 
-impl Receipt {
+impl Reservation {
     fn is_for_leases(&self) -> bool {
         matches!(self.loads.first(), Some((Flow::Leases, _)))
     }
@@ -118,8 +119,8 @@ impl InFlight {
     }
 
     /// The counter that an entry belongs to.
-    fn entries_like(&mut self, receipt: &Receipt) -> &mut usize {
-        if receipt.is_for_leases() { &mut self.lease_entries } else { &mut self.entries }
+    fn entries_like(&mut self, reservation: &Reservation) -> &mut usize {
+        if reservation.is_for_leases() { &mut self.lease_entries } else { &mut self.entries }
     }
 }
 
@@ -138,8 +139,8 @@ impl Queue {
         !self.leases.is_empty() || !self.turns.is_empty()
     }
 
-    /// Queues a proposal. Returns the first command that finds no memory together with all that follow it, so that
-    /// none overtakes another.
+    /// Queues a proposal. Returns the rejected commands: the first command that exceeds the memory limit, and all that
+    /// follow it, so that no command overtakes another.
     pub(super) fn push(&mut self, flow: Flow, mut proposal: Proposal, now: Instant) -> Option<Proposal> {
         let load = proposal.load();
         if flow == Flow::Leases {
@@ -189,58 +190,58 @@ impl Queue {
     }
 
     /// Takes the commands of the next entry; `None` if nothing is queued or nothing more may be in flight. There may be
-    /// no commands, if all were withdrawn. The receipt has to be passed to [`finish`](Self::finish) in any case.
-    pub(super) fn next_entry(&mut self, now: Instant) -> Option<(Vec<Proposal>, Receipt)> {
+    /// no commands, if all were withdrawn. The reservation has to be passed to [`finish`](Self::finish) in any case.
+    pub(super) fn next_entry(&mut self, now: Instant) -> Option<(Vec<Proposal>, Reservation)> {
         self.window.note_use(self.in_flight.cost(), now);
         let mut proposals = Vec::new();
-        let mut receipt = Receipt { loads: Vec::new(), light_cost: 0, heavy_cost: 0, in_flight: 0, made: now };
-        let mut room = Room::default();
+        let mut reservation = Reservation { loads: Vec::new(), light_cost: 0, heavy_cost: 0, in_flight: 0, made: now };
+        let mut budget = EntryBudget::default();
         if !self.leases.is_empty() && self.in_flight.lease_entries < LEASE_ENTRIES_MAX {
-            while let Some((taken, load)) = cut_first(&mut self.leases, &mut room, usize::MAX) {
-                receipt.loads.push((Flow::Leases, load));
+            while let Some((taken, load)) = take_from_first(&mut self.leases, &mut budget, usize::MAX) {
+                reservation.loads.push((Flow::Leases, load));
                 proposals.push(taken);
             }
         } else if self.in_flight.entries < ENTRIES_IN_FLIGHT_MAX {
-            while let Some(taken) = self.next_turn(&mut room, &mut receipt) {
+            while let Some(taken) = self.next_turn(&mut budget, &mut reservation) {
                 proposals.push(taken);
             }
         }
-        if receipt.loads.is_empty() {
+        if reservation.loads.is_empty() {
             return None;
         }
-        *self.in_flight.entries_like(&receipt) += 1;
-        self.in_flight.heavy_entries += usize::from(receipt.heavy_cost > 0);
-        self.in_flight.light_cost += receipt.light_cost;
-        self.in_flight.heavy_cost += receipt.heavy_cost;
-        receipt.in_flight = self.in_flight.cost();
-        if receipt.light_cost > 0 && self.in_flight.heavy_cost > 0 && self.flows.len() > 1 {
+        *self.in_flight.entries_like(&reservation) += 1;
+        self.in_flight.heavy_entries += usize::from(reservation.heavy_cost > 0);
+        self.in_flight.light_cost += reservation.light_cost;
+        self.in_flight.heavy_cost += reservation.heavy_cost;
+        reservation.in_flight = self.in_flight.cost();
+        if reservation.light_cost > 0 && self.in_flight.heavy_cost > 0 && self.flows.len() > 1 {
             self.shared_until = Some(now + SHARED_TIME);
         }
         proposals.retain(|proposal| !proposal.commands.is_empty());
-        Some((proposals, receipt))
+        Some((proposals, reservation))
     }
 
     /// Takes commands from the flow whose turn it is, if the window and the entry have room for them.
-    fn next_turn(&mut self, room: &mut Room, receipt: &mut Receipt) -> Option<Proposal> {
+    fn next_turn(&mut self, budget: &mut EntryBudget, reservation: &mut Reservation) -> Option<Proposal> {
         let (window, flows) = (self.window.cost(), self.flows.len());
         let has_heavy_room = self.in_flight.heavy_cost < window || self.in_flight.heavy_entries < HEAVY_ENTRIES_MIN;
         let is_light = |flow: &Flow| self.flows.get(flow).is_some_and(|backlog| backlog.cost <= LIGHT_COST_MAX);
-        // Heavy flows that wait for the window keep their place.
+        // Heavy flows that wait for the window keep their position.
         let (&turn, &flow) =
             self.turns.iter().take(TURNS_SEARCHED_MAX).find(|(_, flow)| has_heavy_room || is_light(flow))?;
         let backlog = self.flows.get_mut(&flow)?;
         let (taken_cost, cost_max) = if backlog.cost <= LIGHT_COST_MAX {
-            let left = (LIGHT_WINDOWS * window).saturating_sub(self.in_flight.light_cost + receipt.light_cost);
-            (&mut receipt.light_cost, left)
+            let left = (LIGHT_WINDOWS * window).saturating_sub(self.in_flight.light_cost + reservation.light_cost);
+            (&mut reservation.light_cost, left)
         } else {
-            let left = (window / ENTRIES_PER_WINDOW).max(COST_MIN).saturating_sub(receipt.heavy_cost);
-            (&mut receipt.heavy_cost, if self.turns.len() == 1 { left } else { left.min(LIGHT_COST_MAX) })
+            let left = (window / ENTRIES_PER_WINDOW).max(COST_MIN).saturating_sub(reservation.heavy_cost);
+            (&mut reservation.heavy_cost, if self.turns.len() == 1 { left } else { left.min(LIGHT_COST_MAX) })
         };
-        let (taken, load) = cut_first(&mut backlog.proposals, room, cost_max)?;
+        let (taken, load) = take_from_first(&mut backlog.proposals, budget, cost_max)?;
         *taken_cost += load.cost;
-        match receipt.loads.last_mut() {
+        match reservation.loads.last_mut() {
             Some((last, sum)) if *last == flow => *sum += load,
-            _ => receipt.loads.push((flow, load)),
+            _ => reservation.loads.push((flow, load)),
         }
         self.virtual_time = (self.virtual_time + load.cost.div_ceil(flows) as u64).max(backlog.start);
         backlog.start += load.cost as u64;
@@ -248,7 +249,7 @@ impl Queue {
         if !backlog.proposals.is_empty() {
             self.arrivals += 1;
             self.turns.insert((backlog.finish(), self.arrivals), flow);
-            let now = receipt.made;
+            let now = reservation.made;
             if now >= backlog.since + BACKLOG_TIME_LOGGED
                 && self.logged.is_none_or(|logged| now >= logged + SLOW_CALL_LOG_PAUSE)
             {
@@ -263,20 +264,20 @@ impl Queue {
         Some(taken)
     }
 
-    /// Frees what an entry held. `applied` is when it was applied, if it was.
-    pub(super) fn finish(&mut self, receipt: &Receipt, applied: Option<Instant>) {
+    /// Releases an entry's reservation. `applied` is when the entry was applied, if it was.
+    pub(super) fn finish(&mut self, reservation: &Reservation, applied: Option<Instant>) {
         if let Some(now) = applied {
             self.window.note_use(self.in_flight.cost(), now);
         }
-        *self.in_flight.entries_like(receipt) -= 1;
-        self.in_flight.heavy_entries -= usize::from(receipt.heavy_cost > 0);
-        self.in_flight.light_cost -= receipt.light_cost;
-        self.in_flight.heavy_cost -= receipt.heavy_cost;
-        receipt.loads.iter().for_each(|(flow, load)| self.release(*flow, *load));
+        *self.in_flight.entries_like(reservation) -= 1;
+        self.in_flight.heavy_entries -= usize::from(reservation.heavy_cost > 0);
+        self.in_flight.light_cost -= reservation.light_cost;
+        self.in_flight.heavy_cost -= reservation.heavy_cost;
+        reservation.loads.iter().for_each(|(flow, load)| self.release(*flow, *load));
         if let Some(now) = applied {
             let is_shared = self.shared_until.is_some_and(|until| now < until);
             let queueing = if is_shared { QUEUEING_SHARED } else { QUEUEING_ALONE };
-            self.window.observe(receipt.in_flight, now - receipt.made, queueing);
+            self.window.observe(reservation.in_flight, now - reservation.made, queueing);
         }
     }
 
@@ -312,14 +313,18 @@ impl Backlog {
     }
 }
 
-/// [Cuts](Proposal::cut) the first proposal, and removes it once it is empty.
-fn cut_first(proposals: &mut VecDeque<Proposal>, room: &mut Room, cost_max: usize) -> Option<(Proposal, Load)> {
+/// Takes [a prefix](Proposal::take_prefix) of the first proposal, and removes that proposal once it is empty.
+fn take_from_first(
+    proposals: &mut VecDeque<Proposal>,
+    budget: &mut EntryBudget,
+    cost_max: usize,
+) -> Option<(Proposal, Load)> {
     let first = proposals.front_mut()?;
-    let cut = first.cut(room, cost_max)?;
+    let prefix = first.take_prefix(budget, cost_max)?;
     if first.commands.is_empty() {
         proposals.pop_front();
     }
-    Some(cut)
+    Some(prefix)
 }
 
 #[cfg(test)]

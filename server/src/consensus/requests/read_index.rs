@@ -1,10 +1,11 @@
-//! Linearizable reads: the index up to which everything has to be applied before a read is answered from memory (Raft
-//! dissertation, section 6.4), and the store time as of which to read: nothing that was due by then may be shown.
+//! Linearizable reads by `ReadIndex` (Raft dissertation, section 6.4). A confirmation gives the index up to which the
+//! log has to be applied before the read is served, and the store time of the read: the read must show nothing that had
+//! expired by then.
 //!
 //! The leader's commit index covers every completed write if the leader has committed an entry of its own term, and no
-//! later leader was elected before the read began. The second holds if each member of a quorum still had the leader's
-//! vote at some moment after the read began: a later election needs one of them, and votes only grow. The moments need
-//! not be the same, and no clock is involved.
+//! later leader was elected before the read began. The second condition holds if each member of a quorum still had the
+//! leader's vote at some moment after the read began: a later election needs one of those members, and votes only grow.
+//! The moments need not be the same, and no clock is involved.
 //!
 //! The leader learns of the votes by heartbeats. A follower that asks for a read sends its own vote along, so where the
 //! two are a quorum, as with three voters, the leader responds at once:
@@ -17,14 +18,14 @@
 //!
 //! - **Learners** are part of no quorum, so the leader sends heartbeats for their reads.
 //! - **Joint configurations** need a majority of each set of voters. The leader counts by the last configuration in its
-//!   log. The first later leader has all that this one has committed, and nothing that this one lacks. So it was elected
-//!   by that configuration or by the one before it, and the quorums of those two intersect.
+//!   log. The first later leader has all that this leader has committed, and nothing that this leader lacks. So it was
+//!   elected by that configuration or by the previous configuration, and the quorums of those two intersect.
 //! - **A leadership transfer** ends in an election like any other, which changes the votes of a quorum.
 //! - **A member that lost its disk** has a new incarnation, and is not counted.
-//! - **A rolled-back or copied data directory** breaks the rule that a member's vote only grows, for heartbeats as much
-//!   as for requests. `election::set_back` and `peers::identity` say what is guaranteed then. To add no case to those,
-//!   a request counts only if it comes from the process that was found at the member's address, and only while a quorum
-//!   has recently acknowledged the leader's heartbeats.
+//! - **A rolled-back or cloned data directory** breaks the rule that a member's vote only grows, for heartbeats as much
+//!   as for requests. `election::rolled_back` and `peers::identity` say what is guaranteed then. So that follower reads
+//!   add no further failure case, a request counts only if it comes from the process that was found at the member's
+//!   address, and only while a quorum has recently acknowledged the leader's heartbeats.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +39,7 @@ use openraft::{ReadPolicy, ServerState};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::rounds::{NotJoined, Rounds};
+use super::rounds::{JoinError, Rounds};
 use crate::clock::Moment;
 use crate::config::consensus::Timings;
 use crate::consensus::election::Leadership;
@@ -48,31 +49,31 @@ use crate::consensus::peers::{Confirmation, Heartbeats, Peers};
 use crate::consensus::types::{LogId, Member, RaftVote, StoredMembership};
 use crate::limits::READS_WAITING_MAX;
 
-/// Why a read could not be confirmed. It is always safe to ask again.
+/// Why a read could not be confirmed. A retry is always safe.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadIndexError {
     /// No leader is known here, or the one that was asked does not lead.
     #[error("no leader is known")]
     NoLeader,
-    /// No quorum answered, or the leader could not be asked.
+    /// No quorum responded, or the request to the leader failed.
     #[error("leadership could not be confirmed: {reason}")]
     Unconfirmed {
-        /// What went wrong.
+        /// The cause.
         reason: String,
     },
     /// Too many reads wait for a confirmation.
     #[error("too many reads are waiting for the leader's confirmation: the limit is {waiting_max}")]
     Overloaded {
-        /// The bound that is reached.
+        /// The limit that was reached.
         waiting_max: usize,
     },
 }
 
-impl From<NotJoined> for ReadIndexError {
-    fn from(error: NotJoined) -> Self {
+impl From<JoinError> for ReadIndexError {
+    fn from(error: JoinError) -> Self {
         match error {
-            NotJoined::Full => Self::Overloaded { waiting_max: READS_WAITING_MAX },
-            NotJoined::Stopped => stopped(),
+            JoinError::Full => Self::Overloaded { waiting_max: READS_WAITING_MAX },
+            JoinError::Stopped => stopped(),
         }
     }
 }
@@ -80,19 +81,19 @@ impl From<NotJoined> for ReadIndexError {
 type Confirmed = Result<Confirmation, ReadIndexError>;
 
 /// A member that asks the leader to confirm its reads.
-pub(crate) struct Asker {
+pub(crate) struct ReadIndexRequester {
     pub(crate) id: u32,
     pub(crate) incarnation: u64,
     pub(crate) process: u64,
-    /// Its vote at a moment after the reads began.
+    /// The member's vote at a moment after the reads began.
     pub(crate) vote: RaftVote,
 }
 
 /// Confirms the reads of this node's clients and, while it leads, those of other members.
 pub(crate) struct ReadIndex {
-    local: Arc<Local>,
+    confirmer: Arc<Confirmer>,
     as_leader: Rounds<Confirmed>,
-    anywhere: Rounds<Confirmed>,
+    via_leader: Rounds<Confirmed>,
 }
 
 impl ReadIndex {
@@ -103,7 +104,7 @@ impl ReadIndex {
         timings: Timings,
         poison: &Poison,
     ) -> Self {
-        let local = Arc::new(Local {
+        let confirmer = Arc::new(Confirmer {
             raft,
             peers,
             leadership,
@@ -113,18 +114,19 @@ impl ReadIndex {
             #[cfg(simulation)]
             previous_vote: Mutex::default(),
         });
-        let (leader, member) = (Arc::clone(&local), Arc::clone(&local));
+        let (leader, member) = (Arc::clone(&confirmer), Arc::clone(&confirmer));
         let as_leader = Rounds::start(poison, move || Arc::clone(&leader).confirm());
-        let anywhere = Rounds::start(poison, move || Arc::clone(&member).confirm_anywhere());
-        Self { local, as_leader, anywhere }
+        let via_leader = Rounds::start(poison, move || Arc::clone(&member).confirm_via_leader());
+        Self { confirmer, as_leader, via_leader }
     }
 
-    /// Confirms that this node leads, for another member. Version 0.3.0 sends no vote, and so is no [`Asker`].
-    pub(crate) async fn for_member(&self, asker: Option<Asker>) -> Confirmed {
-        if let Some(asker) = asker
-            && let Some(index) = self.local.confirmed_by(&asker).await?
+    /// Confirms that this node leads, for another member's read. `requester` is `None` for version 0.3.0, which sends
+    /// no vote.
+    pub(crate) async fn for_member(&self, requester: Option<ReadIndexRequester>) -> Confirmed {
+        if let Some(requester) = requester
+            && let Some(index) = self.confirmer.confirmed_by(&requester).await?
         {
-            return self.local.with_store_time(index).await;
+            return self.confirmer.with_store_time(index).await;
         }
         self.as_leader().await
     }
@@ -135,8 +137,8 @@ impl ReadIndex {
     }
 
     /// Asks the current leader, which may be this node.
-    pub(crate) async fn anywhere(&self) -> Confirmed {
-        self.anywhere.join().await?
+    pub(crate) async fn via_leader(&self) -> Confirmed {
+        self.via_leader.join().await?
     }
 }
 
@@ -161,17 +163,19 @@ impl State {
         Quorum::is_reached_in(self.membership.get_joint_config(), |voter| voter == self.id || others.contains(&voter))
     }
 
-    /// The member that `asker` claims to be, if it has this node's vote and the two are a quorum.
-    fn completes_quorum(&self, asker: &Asker) -> Option<&Member> {
-        let member = self.membership.get_node(&asker.id).filter(|member| member.incarnation == asker.incarnation);
-        member.filter(|_| asker.vote == self.vote && guard!("reader-quorum", self.is_quorum_with(&[asker.id])))
+    /// The member that `requester` claims to be, if it has the same vote as this node and the two are a quorum.
+    fn completes_quorum(&self, requester: &ReadIndexRequester) -> Option<&Member> {
+        let member =
+            self.membership.get_node(&requester.id).filter(|member| member.incarnation == requester.incarnation);
+        member.filter(|_| requester.vote == self.vote && guard!("reader-quorum", self.is_quorum_with(&[requester.id])))
     }
 }
 
 /// The term and the membership for which heartbeat streams were opened.
 type OpenedFor = (RaftVote, Option<LogId>);
 
-struct Local {
+/// Runs the confirmation of one round of reads.
+struct Confirmer {
     raft: Raft,
     peers: Peers,
     leadership: Arc<Leadership>,
@@ -183,7 +187,7 @@ struct Local {
     previous_vote: Mutex<Option<RaftVote>>,
 }
 
-impl Local {
+impl Confirmer {
     async fn state(&self) -> Result<State, ReadIndexError> {
         let id = *self.raft.node_id();
         let (leader, term) = {
@@ -191,8 +195,8 @@ impl Local {
             let metrics = metrics.borrow_watched();
             (metrics.current_leader, metrics.current_term)
         };
-        // A leader may transfer its leadership because its disk hangs, and then openraft never answers.
-        if leader == Some(id) && self.leadership.lease_was_given_up(term) {
+        // A leader may transfer leadership because its disk is hung, and then openraft never responds.
+        if leader == Some(id) && self.leadership.is_lease_suspended(term) {
             reached!("read/during-transfer");
             return Err(ReadIndexError::NoLeader);
         }
@@ -220,7 +224,7 @@ impl Local {
         Ok(state)
     }
 
-    async fn confirm_anywhere(self: Arc<Self>) -> Confirmed {
+    async fn confirm_via_leader(self: Arc<Self>) -> Confirmed {
         let state = self.state().await?;
         if state.leads {
             return self.confirm_in(&state).await;
@@ -243,21 +247,24 @@ impl Local {
     async fn confirm_in(&self, state: &State) -> Confirmed {
         let index = match state.read_index() {
             Some(index) if guard!("quorum", self.is_acknowledged(state, self.timings.heartbeat).await) => index,
-            _ => self.confirm_patiently().await?,
+            _ => self.confirm_slow_path().await?,
         };
         self.with_store_time(index).await
     }
 
-    /// The read index, if `asker` and this node confirm it by themselves.
-    async fn confirmed_by(&self, asker: &Asker) -> Result<Option<LogIndex>, ReadIndexError> {
+    /// The read index, if `requester` and this node are a quorum that confirms the read without heartbeats.
+    async fn confirmed_by(&self, requester: &ReadIndexRequester) -> Result<Option<LogIndex>, ReadIndexError> {
         let state = self.state().await?;
-        let (Some(index), Some(member)) = (state.read_index(), state.completes_quorum(asker)) else { return Ok(None) };
+        let (Some(index), Some(member)) = (state.read_index(), state.completes_quorum(requester)) else {
+            return Ok(None);
+        };
         // The lease would hide that any of these guards is missing.
         let ignores_lease = [without!("reader-quorum"), without!("reader-vote"), without!("own-term-commit")];
         let has_lease = ignores_lease.contains(&true) || self.leadership.lease_is_valid();
-        let address = self.peers.address_of(asker.id, member);
-        let counts =
-            has_lease && self.peers.is_at(&address, asker.id, member.incarnation, asker.process).await == Ok(true);
+        let address = self.peers.address_of(requester.id, member);
+        let counts = has_lease
+            && self.peers.is_process_at(&address, requester.id, member.incarnation, requester.process).await
+                == Ok(true);
         Ok(counts.then_some(index))
     }
 
@@ -266,7 +273,7 @@ impl Local {
         if state.is_quorum_with(&[]) {
             return true;
         }
-        // A leader that hears no quorum must not keep the others from electing a new one: see
+        // A leader that hears from no quorum must not keep the others from electing a new leader: see
         // `election::failover`.
         if !self.leadership.lease_is_valid() {
             return false;
@@ -290,10 +297,10 @@ impl Local {
         Arc::clone(heartbeats)
     }
 
-    /// The slower way, for a leader that is new or hears no quorum. It waits longer, and its errors name the cause.
-    async fn confirm_patiently(&self) -> Result<LogIndex, ReadIndexError> {
+    /// The slow path, for a leader that is new or hears from no quorum. It waits longer, and its errors name the cause.
+    async fn confirm_slow_path(&self) -> Result<LogIndex, ReadIndexError> {
         let began = Moment::now();
-        let index = self.ask_openraft().await?;
+        let index = self.openraft_read_index().await?;
         if !self.peers.extensions.was_used_since(began) {
             return Ok(index);
         }
@@ -306,7 +313,7 @@ impl Local {
         }
     }
 
-    async fn ask_openraft(&self) -> Result<LogIndex, ReadIndexError> {
+    async fn openraft_read_index(&self) -> Result<LogIndex, ReadIndexError> {
         match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
             Ok(linearizer) => Ok(LogIndex(linearizer.read_log_id().index())),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => Err(ReadIndexError::NoLeader),
@@ -319,8 +326,8 @@ impl Local {
     }
 
     async fn with_store_time(&self, index: LogIndex) -> Confirmed {
-        // A leader that was just elected first has to apply its first entry. `None`: it was deposed, and its successor
-        // counts its own time.
+        // A newly elected leader first has to apply its first entry. `None`: the leader was deposed, and its successor
+        // has its own store clock.
         let store_time = self.leadership.store_time_within(self.timings.election_max).await;
         Ok(Confirmation { index, store_time: store_time.ok_or(ReadIndexError::NoLeader)? })
     }
@@ -356,8 +363,8 @@ mod tests {
         }
     }
 
-    fn follower() -> Asker {
-        Asker { id: 2, incarnation: 7, process: 1, vote: RaftVote::new_committed(TERM, 1) }
+    fn follower() -> ReadIndexRequester {
+        ReadIndexRequester { id: 2, incarnation: 7, process: 1, vote: RaftVote::new_committed(TERM, 1) }
     }
 
     #[test]
@@ -381,9 +388,9 @@ mod tests {
     fn a_follower_with_another_vote_or_another_data_directory_confirms_nothing() {
         let leader = leader(&[&[1, 2, 3]]);
         let votes = [RaftVote::new_committed(TERM + 1, 1), RaftVote::new(TERM + 1, 3)];
-        let others = votes.map(|vote| Asker { vote, ..follower() });
-        for asker in others.into_iter().chain([Asker { incarnation: 8, ..follower() }]) {
-            assert!(leader.completes_quorum(&asker).is_none());
+        let others = votes.map(|vote| ReadIndexRequester { vote, ..follower() });
+        for requester in others.into_iter().chain([ReadIndexRequester { incarnation: 8, ..follower() }]) {
+            assert!(leader.completes_quorum(&requester).is_none());
         }
     }
 

@@ -1,7 +1,7 @@
-//! Lets many reads share one confirmation.
+//! Batches reads, so that many reads share one confirmation round.
 //!
-//! A round serves the reads that arrived before it began, and no others: it may have begun before a write that a later
-//! read must see. Rounds overlap if they take long, so that a read does not first wait for the running one to end. No
+//! A round serves only the reads that arrived before it began: the round may have begun before a write that a later
+//! read must see. Rounds overlap if they take long, so that a read does not first wait for the running round to end. No
 //! round starts unless a read is waiting.
 
 use std::time::Duration;
@@ -15,18 +15,18 @@ use crate::limits::{READ_ROUND_SPACING, READ_ROUNDS_MAX, READS_WAITING_MAX};
 
 /// After a round that took this long, members are far apart, and reads do not wait for [`READ_ROUND_SPACING`].
 const SLOW_ROUND: Duration = Duration::from_millis(1);
-/// With this many rounds running, they wait for it again, so that a heavy load still shares its rounds.
+/// With this many rounds running, reads wait for the spacing again, so that a heavy load still shares its rounds.
 const UNSPACED_ROUNDS_MAX: usize = 8;
 
 /// Why a read got no result.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum NotJoined {
+pub(super) enum JoinError {
     /// [`READS_WAITING_MAX`] reads are waiting already.
     Full,
     Stopped,
 }
 
-/// Shares each run of a function among all that joined before it began.
+/// Shares the result of each run of a function among all callers that joined before the run began.
 pub(super) struct Rounds<T> {
     waiting: mpsc::Sender<oneshot::Sender<T>>,
 }
@@ -41,13 +41,13 @@ impl<T: Clone + Send + 'static> Rounds<T> {
         Self { waiting }
     }
 
-    pub(super) async fn join(&self) -> Result<T, NotJoined> {
+    pub(super) async fn join(&self) -> Result<T, JoinError> {
         let (reader, result) = oneshot::channel();
         self.waiting.try_send(reader).map_err(|error| match error {
-            mpsc::error::TrySendError::Full(_) => NotJoined::Full,
-            mpsc::error::TrySendError::Closed(_) => NotJoined::Stopped,
+            mpsc::error::TrySendError::Full(_) => JoinError::Full,
+            mpsc::error::TrySendError::Closed(_) => JoinError::Stopped,
         })?;
-        result.await.map_err(|_| NotJoined::Stopped)
+        result.await.map_err(|_| JoinError::Stopped)
     }
 }
 
@@ -78,7 +78,7 @@ async fn serve<T: Clone, F: Future<Output = T>>(mut arrivals: mpsc::Receiver<one
                 let began = *newest.insert(Instant::now());
                 running.push(run().map(move |result| {
                     for reader in readers {
-                        // It may have given up.
+                        // The reader may have stopped waiting.
                         let _ = reader.send(result.clone());
                     }
                     began
@@ -104,7 +104,7 @@ mod tests {
     }
 
     /// Joins at once.
-    fn join(rounds: &Rounds<usize>) -> impl Future<Output = Result<usize, NotJoined>> {
+    fn join(rounds: &Rounds<usize>) -> impl Future<Output = Result<usize, JoinError>> {
         let mut read = Box::pin(rounds.join());
         assert_eq!((&mut read).now_or_never(), None);
         read

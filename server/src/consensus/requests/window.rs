@@ -1,12 +1,12 @@
-//! How much may be in flight in the log: as much as the cluster replicates and applies in a short time.
+//! The flow-control window of the log: as much may be in flight as the cluster replicates and applies in a short time.
 //!
-//! A command in the log cannot be overtaken, so every later write waits for whatever is in flight. A fixed number of
-//! bytes would be milliseconds on one cluster and seconds on another. Instead, each applied entry tells how long the
-//! cluster took for it and for everything ahead of it, and the window moves towards the amount that takes the target
-//! time. The target is the latency of an empty log plus some queueing, so a long round trip gets a large window.
+//! A command in the log cannot be overtaken, so every later write waits for everything in flight. A fixed number of
+//! bytes would be milliseconds on one cluster and seconds on another. Instead, each applied entry shows how long the
+//! cluster took for that entry and everything ahead of it, and the window moves towards the amount that takes the
+//! target time. The target is the latency of an empty log plus some queueing, so a long round trip gets a large window.
 //!
-//! Costs are estimates, so a window that suited one kind of command may be seconds of another. A large window is
-//! therefore given up when it is no longer used, as TCP's is (RFC 7661).
+//! Costs are estimates, so a window that suited one kind of command may be seconds of another kind. A large window
+//! therefore shrinks when it is no longer used, as TCP's congestion window does (RFC 7661).
 
 use std::time::Duration;
 
@@ -14,12 +14,12 @@ use tokio::time::Instant;
 
 use crate::limits::{BATCH_BYTES_MAX, ENTRIES_IN_FLIGHT_MAX};
 
-/// The smallest window, and what an entry may always hold: the overhead of smaller entries costs throughput.
+/// The smallest window, and the cost that an entry may always hold: the overhead of smaller entries reduces throughput.
 pub(super) const COST_MIN: usize = 64 << 10;
 const COST_INITIAL: usize = BATCH_BYTES_MAX;
 const COST_MAX: usize = ENTRIES_IN_FLIGHT_MAX * BATCH_BYTES_MAX;
 
-/// How long a window stays larger than the initial one while the initial one would do.
+/// How long a large window is kept while the initial window would suffice.
 const UNUSED_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// The cost that may be in flight, in the unit of [`Load::cost`](super::proposal::Load::cost).
@@ -42,7 +42,7 @@ impl Window {
         self.cost
     }
 
-    /// Records what has been in flight until `now`. To be called before that changes.
+    /// Records the cost that has been in flight until `now`. Call it before that cost changes.
     pub(super) fn note_use(&mut self, in_flight: usize, now: Instant) {
         if in_flight >= COST_INITIAL {
             self.last_full = Some(now);
@@ -57,8 +57,8 @@ impl Window {
         let base = match self.base {
             None => latency,
             Some(base) if latency < base => base - (base - latency) / 4,
-            // With so little in flight, the disks or the network have become slower. With more, the latency may be
-            // queueing, and counting it would let the window grow without end.
+            // With so little in flight, the disks or the network have become slower. With more in flight, the latency
+            // may be queueing, and counting it would let the window grow without bound.
             Some(base) if self.cost < 2 * COST_MIN => base + (latency - base) / 8,
             Some(base) => base,
         };

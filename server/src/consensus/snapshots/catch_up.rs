@@ -1,12 +1,12 @@
-//! Tracks the members that catch up by a snapshot, so that the leader keeps the log after it:
+//! Tracks the members that catch up from a snapshot, so that the leader retains the log after that snapshot. Otherwise:
 //! ```text
 //! member    installs the snapshot at 100, which takes a minute
 //! leader    builds one at 200, and purges the log
-//! member    needs entry 101, gets the snapshot at 200, and so on for ever
+//! member    needs entry 101, gets the snapshot at 200, and so on forever
 //! ```
-//! A member counts while it receives and installs the snapshot, and then while it gains on the leader. That is measured
-//! in rounds (Raft dissertation, 4.2.1): each round replicates the entries that were missing when it began. Once a round
-//! has no fewer entries than the one before, the member has caught up, or the log will never get it there.
+//! A member is tracked while it receives and installs the snapshot, and then while its lag shrinks. Lag is measured in
+//! rounds (Raft dissertation, 4.2.1): each round replicates the entries that were missing when it began. Once a round
+//! has no fewer entries than the previous round, the member has caught up, or will never catch up from the log.
 
 use std::collections::BTreeMap;
 
@@ -24,10 +24,10 @@ pub(crate) struct CatchUps(Mutex<BTreeMap<u32, CatchUp>>);
 struct CatchUp {
     /// An installation reports no progress, so an open transfer counts however long it takes.
     open_transfers: usize,
-    /// The furthest that any transfer got: the snapshot's index, a file, and an offset. Transfers that keep failing
-    /// before that are no progress.
+    /// The furthest position that any transfer reached: the snapshot's index, a file, and an offset. Transfers that
+    /// keep failing before that position do not count as progress.
     received: (u64, u32, u64),
-    /// Without further progress or an open transfer, the member counts until then.
+    /// Without further progress or an open transfer, the member is tracked until this time.
     expires: Moment,
     /// `None` until the snapshot is installed.
     round: Option<Round>,
@@ -49,8 +49,8 @@ impl CatchUps {
         OpenTransfer { catch_ups: self, member, index, has_advanced: false }
     }
 
-    /// Drops the members that have caught up or make no progress, and returns whether any is left. `matched` returns how
-    /// much of the log a member has, if this node replicates to it.
+    /// Drops the members that have caught up or make no progress, and returns whether any member is left. `matched`
+    /// returns a member's match index, if this node replicates to that member.
     pub(crate) fn review(&self, now: Moment, last_index: u64, matched: impl Fn(u32) -> Option<u64>) -> bool {
         let mut members = self.0.lock();
         if without!("catch-up-log") {

@@ -1,7 +1,7 @@
-//! Receives a snapshot, chunk by chunk, and goes on where a transfer broke off.
+//! Receives a snapshot chunk by chunk, and resumes an interrupted transfer.
 //!
-//! Every chunk has a checksum, and so has every file. A file that is not what the manifest says is fetched again. Only
-//! what was received whole, and whose records are intact, becomes a snapshot.
+//! Every chunk has a checksum, and so has every file. A file that does not match the manifest is fetched again. The
+//! files become a snapshot only once they are complete and their records are intact.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
@@ -18,14 +18,14 @@ use crate::state_machine::kv::verify_snapshot;
 use crate::storage::crash_points;
 use crate::storage::{LogPosition, StorageError, disk_space, io_error};
 
-/// A snapshot that has been received in part.
+/// A partially received snapshot.
 #[derive(Debug)]
 pub(crate) struct Incoming {
     directory: PathBuf,
     manifest: Manifest,
-    /// The transfer that may go on with it: a newer one takes over.
+    /// The number of the transfer that may write to it. A newer transfer takes over.
     transfer: u64,
-    /// The number of the file that is being received, the open file, and the length and checksum of what is there.
+    /// The number of the file that is being received, the open file, and the length and checksum of its content so far.
     file: usize,
     open: Option<File>,
     offset: u64,
@@ -34,13 +34,13 @@ pub(crate) struct Incoming {
     unsynced: u64,
 }
 
-/// Why a chunk is not taken.
+/// Why a snapshot or one of its chunks is not accepted.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReceiveError {
-    /// Not what was sent, or not in order.
+    /// The data is corrupt or out of order.
     #[error("{0}; the snapshot transfer must restart")]
-    Refused(String),
-    /// It was corrupt before it was sent.
+    Rejected(String),
+    /// The snapshot was corrupt before it was sent.
     #[error(
         "the leader's snapshot is corrupt, and was not installed: transfer leadership to another voter, and replace the \
          former leader once the receiver has caught up"
@@ -49,12 +49,12 @@ pub(crate) enum ReceiveError {
     /// Another transfer has taken over.
     #[error("another snapshot transfer has replaced this one")]
     Superseded,
-    /// The disk has no room for it.
+    /// The disk has no space for the snapshot.
     ///
-    /// How much room there is does not belong in the message: it changes all the time, and each new message is logged.
+    /// The message must not include the free space: that changes all the time, and each new message is logged.
     #[error("the disk has no space for {needed} bytes of a snapshot: enlarge the disk, or free some space")]
     NoSpace {
-        /// Bytes missing of the snapshot.
+        /// The bytes of the snapshot that are still missing.
         needed: u64,
     },
     /// The disk failed.
@@ -64,7 +64,7 @@ pub(crate) enum ReceiveError {
 
 impl Snapshots {
     /// Begins or resumes the transfer of the snapshot with this manifest. Returns the number of the transfer, and the
-    /// file and the offset that it goes on with.
+    /// file and offset at which it resumes.
     pub(crate) fn begin(&self, manifest: Manifest) -> Result<(u64, v1::snapshot_response::Resume), ReceiveError> {
         let _access = self.access.enter()?;
         let mut slot = self.incoming.lock();
@@ -80,7 +80,7 @@ impl Snapshots {
         let resume = incoming.resume_point();
         let needed = incoming.missing_bytes();
         if needed > disk_space(&self.root)?.free_bytes.saturating_sub(SNAPSHOT_DISK_RESERVED_BYTES) {
-            // What was received is removed: the log needs the space more.
+            // The partial snapshot is removed: the log needs the space more.
             let directory = incoming.directory.clone();
             *slot = None;
             remove(&directory)?;
@@ -89,23 +89,23 @@ impl Snapshots {
         Ok((transfer, resume))
     }
 
-    /// Takes the next chunk. An error ends the transfer; a new one goes on.
-    pub(crate) fn take(&self, transfer: u64, chunk: &v1::SnapshotChunk) -> Result<(), ReceiveError> {
+    /// Writes the next chunk. An error ends the transfer, and a new transfer resumes it.
+    pub(crate) fn write_chunk(&self, transfer: u64, chunk: &v1::SnapshotChunk) -> Result<(), ReceiveError> {
         let mut slot = self.incoming.lock();
         let incoming = slot.as_mut().filter(|incoming| incoming.transfer == transfer);
-        let taken = incoming.ok_or(ReceiveError::Superseded)?.take(chunk);
-        if let Err(ReceiveError::Storage(_)) = &taken
+        let written = incoming.ok_or(ReceiveError::Superseded)?.write_chunk(chunk);
+        if let Err(ReceiveError::Storage(_)) = &written
             && let Some(failed) = slot.take()
         {
-            // A full disk, most likely, and the log needs the space more.
+            // The disk is most likely full, and the log needs the space more.
             drop(failed.open);
             remove(&failed.directory)?;
         }
-        taken
+        written
     }
 
-    /// Removes what was received of a snapshot that is not newer than this position.
-    pub(super) fn forget_incoming(&self, position: LogPosition) -> Result<(), StorageError> {
+    /// Removes a partially received snapshot, unless it is newer than this position.
+    pub(super) fn remove_incoming(&self, position: LogPosition) -> Result<(), StorageError> {
         let mut slot = self.incoming.lock();
         let directory = self.root.join(RECEIVING);
         if Manifest::read(&directory).is_ok_and(|manifest| manifest.position() > position) {
@@ -115,24 +115,24 @@ impl Snapshots {
         remove(&directory)
     }
 
-    /// Whether every file is there.
+    /// Whether every file has been received.
     pub(crate) fn is_received(&self, transfer: u64) -> bool {
         let slot = self.incoming.lock();
-        slot.as_ref().is_some_and(|incoming| incoming.transfer == transfer && incoming.is_whole())
+        slot.as_ref().is_some_and(|incoming| incoming.transfer == transfer && incoming.is_complete())
     }
 
-    /// Makes what was received a whole snapshot, but not yet the current one. It survives a crash: the next start
-    /// [installs](super::recover) it if it is newer than the state.
-    pub(crate) fn received(&self, transfer: u64) -> Result<Arc<Snapshot>, ReceiveError> {
+    /// Turns the received files into a complete snapshot, which is not yet the current snapshot. It survives a crash:
+    /// the next start [installs](super::recover) it if it is newer than the state.
+    pub(crate) fn complete_transfer(&self, transfer: u64) -> Result<Arc<Snapshot>, ReceiveError> {
         let _access = self.access.enter()?;
         let mut slot = self.incoming.lock();
-        let whole = |incoming: &mut Incoming| incoming.transfer == transfer && incoming.is_whole();
-        let incoming = slot.take_if(whole).ok_or(ReceiveError::Superseded)?;
+        let complete = |incoming: &mut Incoming| incoming.transfer == transfer && incoming.is_complete();
+        let incoming = slot.take_if(complete).ok_or(ReceiveError::Superseded)?;
         match verify_snapshot(&incoming.directory.join(STATE)) {
             Err(StorageError::Corrupt { message, .. }) => {
                 // If this node's disk has changed a file, the next transfer fetches it again.
                 if incoming.manifest.verify(&incoming.directory).is_err() {
-                    return Err(ReceiveError::Refused(format!("a file was corrupted after it arrived: {message}")));
+                    return Err(ReceiveError::Rejected(format!("a file was corrupted after it arrived: {message}")));
                 }
                 tracing::error!(cause = message, "{}", ReceiveError::CorruptAtLeader);
                 *self.rejected.lock() = Some(incoming.manifest.id());
@@ -150,7 +150,7 @@ impl Snapshots {
 }
 
 impl Incoming {
-    /// Goes on with what an earlier process left, if that belongs to this snapshot.
+    /// Resumes from the files that an earlier process left, if they belong to this snapshot.
     fn open(directory: PathBuf, manifest: Manifest) -> Result<Self, StorageError> {
         if Manifest::read(&directory).ok().as_ref() != Some(&manifest) {
             remove(&directory)?;
@@ -164,7 +164,7 @@ impl Incoming {
         Ok(incoming)
     }
 
-    /// Finds the first file that is not whole, and makes it ready to be appended to.
+    /// Finds the first incomplete file, and opens it for appending.
     fn open_next_file(&mut self) -> Result<(), StorageError> {
         while let Some(file) = self.manifest.files().get(self.file) {
             let path = self.directory.join(&file.path);
@@ -190,21 +190,21 @@ impl Incoming {
         Ok(())
     }
 
-    fn take(&mut self, chunk: &v1::SnapshotChunk) -> Result<(), ReceiveError> {
-        let refused = |message: &str| Err(ReceiveError::Refused(message.to_owned()));
+    fn write_chunk(&mut self, chunk: &v1::SnapshotChunk) -> Result<(), ReceiveError> {
+        let rejected = |message: &str| Err(ReceiveError::Rejected(message.to_owned()));
         if (chunk.file as usize, chunk.offset) != (self.file, self.offset) {
-            return refused("a chunk arrived out of order");
+            return rejected("a chunk arrived out of order");
         }
         if chunk.crc32c != crc32c::crc32c(&chunk.data) {
-            return refused("a chunk was corrupted in transit");
+            return rejected("a chunk was corrupted in transit");
         }
         let Some((file, open)) = self.manifest.files().get(self.file).zip(self.open.as_mut()) else {
-            return refused("a chunk arrived after the end of the snapshot");
+            return rejected("a chunk arrived after the end of the snapshot");
         };
         let path = self.directory.join(&file.path);
         let length = self.offset + chunk.data.len() as u64;
         if chunk.data.is_empty() || length > file.bytes {
-            return refused("a chunk has the wrong length");
+            return rejected("a chunk has the wrong length");
         }
         crash_points::reach("receive/piece")?;
         open.write_all(&chunk.data).map_err(|error| io_error("write", &path, &error))?;
@@ -218,22 +218,22 @@ impl Incoming {
             }
             return Ok(());
         }
-        let is_sound = self.crc32c == file.crc32c;
+        let is_intact = self.crc32c == file.crc32c;
         open.sync_all().map_err(|error| io_error("write", &path, &error))?;
         self.unsynced = 0;
-        if is_sound {
+        if is_intact {
             self.file += 1;
         }
-        // This empties a damaged file, which is then fetched again.
+        // This truncates a corrupt file, which is then fetched again.
         self.open_next_file()?;
-        if is_sound {
+        if is_intact {
             Ok(())
         } else {
-            Err(ReceiveError::Refused(corrupt(&path, "checksum mismatch".into()).to_string()))
+            Err(ReceiveError::Rejected(corrupt(&path, "checksum mismatch".into()).to_string()))
         }
     }
 
-    fn is_whole(&self) -> bool {
+    fn is_complete(&self) -> bool {
         self.file >= self.manifest.files().len()
     }
 

@@ -1,4 +1,4 @@
-//! What a snapshot holds, and whether its files still are what its manifest says.
+//! A snapshot's manifest: its log position, its membership, and the length and checksum of each file.
 //!
 //! ```text
 //! MANIFEST     "d-engine snapshot 1\n" · crc32c of the rest: u32 little-endian · SnapshotManifest (protobuf)
@@ -22,7 +22,7 @@ const MAGIC: &[u8] = b"d-engine snapshot 1\n";
 /// How many files a snapshot may have.
 const FILES_MAX: usize = 65_536;
 
-/// What a snapshot holds.
+/// The description of a snapshot's contents.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Manifest {
     wire: v1::SnapshotManifest,
@@ -48,8 +48,8 @@ impl Manifest {
 
     /// Describes the files below `directory`, and makes them durable. A file is read only if its checksum is neither
     /// [saved](file_checksum) on it nor known from an earlier snapshot that shares it by a hard link. If that snapshot
-    /// is damaged, all files are read, and have to match their known checksums: otherwise the damage is in a file of
-    /// the state machine, and would get a valid checksum.
+    /// is corrupt, all files are read, and have to match their known checksums. Otherwise a corrupt file of the state
+    /// machine would get a valid checksum.
     pub(super) fn of(
         directory: &Path,
         earlier: Option<&Snapshot>,
@@ -60,10 +60,10 @@ impl Manifest {
             let shared = earlier.and_then(|earlier| linked(directory, name, earlier));
             shared.map(|file| (file.bytes, file.crc32c)).or_else(|| file_checksum::saved(&directory.join(name)))
         };
-        let (mut files, is_damaged) = (Vec::new(), earlier.is_some_and(Snapshot::is_damaged));
-        collect(directory, Path::new(""), &|name| if is_damaged { None } else { known(name) }, &mut files)
+        let (mut files, is_corrupt) = (Vec::new(), earlier.is_some_and(Snapshot::is_corrupt));
+        collect(directory, Path::new(""), &|name| if is_corrupt { None } else { known(name) }, &mut files)
             .map_err(|error| io_error("read", directory, &error))?;
-        for file in files.iter().filter(|_| is_damaged) {
+        for file in files.iter().filter(|_| is_corrupt) {
             if known(Path::new(&file.path)).is_some_and(|was| was != (file.bytes, file.crc32c)) {
                 let message = "the file is corrupt, and the state machine uses the same file".into();
                 return Err(corrupt(&directory.join(&file.path), message));
@@ -94,17 +94,17 @@ impl Manifest {
     pub(super) fn read(directory: &Path) -> Result<Self, StorageError> {
         let path = directory.join(FILE);
         let bytes = fs::read(&path).map_err(|error| io_error("read", &path, &error))?;
-        let cut_off = || corrupt(&path, "truncated".into());
+        let truncated = || corrupt(&path, "truncated".into());
         let mut rest =
             bytes.strip_prefix(MAGIC).ok_or_else(|| corrupt(&path, "it does not describe a snapshot".into()))?;
-        let checksum = rest.try_get_u32_le().map_err(|_| cut_off())?;
+        let checksum = rest.try_get_u32_le().map_err(|_| truncated())?;
         if checksum != crc32c::crc32c(rest) {
             return Err(corrupt(&path, "checksum mismatch".into()));
         }
         Self::decode(rest).map_err(|message| corrupt(&path, message))
     }
 
-    /// Writes it into `directory`; durable on return, with everything else in the directory.
+    /// Writes the manifest into `directory`. On return, the manifest and everything else in the directory are durable.
     pub(super) fn write(&self, directory: &Path) -> Result<(), StorageError> {
         let path = directory.join(FILE);
         let body = self.encode();
@@ -184,7 +184,7 @@ fn collect(
     Ok(())
 }
 
-/// How an earlier snapshot describes a file below `directory`, if the two share it by a hard link.
+/// An earlier snapshot's description of a file below `directory`, if the two share the file by a hard link.
 fn linked<'a>(directory: &Path, name: &Path, earlier: &'a Snapshot) -> Option<&'a v1::SnapshotFile> {
     let file = earlier.manifest.files().iter().find(|file| Path::new(&file.path) == name)?;
     let (ours, theirs) = (fs::metadata(directory.join(name)).ok()?, fs::metadata(earlier.directory.join(name)).ok()?);
@@ -192,7 +192,7 @@ fn linked<'a>(directory: &Path, name: &Path, earlier: &'a Snapshot) -> Option<&'
     (identity(&ours) == identity(&theirs) && ours.len() == file.bytes).then_some(file)
 }
 
-/// Makes the names in a directory, and in all below it, durable.
+/// Fsyncs a directory and all directories below it.
 pub(super) fn sync_directories(directory: &Path) -> io::Result<()> {
     for entry in fs::read_dir(directory)? {
         let entry = entry?;

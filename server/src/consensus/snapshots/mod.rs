@@ -1,20 +1,19 @@
-//! The snapshots of a node: a directory of files each, with a manifest of what they are. May use `failure`
-//! and `types`.
+//! The snapshots of a node. Each is a directory of files with a manifest. May use `failure` and `types`.
 //!
 //! ```text
 //! snapshots/OWNER                 the node that writes here: see `ownership`
-//! snapshots/snapshot-INDEX-ID     whole: MANIFEST and, below state/, what the state machine wrote
-//! snapshots/building              until it is renamed; the next start removes what a crash leaves of it
-//! snapshots/receiving             likewise, but after a crash a transfer goes on with it
+//! snapshots/snapshot-INDEX-ID     a complete snapshot: MANIFEST, and the state machine's files below state/
+//! snapshots/building              a snapshot that is being built; after a crash, the next start removes it
+//! snapshots/receiving             a snapshot that is being received; after a crash, the transfer resumes from it
 //! ```
-//! There is one current snapshot, and one more while it is being replaced. A replaced snapshot that is still being sent
-//! is removed when the transfer ends. The current one is never older than what the log was purged to, and never newer
-//! than the state, except between its arrival and its installation: after a crash in between, the next start
-//! [installs](recovery) it.
+//! There is one current snapshot, and a second while the current snapshot is being replaced. A replaced snapshot that
+//! is still being sent is removed when the transfer ends. The current snapshot is never older than the last purged
+//! entry. It is never newer than the state, except between its arrival and its installation: after a crash in between,
+//! the next start [installs](recovery) it.
 //!
-//! The manifest's checksums may have been computed over a file that was already corrupt. So the sender and the receiver
-//! both verify the store's own checksums, as either may be an older version. A build does not: most snapshots are never
-//! sent.
+//! The manifest's checksums may have been computed over a file that was already corrupt. So both the sender and the
+//! receiver verify the store's own checksums, as either may be an older version. Building a snapshot does not verify
+//! them, because most snapshots are never sent.
 
 mod catch_up;
 mod incoming;
@@ -39,8 +38,8 @@ pub(crate) use incoming::{Incoming, ReceiveError};
 pub(crate) use manifest::Manifest;
 pub(crate) use outgoing::Outgoing;
 pub(crate) use ownership::claim;
-pub(crate) use recovery::newest_sound;
-pub(crate) use recovery::{holds, recover, was_restored};
+pub(crate) use recovery::newest_intact;
+pub(crate) use recovery::{log_contains, recover, was_restored};
 
 use crate::state_machine::kv::verify_snapshot;
 use crate::state_machine::{AppliedState, StateMachine, check_applied};
@@ -50,25 +49,25 @@ use crate::storage::{
     FileAccess, LogPosition, StorageError, create_durably, descriptors, disk_space, durable_file, io_error,
 };
 
-const WHOLE: &str = "snapshot-";
+const COMPLETE_PREFIX: &str = "snapshot-";
 const BUILDING: &str = "building";
 const RECEIVING: &str = "receiving";
-/// The file in a snapshot that tells an interrupted installation from a log that has lost its end.
+/// A marker file in a snapshot. It distinguishes an interrupted installation from a log that has lost its end.
 const INSTALLING: &str = "INSTALLING";
 /// Directory of the state machine's files.
 const STATE: &str = "state";
 
-/// A whole snapshot on disk.
+/// A complete snapshot on disk.
 #[derive(Debug)]
 pub(crate) struct Snapshot {
     directory: PathBuf,
     manifest: Manifest,
     /// Whether a file turned out to be corrupt.
-    is_damaged: AtomicBool,
-    /// Whether a transfer has verified its records. The manifest shows any later corruption.
+    is_corrupt: AtomicBool,
+    /// Whether a transfer has verified the snapshot's records. The manifest's checksums detect any later corruption.
     is_verified: Mutex<bool>,
-    /// Bytes that it did not share with the state machine when it was built: all, if the state machine writes its files
-    /// anew.
+    /// Bytes that the snapshot did not share with the state machine by hard links when it was built. That is all bytes
+    /// if the state machine writes new files for a snapshot.
     never_shared: AtomicU64,
 }
 
@@ -77,7 +76,7 @@ impl Snapshot {
         Arc::new(Self {
             directory,
             manifest,
-            is_damaged: AtomicBool::new(false),
+            is_corrupt: AtomicBool::new(false),
             is_verified: Mutex::new(false),
             never_shared: AtomicU64::new(0),
         })
@@ -91,12 +90,13 @@ impl Snapshot {
         self.manifest.position()
     }
 
-    /// What the state machine wrote.
+    /// The directory of the state machine's files.
     pub(crate) fn state(&self) -> PathBuf {
         self.directory.join(STATE)
     }
 
-    /// Switches the state to this snapshot. Purge the log next, and then [end](Self::end_installation) it. Blocks.
+    /// Restores the state machine from this snapshot. The caller then purges the log, and
+    /// [ends](Self::end_installation) the installation. Blocks.
     pub(crate) fn restore_into(&self, state_machine: &dyn StateMachine) -> Result<(), StorageError> {
         let mark = || durable_file::overwrite(&self.directory.join(INSTALLING), "");
         descriptors::retry(mark).map_err(|error| io_error("write to", &self.directory, &error))?;
@@ -108,13 +108,13 @@ impl Snapshot {
         check_applied("StateMachine::restore", &found, &expected)
     }
 
-    /// Records that the log is purged to this snapshot. Blocks.
+    /// Records that the log is purged up to this snapshot. Blocks.
     pub(crate) fn end_installation(&self) -> Result<(), StorageError> {
         let marker = self.directory.join(INSTALLING);
         fs::remove_file(&marker).map_err(|error| io_error("remove", &marker, &error))
     }
 
-    /// Verifies its records, unless that was done before. Blocks.
+    /// Verifies the snapshot's records, unless that was done before. Blocks.
     fn verify_once(&self) -> Result<(), StorageError> {
         let mut is_verified = self.is_verified.lock();
         if !*is_verified {
@@ -124,17 +124,17 @@ impl Snapshot {
         Ok(())
     }
 
-    pub(crate) fn is_damaged(&self) -> bool {
-        self.is_damaged.load(Ordering::Relaxed)
+    pub(crate) fn is_corrupt(&self) -> bool {
+        self.is_corrupt.load(Ordering::Relaxed)
     }
 
     /// Whether another snapshot of the same state would be no better. Blocks.
     fn is_reusable(&self) -> bool {
-        !self.is_damaged() && self.stale_bytes() == 0
+        !self.is_corrupt() && self.stale_bytes() == 0
     }
 
-    /// Bytes that the state machine has freed since, and only the snapshot still holds: the next one gives them back to
-    /// the disk. Blocks.
+    /// Bytes that the state machine has freed since the snapshot was built, and that only the snapshot still holds. The
+    /// next snapshot frees them on disk. Blocks.
     pub(crate) fn stale_bytes(&self) -> u64 {
         self.unshared_bytes().saturating_sub(self.never_shared.load(Ordering::Relaxed))
     }
@@ -146,21 +146,22 @@ impl Snapshot {
     }
 }
 
-/// The directory of snapshots. Its calls block on the disk, except those that say otherwise.
+/// The directory of snapshots. Its methods block on the disk, unless they say otherwise.
 #[derive(Debug)]
 pub(crate) struct Snapshots {
     root: PathBuf,
     pub(crate) access: FileAccess,
     current: Mutex<Option<Arc<Snapshot>>>,
-    /// Replaced, and perhaps still being sent.
+    /// Replaced snapshots, which may still be being sent.
     replaced: Mutex<Vec<Arc<Snapshot>>>,
-    /// Found at the start without a readable manifest. One may be the only copy of a state that lives in memory, so they
-    /// stay until [`recover`] knows that the node can do without them.
+    /// Snapshots that had no readable manifest at startup. One of them may be the only copy of an in-memory state, so
+    /// they stay until [`recover`] knows that the node does not need them.
     unreadable: Vec<(PathBuf, StorageError)>,
     /// Held while a snapshot is built.
     building: Mutex<()>,
     incoming: Mutex<Option<Incoming>>,
-    /// The ID of the last snapshot that arrived as it was sent, but is corrupt. An older leader offers it again and again.
+    /// The ID of the last snapshot that was already corrupt at the sender. A leader of an older release keeps offering
+    /// it.
     rejected: Mutex<Option<u64>>,
     /// Whether a build has found corruption since the last snapshot.
     is_state_corrupt: AtomicBool,
@@ -171,9 +172,9 @@ pub(crate) struct Snapshots {
 }
 
 impl Snapshots {
-    /// Opens the directory, creating it if there is none. The newest whole snapshot with a readable manifest becomes
-    /// the current one. Older ones are removed, and so is one that was being built. What a transfer can go on with
-    /// stays, and so does anything that somebody else keeps there.
+    /// Opens the directory, creating it if necessary. The newest complete snapshot with a readable manifest becomes the
+    /// current snapshot. Older snapshots are removed, and so is an unfinished build. A partial transfer stays, and so
+    /// do files that d-engine did not create.
     ///
     /// # Errors
     /// [`StorageError::Io`].
@@ -189,7 +190,7 @@ impl Snapshots {
             if name == BUILDING {
                 remove(&path)?;
             }
-            if !is_ours(&name) || !path.is_dir() {
+            if !is_snapshot_name(&name) || !path.is_dir() {
                 continue;
             }
             match Manifest::read(&path) {
@@ -226,13 +227,14 @@ impl Snapshots {
         *self.incoming.lock() = None;
     }
 
-    /// Whether an installation was interrupted after it had switched the state, so that the log may end before `applied`.
+    /// Whether an installation was interrupted after it had restored the state, so that the log may end before
+    /// `applied`.
     pub(crate) fn is_restored(&self, applied: Option<LogPosition>) -> bool {
         self.current()
             .is_some_and(|current| applied == Some(current.position()) && current.directory.join(INSTALLING).exists())
     }
 
-    /// Removes the current snapshot. Only for a start, which builds another one if the log needs it.
+    /// Removes the current snapshot. Only for startup, which builds another snapshot if the log needs one.
     fn discard_current(&self) -> Result<(), StorageError> {
         self.current.lock().take().map_or(Ok(()), |snapshot| remove(&snapshot.directory))
     }
@@ -243,8 +245,8 @@ impl Snapshots {
     }
 
     /// Whether sending the current snapshot has found it corrupt. Does not block.
-    pub(crate) fn is_current_damaged(&self) -> bool {
-        self.current().is_some_and(|current| current.is_damaged())
+    pub(crate) fn is_current_corrupt(&self) -> bool {
+        self.current().is_some_and(|current| current.is_corrupt())
     }
 
     /// Whether no snapshot can be built because the state is corrupt. Does not block.
@@ -252,8 +254,9 @@ impl Snapshots {
         self.is_state_corrupt.load(Ordering::Relaxed)
     }
 
-    /// Builds a snapshot of what the state machine has applied, and makes it the current one; not if the current one is
-    /// sound, as new, and holds no space that the state has freed. What a failed build leaves behind is removed by the next one.
+    /// Builds a snapshot of the applied state, and makes it the current snapshot. Returns the current snapshot instead
+    /// if that is intact, equally new, and holds no space that the state has freed. The next build removes the files of
+    /// a failed build.
     pub(crate) fn build(&self, state_machine: &dyn StateMachine) -> Result<Option<Arc<Snapshot>>, StorageError> {
         self.try_build(state_machine).inspect_err(|error| {
             if matches!(error, StorageError::Corrupt { .. }) {
@@ -280,11 +283,11 @@ impl Snapshots {
         crash_points::reach("build/saved")?;
         let Some(position) = saved.position else { return Ok(None) };
         let manifest = {
-            // Held no longer than this, or `sweep` would not remove it below.
+            // Dropped after this block, or `remove_unused` would not remove the earlier snapshot below.
             let earlier = self.current();
             Manifest::of(&directory, earlier.as_deref(), position, saved.membership.as_ref())?
         };
-        if self.is_current_damaged() {
+        if self.is_current_corrupt() {
             // The state may share the corrupt file.
             verify_snapshot(&state)?;
         }
@@ -294,21 +297,21 @@ impl Snapshots {
         snapshot.never_shared.store(snapshot.unshared_bytes(), Ordering::Relaxed);
         crash_points::reach("build/renamed")?;
         self.replace(snapshot.clone());
-        self.forget_incoming(position)?;
-        self.sweep()?;
+        self.remove_incoming(position)?;
+        self.remove_unused()?;
         crash_points::reach("build/swept")?;
         Ok(Some(snapshot))
     }
 
-    /// Gives a directory whose files and manifest are durable the name of a whole snapshot.
+    /// Renames a directory whose files and manifest are durable to the name of a complete snapshot.
     fn finish(&self, directory: &Path, manifest: Manifest) -> Result<Arc<Snapshot>, StorageError> {
-        let whole = self.root.join(whole_name(manifest.position().index.get(), manifest.id()));
-        let renamed = fs::rename(directory, &whole).and_then(|()| durable_file::sync_parent(&whole));
+        let complete = self.root.join(snapshot_name(manifest.position().index.get(), manifest.id()));
+        let renamed = fs::rename(directory, &complete).and_then(|()| durable_file::sync_parent(&complete));
         renamed.map_err(|error| io_error("rename", directory, &error))?;
-        Ok(Snapshot::new(whole, manifest))
+        Ok(Snapshot::new(complete, manifest))
     }
 
-    /// Makes a whole snapshot the current one, unless the current one is newer. Does not block.
+    /// Makes a complete snapshot the current snapshot, unless the current snapshot is newer. Does not block.
     pub(crate) fn replace(&self, snapshot: Arc<Snapshot>) {
         let mut current = self.current.lock();
         let is_newer = |current: &Arc<Snapshot>| current.position() > snapshot.position();
@@ -317,18 +320,18 @@ impl Snapshots {
         self.is_state_corrupt.store(false, Ordering::Relaxed);
     }
 
-    /// Gives up a whole snapshot that is not the current one. Does not block.
-    pub(crate) fn give_up(&self, snapshot: Arc<Snapshot>) {
+    /// Marks a complete snapshot that is not the current snapshot for removal. Does not block.
+    pub(crate) fn discard(&self, snapshot: Arc<Snapshot>) {
         self.replaced.lock().push(snapshot);
     }
 
-    /// Whether something was replaced and is not being sent any more. Does not block.
+    /// Whether a replaced snapshot is no longer being sent. Does not block.
     pub(crate) fn has_unused(&self) -> bool {
         self.replaced.lock().iter().any(|snapshot| Arc::strong_count(snapshot) == 1)
     }
 
-    /// Removes what was replaced and is not being sent any more. The caller has entered `access`.
-    pub(crate) fn sweep(&self) -> Result<(), StorageError> {
+    /// Removes the replaced snapshots that are no longer being sent. The caller has entered `access`.
+    pub(crate) fn remove_unused(&self) -> Result<(), StorageError> {
         let unused = {
             let mut replaced = self.replaced.lock();
             let (unused, used) = replaced.drain(..).partition(|snapshot| Arc::strong_count(snapshot) == 1);
@@ -339,7 +342,7 @@ impl Snapshots {
         unused.iter().try_for_each(|snapshot| remove(&snapshot.directory))
     }
 
-    /// Free bytes on the disk of the log, or on that of the snapshots if the application keeps the log elsewhere.
+    /// Free bytes on the log's disk, or on the snapshots' disk if the application keeps the log elsewhere.
     pub(crate) fn free_log_bytes(&self) -> Result<u64, StorageError> {
         Ok(disk_space(&self.root.with_file_name(LOG_DIRECTORY)).or_else(|_| disk_space(&self.root))?.free_bytes)
     }
@@ -355,18 +358,18 @@ impl Snapshots {
     }
 }
 
-/// Name of the directory of a whole snapshot.
-fn whole_name(index: u64, id: u64) -> String {
-    format!("{WHOLE}{index:020}-{id:016x}")
+/// The directory name of a complete snapshot.
+fn snapshot_name(index: u64, id: u64) -> String {
+    format!("{COMPLETE_PREFIX}{index:020}-{id:016x}")
 }
 
-/// Whether this is exactly the name of a whole snapshot. A copy under another name belongs to somebody else.
-fn is_ours(name: &str) -> bool {
+/// Whether this is exactly the name of a complete snapshot. A copy under another name was not made by d-engine.
+fn is_snapshot_name(name: &str) -> bool {
     let numbers = || {
-        let (index, id) = name.strip_prefix(WHOLE)?.split_once('-')?;
+        let (index, id) = name.strip_prefix(COMPLETE_PREFIX)?.split_once('-')?;
         Some((index.parse::<u64>().ok()?, u64::from_str_radix(id, 16).ok()?))
     };
-    numbers().is_some_and(|(index, id)| whole_name(index, id) == name)
+    numbers().is_some_and(|(index, id)| snapshot_name(index, id) == name)
 }
 
 fn remove(directory: &Path) -> Result<(), StorageError> {

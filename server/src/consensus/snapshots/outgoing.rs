@@ -1,4 +1,4 @@
-//! Reads a snapshot chunk by chunk, from wherever its receiver wants to go on.
+//! Reads a snapshot chunk by chunk, from the position at which the receiver resumes.
 
 use std::fs::File;
 use std::io;
@@ -14,13 +14,13 @@ use super::manifest::corrupt;
 use crate::limits::SNAPSHOT_CHUNK_BYTES;
 use crate::storage::{StorageError, descriptors, io_error};
 
-/// A snapshot that is being sent. Its files stay until this is dropped.
+/// A snapshot that is being sent. Its files stay until this value is dropped.
 pub(crate) struct Outgoing {
     snapshot: Arc<Snapshot>,
     file: usize,
     offset: u64,
-    /// Of the file up to `offset`. `None` if the file was not read from its beginning: then only the receiver can check
-    /// it.
+    /// The checksum of the file up to `offset`. `None` if the file was not read from its beginning: then only the
+    /// receiver can verify the file.
     crc32c: Option<u32>,
 }
 
@@ -33,15 +33,15 @@ impl Outgoing {
     /// The next chunk; `None` at the end. Blocks.
     ///
     /// # Errors
-    /// [`StorageError::Io`] or [`StorageError::Corrupt`]. After either, the snapshot counts as damaged and is built
-    /// again, which shows whether the error lasts.
+    /// [`StorageError::Io`] or [`StorageError::Corrupt`]. After either error, the snapshot counts as corrupt and is
+    /// rebuilt, which shows whether the error persists.
     pub(crate) fn next(&mut self) -> Result<Option<v1::SnapshotChunk>, StorageError> {
-        // The receiver would fetch the damaged file again and again, until there is another snapshot.
-        if self.snapshot.is_damaged() {
+        // Otherwise the receiver would keep fetching the corrupt file, until there is another snapshot.
+        if self.snapshot.is_corrupt() {
             return Err(io_error("send", &self.snapshot.directory, &io::Error::other("an earlier read failed")));
         }
         let read = self.snapshot.verify_once().and_then(|()| self.read());
-        read.inspect_err(|_| self.snapshot.is_damaged.store(true, Ordering::Relaxed))
+        read.inspect_err(|_| self.snapshot.is_corrupt.store(true, Ordering::Relaxed))
     }
 
     fn read(&mut self) -> Result<Option<v1::SnapshotChunk>, StorageError> {

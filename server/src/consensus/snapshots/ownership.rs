@@ -1,9 +1,9 @@
 //! Checks that the snapshots and the state belong to the node whose log was opened. An embedding application chooses
-//! the three places separately.
+//! the three locations separately.
 //!
-//! The log stores its node's identity, and the snapshot directory has an [`Owner`]. A state, whose format may be the
-//! application's, and a snapshot of a release up to 0.4.0 are recognised by their membership: incarnations are random,
-//! so two clusters have none in common.
+//! The log stores its node's identity, and the snapshot directory has an [`Owner`]. The state's format may be the
+//! application's, and snapshots of releases up to 0.4.0 have no owner, so both are recognised by their membership.
+//! Incarnations are random, so two clusters have none in common.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ pub(crate) fn claim(
             if applied.position < Some(snapshot.position()) {
                 return Err(StartError::OtherNodesSnapshots { path });
             }
-            // It may only be older than all current members. The state has everything to build another one.
+            // The snapshot may merely predate all current members. The state is new enough to build another snapshot.
             drop(snapshot);
             snapshots.discard_current().map_err(Arc::new)?;
         }
@@ -57,8 +57,8 @@ pub(crate) fn claim(
     Ok(())
 }
 
-/// Whether the snapshot has neither this node nor any member that it knows. A node that knows no member may have
-/// received a snapshot from before it was added.
+/// Whether the snapshot's membership has neither this node nor any member that this node knows. A node that knows no
+/// member may have received a snapshot from before it was added.
 fn is_unrelated(
     snapshot: &Snapshot,
     identity: Identity,
@@ -70,13 +70,13 @@ fn is_unrelated(
     let ours = match &applied.membership {
         Some((_, bytes)) => decode(bytes),
         // The state is kept in memory, or was never flushed. So the log was not purged.
-        None => founders(engine)?,
+        None => initial_incarnations(engine)?,
     };
     Ok(ours.is_some_and(|ours| theirs.is_disjoint(&ours)))
 }
 
-/// The members that formed the cluster, if the log has its first entry.
-fn founders(engine: &dyn StorageEngine) -> Result<Option<BTreeSet<u64>>, StartError> {
+/// The incarnations of the members that formed the cluster, if the log still has its first entry.
+fn initial_incarnations(engine: &dyn StorageEngine) -> Result<Option<BTreeSet<u64>>, StartError> {
     let record = engine.read(LogIndex(0), LogIndex(1), 0).map_err(Arc::new)?.pop();
     Ok(match record.and_then(|record| entry::decode(record).ok()).map(|entry| entry.payload) {
         Some(Payload::Membership(membership)) => Some(incarnations(&membership)),

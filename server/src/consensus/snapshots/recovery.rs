@@ -1,16 +1,17 @@
-//! What a start does with the snapshots it finds: it installs one that arrived before a crash, and replaces one that is
-//! older than the log's beginning.
+//! Snapshot recovery at startup: finishes installing a snapshot that arrived before a crash, and replaces a snapshot
+//! that is older than the last purged entry.
 //!
-//! A snapshot is installed in an order that lets the next start finish the installation after any crash, and that
-//! leaves the log in place if the state machine cannot restore the snapshot:
+//! A snapshot is installed in three steps. Their order lets the next start finish the installation after any crash, and
+//! leaves the log intact if the state machine cannot restore the snapshot:
 //!
 //! ```text
-//! the snapshot is whole      log and state are older: both are brought to it
-//! the state is switched      the log may end before the state: it is purged to the snapshot
-//! the log is purged to it    nothing is left to do
+//! 1. the snapshot is complete   after a crash: log and state are older, so the start performs steps 2 and 3
+//! 2. the state is restored      after a crash: the log may end before the state, so the start performs step 3
+//! 3. the log is purged          after a crash: nothing is left to do
 //! ```
 //!
-//! A leader sends the snapshot to followers that need purged entries, so it must reach as far as the log is purged:
+//! A leader sends the snapshot to followers that need purged entries, so the snapshot must cover all purged entries.
+//! Otherwise:
 //! ```text
 //! purged up to 17, snapshot of 10, follower at 12     needs 13, is sent 10, needs 13, is sent 10, ...
 //! ```
@@ -28,18 +29,18 @@ use crate::state_machine::StateMachine;
 use crate::state_machine::kv::verify_snapshot;
 use crate::storage::{Durability, LogPosition, StorageEngine, StorageError, StorageOperation, StorageState, io_error};
 
-/// Brings log and state to the current snapshot if the state is older, and makes a new one if the current one is older
-/// than the log's beginning. Blocks.
+/// Installs the current snapshot if the state is older, and builds a new snapshot if the current snapshot is older than
+/// the last purged entry. Blocks.
 ///
 /// # Errors
-/// [`StorageError::Corrupt`] when the node cannot recover from what it has; else the error of the log or the state
+/// [`StorageError::Corrupt`] if the node cannot recover from its data. Otherwise, the error of the log or the state
 /// machine.
 pub(crate) fn recover(
     snapshots: &Snapshots,
     engine: &dyn StorageEngine,
     state_machine: &dyn StateMachine,
 ) -> Result<(), StorageError> {
-    install_arrived(snapshots, engine, state_machine)?;
+    finish_installation(snapshots, engine, state_machine)?;
     let state = engine.state()?;
     let applied = state_machine.applied().position;
     // If the log ends before the state, openraft purges it up to the state.
@@ -69,12 +70,12 @@ pub(crate) fn recover(
     Ok(())
 }
 
-/// Where the newest sound snapshot in `root`, the directory of a lost node, has its state, if it is newer than `after`.
-/// Changes nothing in `root`: it may be all that is left. Blocks.
+/// The state directory of the newest intact snapshot in `root`, if that snapshot is newer than `after`. `root` belongs
+/// to a lost node and may hold the only copy of the data, so this function changes nothing in it. Blocks.
 ///
 /// # Errors
 /// [`StorageError::Io`].
-pub(crate) fn newest_sound(root: &Path, after: Option<LogPosition>) -> Result<Option<PathBuf>, StorageError> {
+pub(crate) fn newest_intact(root: &Path, after: Option<LogPosition>) -> Result<Option<PathBuf>, StorageError> {
     let entries = match fs::read_dir(root) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         entries => entries.map_err(|error| io_error("list", root, &error))?,
@@ -97,9 +98,9 @@ pub(crate) fn was_restored(root: &Path, applied: Option<LogPosition>) -> bool {
     })
 }
 
-/// Installs the current snapshot if the state is older. One that is damaged is given up if the log still has what the
-/// state needs.
-fn install_arrived(
+/// Installs the current snapshot if the state is older. A corrupt snapshot is discarded if the log still has the
+/// entries that the state needs.
+fn finish_installation(
     snapshots: &Snapshots,
     engine: &dyn StorageEngine,
     state_machine: &dyn StateMachine,
@@ -142,14 +143,14 @@ fn verify(manifest: &Manifest, directory: &Path) -> Result<(), StorageError> {
     manifest.verify(directory).and_then(|()| verify_snapshot(&directory.join(STATE)))
 }
 
-/// The last step of an installation.
+/// Purges the log up to the snapshot, which is the last step of an installation.
 fn purge_to(snapshot: &Snapshot, engine: &dyn StorageEngine) -> Result<(), StorageError> {
-    engine.write(&to_snapshot(engine, &engine.state()?, snapshot.position())?, Durability::Fsync)?;
+    engine.write(&purge_operations(engine, &engine.state()?, snapshot.position())?, Durability::Fsync)?;
     snapshot.end_installation()
 }
 
-/// The writes that make a log begin after `position`. Its tail is kept only if it follows that very entry.
-fn to_snapshot(
+/// The writes that make a log begin after `position`. The log's tail is kept only if it follows exactly that entry.
+fn purge_operations(
     engine: &dyn StorageEngine,
     state: &StorageState,
     position: LogPosition,
@@ -158,11 +159,11 @@ fn to_snapshot(
     if state.purged.is_some_and(|purged| purged.index >= position.index) {
         return Ok(Vec::new());
     }
-    Ok(if holds(engine, position)? { vec![purge] } else { vec![StorageOperation::TruncateAfter(None), purge] })
+    Ok(if log_contains(engine, position)? { vec![purge] } else { vec![StorageOperation::TruncateAfter(None), purge] })
 }
 
-/// Whether the log holds this very entry, so that it continues from there.
-pub(crate) fn holds(engine: &dyn StorageEngine, position: LogPosition) -> Result<bool, StorageError> {
+/// Whether the log has the entry with this term and index, and so continues from that position.
+pub(crate) fn log_contains(engine: &dyn StorageEngine, position: LogPosition) -> Result<bool, StorageError> {
     let next = LogIndex(position.index.get() + 1);
     Ok(engine.read(position.index, next, 0)?.first().map(|record| record.position) == Some(position))
 }

@@ -38,7 +38,7 @@ fn apply(kv: &KvStateMachine, indexes: std::ops::RangeInclusive<u64>) {
     }
 }
 
-/// Everything that the store shows and remembers.
+/// The store's current state and its whole history.
 fn contents(kv: &KvStateMachine) -> Vec<String> {
     kv.flush().unwrap();
     let history = kv.history();
@@ -73,7 +73,7 @@ impl Disk {
         self.directory.path().join("snapshots")
     }
 
-    /// Opens it as a start does.
+    /// Opens the disk as a starting node does.
     fn open(&self) -> Opened {
         let kv = KvStateMachine::open(&self.directory.path().join("state")).unwrap();
         let snapshots = Snapshots::open(&self.root(), FileAccess::default()).unwrap();
@@ -102,11 +102,11 @@ fn built(entries: u64) -> (Disk, Opened, Arc<Snapshot>) {
     (disk, opened, snapshot)
 }
 
-/// Whether the snapshot is found to be damaged when it is sent.
-fn is_found_damaged(snapshot: &Arc<Snapshot>) -> bool {
+/// Whether sending the snapshot detects corruption.
+fn is_found_corrupt(snapshot: &Arc<Snapshot>) -> bool {
     let mut outgoing = Outgoing::new(snapshot.clone(), v1::snapshot_response::Resume::default());
     while let Ok(Some(_)) = outgoing.next() {}
-    snapshot.is_damaged()
+    snapshot.is_corrupt()
 }
 
 #[test]
@@ -145,10 +145,10 @@ fn send(from: &Arc<Snapshot>, to: &Snapshots) -> Result<Arc<Snapshot>, ReceiveEr
     let (transfer, resume) = to.begin(from.manifest.clone())?;
     let mut outgoing = Outgoing::new(from.clone(), resume);
     while let Some(chunk) = outgoing.next()? {
-        to.take(transfer, &chunk)?;
+        to.write_chunk(transfer, &chunk)?;
     }
     assert!(to.is_received(transfer));
-    to.received(transfer)
+    to.complete_transfer(transfer)
 }
 
 /// Sends the whole snapshot, and installs it as `Applier` does.
@@ -160,7 +160,7 @@ fn deliver(from: &Arc<Snapshot>, to: &Opened, log: &MemoryStorageEngine) -> Resu
     crash_points::reach("install/purged")?;
     snapshot.end_installation()?;
     to.snapshots.replace(snapshot);
-    to.snapshots.sweep()?;
+    to.snapshots.remove_unused()?;
     Ok(())
 }
 
@@ -188,7 +188,7 @@ fn a_crash_at_any_step_of_receiving_and_installing_leaves_the_old_state_or_the_n
         let state = disk.log.state().unwrap();
         assert!(state.last.max(state.purged) >= opened.kv.applied().position, "the log ends before the state");
         assert_eq!(state.purged, is_new.then_some(at(1, 10)), "after {passed:?}");
-        // Entries that follow are taken.
+        // The log accepts the entries that follow.
         if is_new {
             disk.append([at(2, 11)]);
             apply(&opened.kv, 11..=11);
@@ -214,8 +214,8 @@ fn a_crash_at_any_step_of_receiving_and_installing_leaves_the_old_state_or_the_n
     }
 }
 
-/// The survivor died after its log was purged and before its state was switched, and it is all that is left of its
-/// cluster.
+/// The surviving member crashed after its log was purged and before its state was restored, and all other members are
+/// lost.
 #[test]
 fn a_survivor_is_recovered_with_the_snapshot_that_it_was_installing() {
     let (survivor, Opened { kv, snapshots }, snapshot) = built(3);
@@ -241,13 +241,14 @@ fn a_survivor_is_recovered_with_the_snapshot_that_it_was_installing() {
     let recovered = recover_into("whole").unwrap();
     assert_eq!((recovered.revision_before, recovered.keys), expected);
 
-    let damaged = snapshot.directory.join(&snapshot.manifest.files()[0].path);
-    fs::write(damaged, "short").unwrap();
-    let refused = recover_into("damaged").unwrap_err();
-    assert!(refused.to_string().contains("no intact snapshot"), "{refused}");
+    let corrupted = snapshot.directory.join(&snapshot.manifest.files()[0].path);
+    fs::write(corrupted, "short").unwrap();
+    let rejected = recover_into("damaged").unwrap_err();
+    assert!(rejected.to_string().contains("no intact snapshot"), "{rejected}");
 }
 
-/// The survivor died after its state was switched and before its log, which the snapshot has overruled, was purged.
+/// The surviving member crashed after its state was restored and before its log, which the snapshot supersedes, was
+/// purged.
 #[test]
 fn a_survivor_does_not_replay_overruled_entries_onto_a_restored_snapshot() {
     let (survivor, Opened { kv, snapshots }, snapshot) = built(3);
@@ -281,8 +282,8 @@ fn entries_that_a_snapshot_has_overruled_are_not_replayed() {
     assert_eq!(kv.applied().position, Some(at(1, 3)));
 }
 
-/// The applied entries may be damaged, and those after them all that is left of a cluster. Here the applied ones are
-/// missing.
+/// The applied entries may be corrupt, while the later entries are all that is left of a cluster. Here the applied
+/// entries are missing.
 #[test]
 fn a_log_is_replayed_whatever_became_of_the_entries_that_were_applied() {
     let disk = Disk::new();
@@ -347,34 +348,34 @@ fn a_transfer_goes_on_after_a_break_and_fetches_again_what_was_damaged() {
     let mut last = v1::SnapshotChunk::default();
     while last.file as usize != file || last.offset == 0 {
         last = outgoing.next().unwrap().unwrap();
-        opened.snapshots.take(transfer, &last).unwrap();
+        opened.snapshots.write_chunk(transfer, &last).unwrap();
     }
     let next = outgoing.next().unwrap().unwrap();
-    let damaged = v1::SnapshotChunk { data: vec![7; next.data.len()].into(), ..next.clone() };
-    assert!(matches!(opened.snapshots.take(transfer, &damaged), Err(ReceiveError::Refused(_))));
-    let place = (last.file, last.offset + last.data.len() as u64);
+    let corrupted = v1::SnapshotChunk { data: vec![7; next.data.len()].into(), ..next.clone() };
+    assert!(matches!(opened.snapshots.write_chunk(transfer, &corrupted), Err(ReceiveError::Rejected(_))));
+    let position = (last.file, last.offset + last.data.len() as u64);
 
-    // In the same process, and in the next one.
+    // The transfer resumes in the same process, and after a restart.
     let (second, resume) = opened.snapshots.begin(snapshot.manifest.clone()).unwrap();
-    assert_eq!((resume.file, resume.offset), place);
-    assert!(matches!(opened.snapshots.take(transfer, &next), Err(ReceiveError::Superseded)));
-    opened.snapshots.take(second, &next).unwrap();
+    assert_eq!((resume.file, resume.offset), position);
+    assert!(matches!(opened.snapshots.write_chunk(transfer, &next), Err(ReceiveError::Superseded)));
+    opened.snapshots.write_chunk(second, &next).unwrap();
     drop(opened);
     let opened = disk.open();
     let (_, resume) = opened.snapshots.begin(snapshot.manifest.clone()).unwrap();
-    assert_eq!((resume.file, resume.offset), (place.0, place.1 + next.data.len() as u64));
-    // A sender that begins there, in the middle of a file, sends what belongs there.
+    assert_eq!((resume.file, resume.offset), (position.0, position.1 + next.data.len() as u64));
+    // A sender that resumes in the middle of a file sends the right chunk.
     assert_eq!(Outgoing::new(snapshot.clone(), resume).next().unwrap(), outgoing.next().unwrap());
     drop(opened);
 
-    // What is there is not what was sent: found at the end of the file, and only that file is fetched again.
+    // Corruption of the partial file is detected at the end of that file, and only that file is fetched again.
     let path = disk.root().join(RECEIVING).join(&snapshot.manifest.files()[file].path);
     let mut bytes = fs::read(&path).unwrap();
     bytes[1000] ^= 1;
     fs::write(&path, bytes).unwrap();
     let opened = disk.open();
-    let refused = deliver(&snapshot, &opened, &disk.log).unwrap_err();
-    assert!(matches!(&refused, ReceiveError::Refused(message) if message.contains("checksum")), "{refused}");
+    let rejected = deliver(&snapshot, &opened, &disk.log).unwrap_err();
+    assert!(matches!(&rejected, ReceiveError::Rejected(message) if message.contains("checksum")), "{rejected}");
     let (_, resume) = opened.snapshots.begin(snapshot.manifest.clone()).unwrap();
     assert_eq!((resume.file as usize, resume.offset), (file, 0));
     deliver(&snapshot, &opened, &disk.log).unwrap();
@@ -389,20 +390,20 @@ fn another_snapshot_begins_anew_and_a_damaged_one_is_not_sent_and_is_built_again
     let (transfer, resume) = opened.snapshots.begin(first.manifest.clone()).unwrap();
     let mut outgoing = Outgoing::new(first.clone(), resume);
     for _ in 0..3 {
-        opened.snapshots.take(transfer, &outgoing.next().unwrap().unwrap()).unwrap();
+        opened.snapshots.write_chunk(transfer, &outgoing.next().unwrap().unwrap()).unwrap();
     }
     apply(&kv, 11..=12);
     let second = snapshots.build(&kv).unwrap().unwrap();
     let (_, resume) = opened.snapshots.begin(second.manifest.clone()).unwrap();
-    // The first that is not empty.
+    // The first file that is not empty.
     let first_file = second.manifest.files().iter().position(|file| file.bytes > 0).unwrap();
     assert_eq!((resume.file as usize, resume.offset), (first_file, 0));
-    // It is being sent, so it is still there, until nobody holds it.
+    // The first snapshot is being sent, so it stays until its last reference is dropped.
     assert!(first.directory.exists() && !snapshots.has_unused());
     let gone = first.directory.clone();
     drop((first, outgoing));
     assert!(snapshots.has_unused());
-    snapshots.sweep().unwrap();
+    snapshots.remove_unused().unwrap();
     assert!(!gone.exists());
 
     let largest = second.manifest.files().iter().max_by_key(|file| file.bytes).unwrap();
@@ -412,34 +413,34 @@ fn another_snapshot_begins_anew_and_a_damaged_one_is_not_sent_and_is_built_again
     // The state machine has the file too, under another name.
     fs::remove_file(&path).unwrap();
     fs::write(&path, bytes).unwrap();
-    let refused = deliver(&second, &opened, &disk.log).unwrap_err();
+    let rejected = deliver(&second, &opened, &disk.log).unwrap_err();
     assert!(
-        matches!(refused, ReceiveError::Storage(StorageError::Corrupt { .. }) | ReceiveError::Refused(_)),
-        "{refused}"
+        matches!(rejected, ReceiveError::Storage(StorageError::Corrupt { .. }) | ReceiveError::Rejected(_)),
+        "{rejected}"
     );
     assert!(opened.kv.applied().position.is_none(), "nothing of it was installed");
-    // Its own reader notices when it reads the whole file.
-    assert!(is_found_damaged(&second));
+    // The sender detects the corruption when it reads the whole file.
+    assert!(is_found_corrupt(&second));
     let third = snapshots.build(&kv).unwrap().unwrap();
     assert_eq!(third.position(), second.position());
     deliver(&third, &opened, &disk.log).unwrap();
     assert_eq!(contents(&opened.kv), contents(&kv));
 }
 
-/// The damaged file would get a valid checksum, and a node that installs the snapshot could not start again.
+/// The corrupt file would get a valid checksum, and a node that installs the snapshot could not start again.
 #[test]
 fn no_snapshot_is_made_of_a_damaged_file_that_the_state_machine_shares_with_the_last_one() {
     let (_disk, Opened { kv, snapshots }, snapshot) = built(2);
     let largest = snapshot.manifest.files().iter().max_by_key(|file| file.bytes).unwrap();
     let file = fs::File::options().write(true).open(snapshot.directory.join(&largest.path)).unwrap();
     file.write_all_at(b"damage", largest.bytes / 2).unwrap();
-    assert!(is_found_damaged(&snapshot));
-    let refused = snapshots.build(&kv).unwrap_err();
-    assert!(matches!(refused, StorageError::Corrupt { .. }), "{refused}");
-    assert!(refused.to_string().contains(&largest.path), "{refused}");
+    assert!(is_found_corrupt(&snapshot));
+    let rejected = snapshots.build(&kv).unwrap_err();
+    assert!(matches!(rejected, StorageError::Corrupt { .. }), "{rejected}");
+    assert!(rejected.to_string().contains(&largest.path), "{rejected}");
 }
 
-/// The manifest has the checksum of what was written to a table, not of what has become of it by then.
+/// The manifest has the checksum of the bytes that were written to a table, not of the table's later content.
 #[test]
 fn a_table_that_was_damaged_before_the_snapshot_was_made_is_not_sent_as_sound() {
     let disk = Disk::new();
@@ -451,10 +452,10 @@ fn a_table_that_was_damaged_before_the_snapshot_was_made_is_not_sent_as_sound() 
     let (bytes, table) = files.map(|path| (path.metadata().unwrap().len(), path)).max().unwrap();
     fs::File::options().write(true).open(table).unwrap().write_all_at(b"damage", bytes / 2).unwrap();
     let snapshot = snapshots.build(&kv).unwrap().unwrap();
-    assert!(is_found_damaged(&snapshot));
+    assert!(is_found_corrupt(&snapshot));
 }
 
-/// A table that RocksDB has merged has no saved checksum, so the manifest gets that of the corrupt bytes.
+/// A table that RocksDB has merged has no saved checksum, so the manifest gets the checksum of the corrupt bytes.
 #[test]
 fn corruption_under_a_valid_manifest_is_not_sent_received_or_restored() {
     let source = Disk::new();
@@ -482,7 +483,7 @@ fn corruption_under_a_valid_manifest_is_not_sent_received_or_restored() {
     assert_eq!(contents(&disk.open().kv), before);
 
     *snapshot.is_verified.lock() = false;
-    assert!(is_found_damaged(&snapshot));
+    assert!(is_found_corrupt(&snapshot));
     sender.snapshots.build(&sender.kv).unwrap_err();
     assert!(sender.snapshots.is_state_corrupt());
     sender.kv.history().changes(b"", None, Revision(1), Revision(6), true, usize::MAX).unwrap_err();
@@ -599,7 +600,7 @@ fn foreign_files_beside_the_snapshots_are_left_alone() {
     assert_eq!(disk.snapshots_there(), 4);
 }
 
-/// Of two snapshots the newer one was damaged, and the log is purged as far as that one reached.
+/// The newer of two snapshots was corrupt, and the log is purged up to that snapshot.
 #[test]
 fn a_snapshot_that_does_not_reach_as_far_as_the_log_is_purged_is_replaced_at_the_next_start() {
     let disk = Disk::new();

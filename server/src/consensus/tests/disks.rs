@@ -77,8 +77,9 @@ async fn a_leader_goes_on_leading_and_confirms_reads_while_the_disks_of_all_othe
     let (cluster, disks) = start(3).await;
     let leader = cluster.leader().await;
     within(leader.consensus.propose(Bytes::from_static(b"before"))).await.unwrap();
-    let reign = leader.consensus.leader().unwrap();
-    let others: Vec<_> = disks.iter().zip(1..).filter(|(_, id)| *id != reign.leader_id).map(|(disk, _)| disk).collect();
+    let leader_info = leader.consensus.leader().unwrap();
+    let others: Vec<_> =
+        disks.iter().zip(1..).filter(|(_, id)| *id != leader_info.leader_id).map(|(disk, _)| disk).collect();
 
     let opened = Opened(&disks);
     for disk in &others {
@@ -90,12 +91,12 @@ async fn a_leader_goes_on_leading_and_confirms_reads_while_the_disks_of_all_othe
     // Each takes a round of heartbeats that began after it.
     for _ in 0..20 {
         within(leader.consensus.confirm_read()).await.unwrap();
-        assert_eq!(leader.consensus.leader(), Some(reign));
+        assert_eq!(leader.consensus.leader(), Some(leader_info));
     }
     assert_eq!(leader.list.commands(), ["before"], "what no quorum has on its disk is not committed");
     drop(opened);
     within(write).await.unwrap().unwrap();
-    assert_eq!(leader.consensus.leader(), Some(reign));
+    assert_eq!(leader.consensus.leader(), Some(leader_info));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -103,17 +104,17 @@ async fn another_member_leads_once_the_disk_of_the_leader_hangs() {
     let (cluster, disks) = start(3).await;
     let old = cluster.leader().await;
     within(old.consensus.propose(Bytes::from_static(b"before"))).await.unwrap();
-    let reign = old.consensus.leader().unwrap();
+    let leader_info = old.consensus.leader().unwrap();
     let node = |id: u32| &cluster.nodes[id as usize - 1];
 
     let opened = Opened(&disks);
-    disks[reign.leader_id as usize - 1].change(|gate| gate.is_closed = true);
+    disks[leader_info.leader_id as usize - 1].change(|gate| gate.is_closed = true);
     let consensus = old.consensus.clone();
     let stuck = tokio::spawn(async move { consensus.propose(Bytes::from_static(b"stuck")).await });
-    let mut leaders = node(reign.leader_id % 3 + 1).consensus.leader_changes();
-    let is_next = |leader: &Option<LeaderInfo>| leader.is_some_and(|leader| leader.term > reign.term);
+    let mut leaders = node(leader_info.leader_id % 3 + 1).consensus.leader_changes();
+    let is_next = |leader: &Option<LeaderInfo>| leader.is_some_and(|leader| leader.term > leader_info.term);
     let next = within(leaders.wait_for(is_next)).await.unwrap().unwrap();
-    assert_ne!(next.leader_id, reign.leader_id);
+    assert_ne!(next.leader_id, leader_info.leader_id);
     let new = node(next.leader_id);
     within(new.consensus.leader_changes().wait_for(is_next)).await.unwrap();
     within(new.consensus.propose(Bytes::from_static(b"after"))).await.unwrap();
@@ -129,9 +130,9 @@ async fn another_member_leads_once_the_disk_of_the_leader_hangs() {
     assert_eq!(old.list.commands(), ["before", "stuck", "after"]);
 }
 
-/// The node still leads, and has committed nothing that its disk lacks: nothing else says why nobody can write.
+/// The node still leads, and has committed nothing that its disk lacks, so nothing else says why no client can write.
 #[tokio::test]
-async fn a_node_says_that_its_disk_hangs_though_nobody_can_take_over() {
+async fn a_node_reports_its_hung_disk_though_no_member_can_take_over() {
     let (mut logged, _logging) = read_log();
     let (cluster, disks) = start(1).await;
     let leader = cluster.leader().await;

@@ -1,4 +1,4 @@
-//! The stream of forwarded calls to a leader: what comes back, and what is known of a call when nothing does.
+//! The stream of forwarded requests to a leader: the responses, and the known outcome of a request without a response.
 
 use d_engine_proto::v1::peer_client::PeerClient;
 use tokio::sync::{Notify, watch};
@@ -8,13 +8,13 @@ use super::*;
 use crate::consensus::election::LeaderInfo;
 use crate::consensus::peers::Forwarder;
 
-/// A node that serves forwarded calls: "wait" is answered after a "go", "panic" never, and all others are their own
-/// answers.
+/// A node that serves forwarded requests. It responds to "wait" after a "go", never to "panic", and echoes all other
+/// requests.
 struct Leader {
     cluster: Cluster,
     route: v1::Route,
     /// The leader, as the forwarding member knows it.
-    reign: watch::Sender<Option<LeaderInfo>>,
+    leader_info: watch::Sender<Option<LeaderInfo>>,
 }
 
 impl Leader {
@@ -44,12 +44,12 @@ impl Leader {
             to_incarnation: identity.incarnation,
             from_process: 0,
         };
-        let reign = watch::Sender::new(Some(LeaderInfo { leader_id: 1, term: 1 }));
-        Self { cluster, route, reign }
+        let leader_info = watch::Sender::new(Some(LeaderInfo { leader_id: 1, term: 1 }));
+        Self { cluster, route, leader_info }
     }
 
     fn forwarder(&self) -> Forwarder {
-        Forwarder::start(client(&self.cluster.nodes[0].address), self.route, self.reign.subscribe())
+        Forwarder::start(client(&self.cluster.nodes[0].address), self.route, self.leader_info.subscribe())
     }
 }
 
@@ -70,7 +70,7 @@ async fn each_call_gets_its_own_answer_as_soon_as_it_is_ready() {
     let leader = Leader::start().await;
     let forwarder = leader.forwarder();
     let numbers: Vec<Bytes> = (0..1000).map(|number: u32| number.to_string().into()).collect();
-    // "go" is sent after "wait", whose answer would be in its way if they came in turn.
+    // "go" is sent after "wait", whose response would block it if responses were ordered.
     let slow = async { tokio::join!(biased; forward(&forwarder, "wait"), forward(&forwarder, "go")) };
     let quick =
         futures_util::future::join_all(numbers.iter().map(|number| forwarder.forward(number.clone(), PATIENCE)));
@@ -95,19 +95,19 @@ async fn a_call_under_way_is_answered_after_the_leader_has_changed_and_none_is_t
     let forwarder = leader.forwarder();
     let deposed = async {
         assert_eq!(forward(&forwarder, "sent").await.unwrap(), "sent");
-        leader.reign.send_replace(None);
+        leader.leader_info.send_replace(None);
         // Over another stream to the same node.
         forward(&leader.forwarder(), "go").await.unwrap();
     };
     let (answer, ()) = within(async { tokio::join!(biased; forward(&forwarder, "wait"), deposed) }).await;
     assert_eq!(answer.unwrap(), "wait");
     ended(&forwarder).await;
-    let refused = forward(&forwarder, "too late").await.unwrap_err();
-    assert!(matches!(refused, ForwardError::NotTaken(_)), "{refused}");
+    let rejected = forward(&forwarder, "too late").await.unwrap_err();
+    assert!(matches!(rejected, ForwardError::NotTaken(_)), "{rejected}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn when_the_stream_breaks_nobody_knows_what_became_of_the_calls_on_it() {
+async fn requests_on_a_broken_stream_have_an_unknown_outcome() {
     let leader = Leader::start().await;
     let forwarder = leader.forwarder();
     let broken = async { tokio::join!(biased; forward(&forwarder, "wait"), forward(&forwarder, "panic")) };
@@ -119,16 +119,16 @@ async fn when_the_stream_breaks_nobody_knows_what_became_of_the_calls_on_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_call_that_reached_nobody_who_would_do_it_was_not_taken() {
+async fn a_request_that_reached_no_leader_was_not_taken() {
     let leader = Leader::start().await;
     let to_another = v1::Route { to_incarnation: leader.route.to_incarnation.wrapping_add(1), ..leader.route };
     let address = &leader.cluster.nodes[0].address;
-    let refused = Forwarder::start(client(address), to_another, leader.reign.subscribe());
-    let nobody = listen().await.local_addr().unwrap().to_string();
-    let unreachable = Forwarder::start(client(&nobody), leader.route, leader.reign.subscribe());
-    for forwarder in [refused, unreachable] {
-        let refused = within(forward(&forwarder, "a call")).await.unwrap_err();
-        assert!(matches!(refused, ForwardError::NotTaken(_)), "{refused}");
+    let rejected = Forwarder::start(client(address), to_another, leader.leader_info.subscribe());
+    let closed_address = listen().await.local_addr().unwrap().to_string();
+    let unreachable = Forwarder::start(client(&closed_address), leader.route, leader.leader_info.subscribe());
+    for forwarder in [rejected, unreachable] {
+        let rejected = within(forward(&forwarder, "a call")).await.unwrap_err();
+        assert!(matches!(rejected, ForwardError::NotTaken(_)), "{rejected}");
         ended(&forwarder).await;
     }
 }

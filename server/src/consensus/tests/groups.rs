@@ -66,13 +66,13 @@ async fn nothing_is_proposed_for_a_caller_that_is_gone() {
 }
 
 #[tokio::test]
-async fn the_answers_to_a_caller_that_is_gone_are_given_to_nobody_else() {
+async fn the_answers_to_a_caller_that_is_gone_are_given_to_no_other_caller() {
     let cluster = Cluster::start_stable(1).await;
     let leader = cluster.leader().await;
     let (gone, other) = (Gathering::default(), Gathering::default());
     leader.consensus.propose_all(group(&[(1, b"a"), (2, b"b")]), &gone);
     leader.consensus.propose_all(group(&[(1, b"c")]), &other);
-    // One log entry has them all as soon as the first have left the queue.
+    // One log entry has all commands as soon as the first commands have been dequeued.
     while gone.withdraw(0) {
         tokio::task::yield_now().await;
     }
@@ -111,8 +111,8 @@ async fn a_group_is_refused_by_a_node_that_does_not_lead() {
     for node in cluster.nodes.iter().filter(|node| node.consensus.node_id() != leader) {
         let gathering = Gathering::default();
         node.consensus.propose_all(group(&[(1, b"a"), (2, b"b")]), &gathering);
-        let refused = Err(ProposeError::NotLeader);
-        assert_eq!(answers(&gathering, 2).await, [(1, refused.clone()), (2, refused)]);
+        let rejected = Err(ProposeError::NotLeader);
+        assert_eq!(answers(&gathering, 2).await, [(1, rejected.clone()), (2, rejected)]);
     }
 }
 

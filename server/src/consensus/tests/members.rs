@@ -1,5 +1,5 @@
-//! Changes of the membership: growing and shrinking, what is refused, how moved members are found, and which nodes may
-//! not campaign.
+//! Membership changes: growing and shrinking, rejected changes, how moved members are found, and which nodes may not
+//! campaign.
 
 use d_engine_proto::v1::peer_client::PeerClient;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -11,17 +11,17 @@ use crate::consensus::types::{Entry, LogId, Payload, RaftMembership, change_memb
 use crate::storage::Identity;
 
 /// A node that is to join the cluster of `founder`, or that was in it before.
-struct Guest {
+struct Joiner {
     id: u32,
     engine: Arc<MemoryStorageEngine>,
 }
 
-impl Guest {
+impl Joiner {
     fn new(id: u32) -> Self {
         Self { id, engine: Arc::default() }
     }
 
-    /// Starts it on a free port. It knows of `others`, and asks to join if `joining`.
+    /// Starts the node on a free port. Its configuration lists `others`, and it asks to join if `joining`.
     async fn start(&self, others: &[v1::InitialMember], joining: bool) -> Node {
         self.start_with(TIMINGS, others, joining).await
     }
@@ -35,7 +35,7 @@ impl Guest {
     }
 }
 
-/// One node that leads, and what others need to know to find it.
+/// A single-node cluster with a leader, and the `initial_cluster` entries by which other nodes find it.
 async fn founder() -> (Cluster, Vec<v1::InitialMember>) {
     let cluster = Cluster::start(1).await;
     cluster.leader().await;
@@ -65,7 +65,7 @@ async fn change(cluster: &Cluster, change: MemberChange) -> Result<(), ChangeErr
             Err(NotLeader | InProgress | NotCaughtUp { .. } | QuorumAtRisk { .. } | HandOver(_)) => {}
             made => return made,
         }
-        assert!(tokio::time::Instant::now() < deadline, "nobody makes the change");
+        assert!(tokio::time::Instant::now() < deadline, "no leader makes the change");
         poll_pause().await;
     }
 }
@@ -80,7 +80,7 @@ async fn one_node_becomes_three_and_five_and_one_again_without_losing_a_write() 
         kept.push(command);
         // Some ask to join, the others are added by hand; all are promoted.
         let joining = id % 2 == 0;
-        let guest = Guest::new(id).start(&initial, joining).await;
+        let guest = Joiner::new(id).start(&initial, joining).await;
         if !joining {
             let add = MemberChange::Add { peer_address: peer_address(&guest), promotable: true };
             change(&cluster, add.clone()).await.unwrap();
@@ -90,7 +90,7 @@ async fn one_node_becomes_three_and_five_and_one_again_without_losing_a_write() 
         cluster.nodes.push(guest);
     }
     until("all vote", || cluster.nodes.iter().all(|node| voters(node) == [1, 2, 3, 4, 5])).await;
-    // The leader goes every time: it has to hand over first.
+    // The leader is removed every time, so it has to transfer leadership first.
     for left in (1..=4).rev() {
         let leader = cluster.leader().await.consensus.node_id();
         change(&cluster, MemberChange::Remove(leader)).await.unwrap();
@@ -129,24 +129,24 @@ async fn harmful_membership_changes_and_transfers_are_refused_with_the_reason() 
     let timings = Timings { election_max: Duration::from_millis(4500), ..STABLE };
     let mut cluster = Cluster::start_with(&[timings; 3], 3).await.formed().await;
     let leader = cluster.leader().await.consensus.clone();
-    let refused = leader.change_members(MemberChange::Remove(NodeId(7)), false).await.unwrap_err();
-    assert_eq!(refused, ChangeError::NoMember { id: NodeId(7) });
+    let rejected = leader.change_members(MemberChange::Remove(NodeId(7)), false).await.unwrap_err();
+    assert_eq!(rejected, ChangeError::NoMember { id: NodeId(7) });
     let closed = listen().await.local_addr().unwrap().to_string();
     let nowhere = MemberChange::Add { peer_address: closed, promotable: true };
-    let refused = within(leader.change_members(nowhere, false)).await.unwrap_err();
-    assert!(matches!(refused, ChangeError::Unreachable { .. }), "{refused}");
+    let rejected = within(leader.change_members(nowhere, false)).await.unwrap_err();
+    assert!(matches!(rejected, ChangeError::Unreachable { .. }), "{rejected}");
     let follower = cluster.nodes.iter().find(|node| node.consensus.node_id() != leader.node_id()).unwrap();
-    let refused = follower.consensus.change_members(MemberChange::Remove(leader.node_id()), false).await.unwrap_err();
-    assert_eq!(refused, ChangeError::NotLeader);
-    let refused = follower.consensus.transfer_leadership(None).await.unwrap_err();
-    assert_eq!(refused, TransferError::NotLeader);
-    let refused = leader.transfer_leadership(Some(NodeId(7))).await.unwrap_err();
-    assert_eq!(refused, TransferError::NoVoter { id: NodeId(7) });
+    let rejected = follower.consensus.change_members(MemberChange::Remove(leader.node_id()), false).await.unwrap_err();
+    assert_eq!(rejected, ChangeError::NotLeader);
+    let rejected = follower.consensus.transfer_leadership(None).await.unwrap_err();
+    assert_eq!(rejected, TransferError::NotLeader);
+    let rejected = leader.transfer_leadership(Some(NodeId(7))).await.unwrap_err();
+    assert_eq!(rejected, TransferError::NoVoter { id: NodeId(7) });
 
     let (stranger, _) = founder().await;
     let foreign = MemberChange::Add { peer_address: peer_address(&stranger.nodes[0]), promotable: true };
-    let refused = within(leader.change_members(foreign, false)).await.unwrap_err();
-    assert_eq!(refused, ChangeError::IdTaken { id: NodeId(1) });
+    let rejected = within(leader.change_members(foreign, false)).await.unwrap_err();
+    assert_eq!(rejected, ChangeError::IdTaken { id: NodeId(1) });
 
     // With one of three dead, the two that are left need each other.
     let dead = cluster.nodes.iter().position(|node| node.consensus.node_id() != leader.node_id()).unwrap();
@@ -155,7 +155,7 @@ async fn harmful_membership_changes_and_transfers_are_refused_with_the_reason() 
     dead.stop().await;
     let live = cluster.nodes.iter().map(|node| node.consensus.node_id()).find(|id| *id != leader.node_id()).unwrap();
     let needed = ChangeError::QuorumAtRisk { voters: 2, live: 1, needed: 2 };
-    // Nobody counts as silent before two election timeouts have passed.
+    // No member counts as unresponsive before two election timeouts have passed.
     let _ = tokio::time::timeout(timings.liveness_timeout() + timings.heartbeat, std::future::pending::<()>()).await;
     let (transfer, removal) = tokio::join!(
         leader.transfer_leadership(Some(dead_id)),
@@ -163,15 +163,15 @@ async fn harmful_membership_changes_and_transfers_are_refused_with_the_reason() 
     );
     assert_eq!(transfer.unwrap_err(), TransferError::NotReady { id: dead_id, behind: None });
     assert_eq!(removal.unwrap_err(), needed);
-    let refused = within(leader.change_members(MemberChange::Demote(live), false)).await.unwrap_err();
-    assert_eq!(refused, needed);
+    let rejected = within(leader.change_members(MemberChange::Demote(live), false)).await.unwrap_err();
+    assert_eq!(rejected, needed);
     assert_eq!(voters(cluster.leader().await).len(), 3, "nothing was changed");
-    // The dead one may go, which makes the cluster safer.
+    // Removing the stopped member is allowed, and makes the cluster safer.
     change(&cluster, MemberChange::Remove(dead_id)).await.unwrap();
     change(&cluster, MemberChange::Remove(live)).await.unwrap();
     let only = cluster.leader().await.consensus.node_id();
-    let refused = change(&cluster, MemberChange::Remove(only)).await.unwrap_err();
-    assert_eq!(refused, ChangeError::LastVoter { id: only });
+    let rejected = change(&cluster, MemberChange::Remove(only)).await.unwrap_err();
+    assert_eq!(rejected, ChangeError::LastVoter { id: only });
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -193,7 +193,7 @@ async fn a_demoted_voter_stays_a_learner_and_can_be_promoted_again() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_moved_is_found_and_the_membership_says_where_it_is() {
     let (mut cluster, initial) = founder().await;
-    let guest = Guest::new(2);
+    let guest = Joiner::new(2);
     let node = guest.start(&initial, true).await;
     until("the guest votes", || voters(&node).contains(&2)).await;
     let before = peer_address(&node);
@@ -220,16 +220,17 @@ async fn a_member_that_moved_finds_the_cluster_through_a_listed_member_that_its_
     return_elsewhere_after(MemberChange::Remove(NodeId(1)), 3).await;
 }
 
-/// While member 2 is down, member 3 joins and the founder retires. Member 2 then moves, and lists only one other member.
+/// While member 2 is down, member 3 joins and the founder retires. Member 2 then moves, and lists only one other
+/// member.
 async fn return_elsewhere_after(retirement: MemberChange, listed: u32) {
     let (mut cluster, initial) = founder().await;
-    let absent = Guest::new(2);
+    let absent = Joiner::new(2);
     let node = absent.start(&initial, true).await;
     until("the guest votes", || voters(&node).contains(&2)).await;
     cluster.nodes.push(node);
     change(&cluster, MemberChange::Demote(NodeId(2))).await.unwrap();
     cluster.nodes.remove(1).stop().await;
-    cluster.nodes.push(Guest::new(3).start(&initial, true).await);
+    cluster.nodes.push(Joiner::new(3).start(&initial, true).await);
     until("the newcomer votes", || voters(&cluster.nodes[1]).contains(&3)).await;
     change(&cluster, retirement).await.unwrap();
     if listed == 3 {
@@ -250,21 +251,21 @@ async fn a_learner_does_not_decide_that_the_only_voter_has_moved() {
     let incarnation = original.consensus.inner.local.incarnation;
     original.stop().await;
     // Without the log, the copy cannot lead and record its address.
-    let copy = Guest::new(1);
+    let copy = Joiner::new(1);
     let identity = Identity { node_id: NodeId(1), incarnation, cluster_id: None };
     copy.engine.write(&[StorageOperation::SaveIdentity(identity)], Durability::Fsync).unwrap();
     let _copy = copy.start(&cluster.members(), false).await;
     until("the learner doubts the move", || logged.borrow().contains("but it could be a copy")).await;
 }
 
-/// As when a copy of it ran elsewhere for a moment. It hears its leader all the time.
+/// As when a clone of the member ran elsewhere for a moment. The member hears from its leader all the time.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_running_member_corrects_the_addresses_in_the_membership() {
     let cluster = Cluster::start_with_learners(1, 1).await.formed().await;
     let leader = &cluster.leader().await.consensus;
     let recorded = || leader.membership().get(NodeId(2)).cloned().unwrap();
     let own = recorded();
-    // The first time, it may still be saying hello because it has just started.
+    // The first time, the member may still be sending hellos because it has just started.
     for _ in 0..3 {
         let wrong = Member { client_address: "elsewhere:1".to_owned(), ..own.clone() };
         let change = openraft::ChangeMembers::SetNodes([(2, wrong)].into());
@@ -280,14 +281,14 @@ async fn a_running_member_corrects_the_addresses_in_the_membership() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_move_that_one_of_two_voters_has_accepted_ends_when_a_third_is_promoted() {
     let (mut cluster, initial) = founder().await;
-    cluster.nodes.push(Guest::new(2).start(&initial, true).await);
+    cluster.nodes.push(Joiner::new(2).start(&initial, true).await);
     until("the guest votes", || voters(&cluster.nodes[1]) == [1, 2]).await;
     let cluster = cluster.formed().await;
     let (guest, clone) = (&cluster.nodes[1].consensus, listen().await);
     let (peers, founder) = (&guest.inner.peers, guest.membership().get(NodeId(1)).cloned().unwrap());
     peers.accept_move(1, &founder, &member(1, &clone).address);
 
-    let _third = Guest::new(3).start(&initial, true).await;
+    let _third = Joiner::new(3).start(&initial, true).await;
     until("the third member votes", || voters(&cluster.nodes[1]) == [1, 2, 3]).await;
     until("the guest uses the recorded address", || peers.address_of(1, &founder) == founder.peer_address).await;
 }
@@ -312,7 +313,7 @@ async fn an_open_stream_is_not_used_after_the_member_has_moved() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_is_found_at_its_recorded_address_after_a_move_that_was_never_recorded() {
     let (mut cluster, initial) = founder().await;
-    cluster.nodes.push(Guest::new(2).start(&initial, true).await);
+    cluster.nodes.push(Joiner::new(2).start(&initial, true).await);
     until("the guest votes", || voters(&cluster.nodes[1]).contains(&2)).await;
     let cluster = cluster.formed().await;
     let founder = &cluster.nodes[0];
@@ -332,7 +333,7 @@ async fn a_member_is_found_at_its_recorded_address_after_a_move_that_was_never_r
     until("the founder uses the recorded address", || peers.address_of(2, &guest) == guest.peer_address).await;
 }
 
-/// The leader begins to send it to the member's old address.
+/// The leader begins to send the snapshot to the member's old address.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_moved_gets_the_snapshot_that_it_needs() {
     let mut cluster = Cluster::start(3).await.formed().await;
@@ -342,7 +343,7 @@ async fn a_member_that_moved_gets_the_snapshot_that_it_needs() {
     let listed = cluster.members();
     let index = cluster.nodes.iter().position(|node| node.consensus.node_id() != leader).unwrap();
     let away = cluster.nodes.remove(index);
-    let guest = Guest { id: away.consensus.node_id().get(), engine: cluster.engines.remove(index) };
+    let guest = Joiner { id: away.consensus.node_id().get(), engine: cluster.engines.remove(index) };
     away.stop().await;
     for number in 0..10 {
         cluster.write(&Bytes::from(number.to_string())).await;
@@ -366,30 +367,30 @@ async fn a_member_that_moved_gets_the_snapshot_that_it_needs() {
 #[tokio::test(flavor = "multi_thread")]
 async fn both_members_of_a_cluster_find_each_other_after_both_have_moved() {
     let (mut cluster, initial) = founder().await;
-    let second = Guest::new(2);
+    let second = Joiner::new(2);
     let node = second.start(&initial, true).await;
     until("the guest votes", || voters(&node).contains(&2)).await;
     node.stop().await;
-    let first = Guest { id: 1, engine: cluster.engines[0].clone() };
+    let first = Joiner { id: 1, engine: cluster.engines[0].clone() };
     cluster.nodes.remove(0).stop().await;
     let one = first.start(&[], false).await;
     let known = v1::InitialMember { id: 1, address: peer_address(&one), learner: false, joining: false };
     let two = second.start(&[known], false).await;
-    let places = [peer_address(&one), peer_address(&two)];
+    let addresses = [peer_address(&one), peer_address(&two)];
     cluster.nodes = vec![one, two];
     cluster.write(&Bytes::from_static(b"x")).await;
     let node = &cluster.nodes[0];
     let recorded = || {
         let membership = node.consensus.membership();
-        places
+        addresses
             .iter()
             .zip([1, 2])
-            .all(|(place, id)| membership.get(NodeId(id)).is_some_and(|m| m.peer_address == *place))
+            .all(|(address, id)| membership.get(NodeId(id)).is_some_and(|m| m.peer_address == *address))
     };
     until("the membership says where they are", recorded).await;
 }
 
-/// The log says that node 1 is the only voter, but means the directory that was lost.
+/// The log says that node 1 is the only voter, but with the incarnation of the lost directory.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_replays_the_log_of_a_lost_directory_does_not_campaign() {
     let (mut cluster, initial) = founder().await;
@@ -403,7 +404,7 @@ async fn a_node_that_replays_the_log_of_a_lost_directory_does_not_campaign() {
         engine.write(&[operation], crate::storage::Durability::Fsync).unwrap();
     };
     write(stranger);
-    let guest = Guest { id: 1, engine: engine.clone() };
+    let guest = Joiner { id: 1, engine: engine.clone() };
     let node = guest.start(&initial, false).await;
     let term = node.consensus.progress().term;
     let mut leaders = node.consensus.leader_changes();
@@ -417,7 +418,8 @@ async fn a_node_that_replays_the_log_of_a_lost_directory_does_not_campaign() {
     within(node.consensus.leader_changes().wait_for(Option::is_some)).await.unwrap();
 }
 
-/// No other node is there to tell it that it lost its disk. Only the incarnation in the messages keeps it from voting.
+/// No other node runs to tell the voter that it lost its disk. Only the incarnation in the messages keeps it from
+/// voting.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_that_lost_its_disk_neither_votes_nor_acknowledges_as_its_former_self() {
     let mut cluster = Cluster::start(3).await.formed().await;
@@ -428,7 +430,7 @@ async fn a_voter_that_lost_its_disk_neither_votes_nor_acknowledges_as_its_former
     }
     let identity = |id: usize| cluster.engines[id - 1].state().unwrap().identity.unwrap();
     let (candidate, lost) = (identity(1), identity(3));
-    let guest = Guest::new(3);
+    let guest = Joiner::new(3);
     let wiped = guest.start(&initial, false).await;
     let present = guest.engine.state().unwrap().identity.unwrap().incarnation;
 
@@ -447,15 +449,15 @@ async fn a_voter_that_lost_its_disk_neither_votes_nor_acknowledges_as_its_former
         v1::VoteRequest { route, vote, last_log, leadership_transfer: false }
     };
     let former = request(lost.incarnation);
-    for refused in [peer.pre_vote(former).await, peer.vote(former).await] {
-        let refused = refused.unwrap_err();
-        assert!(refused.message().contains("a data directory was lost"), "{refused}");
+    for rejected in [peer.pre_vote(former).await, peer.vote(former).await] {
+        let rejected = rejected.unwrap_err();
+        assert!(rejected.message().contains("a data directory was lost"), "{rejected}");
     }
     let leader = Some(v1::Vote { term: 99, node_id: 1, committed: true });
     let append = v1::AppendRequest { route: former.route, vote: leader, ..v1::AppendRequest::default() };
     let mut answers = peer.append(tokio_stream::iter([append])).await.unwrap().into_inner();
-    let refused = answers.message().await.unwrap_err();
-    assert!(refused.message().contains("a data directory was lost"), "{refused}");
+    let rejected = answers.message().await.unwrap_err();
+    assert!(rejected.message().contains("a data directory was lost"), "{rejected}");
     assert_eq!(wiped.consensus.progress().term, Term(0), "it has heard of no term");
     // Only the incarnation makes the difference.
     assert!(peer.vote(request(present)).await.unwrap().into_inner().granted);
@@ -470,13 +472,13 @@ async fn an_id_serves_again_with_another_directory_once_the_member_was_removed()
     let lost = cluster.nodes.swap_remove(index);
     let id = lost.consensus.node_id();
     lost.stop().await;
-    let guest = Guest::new(id.get());
+    let guest = Joiner::new(id.get());
     let wiped = guest.start(&initial, true).await;
     let failure = within(wiped.consensus.failure().wait_for(Option::is_some)).await.unwrap().clone().unwrap();
     assert!(matches!(failure, StartError::Refused(MembershipRefused::LostDirectory { .. })), "{failure}");
     let again = MemberChange::Add { peer_address: peer_address(&wiped), promotable: true };
-    let refused = within(cluster.leader().await.consensus.change_members(again, false)).await.unwrap_err();
-    assert_eq!(refused, ChangeError::IdTaken { id });
+    let rejected = within(cluster.leader().await.consensus.change_members(again, false)).await.unwrap_err();
+    assert_eq!(rejected, ChangeError::IdTaken { id });
     wiped.stop().await;
     change(&cluster, MemberChange::Remove(id)).await.unwrap();
     let node = guest.start_with(STABLE, &initial, true).await;
@@ -531,7 +533,7 @@ async fn a_founder_that_lost_its_disk_forms_no_cluster_beside_a_member_that_join
     until("it votes", || voters(&joined).contains(&2)).await;
     founder.stop().await;
 
-    let wiped = Guest::new(1).start(&members, false).await;
+    let wiped = Joiner::new(1).start(&members, false).await;
     let failure = wiped.consensus.failure();
     until("it has decided", || failure.borrow().is_some() || wiped.consensus.cluster_id().is_some()).await;
     assert_eq!(wiped.consensus.cluster_id(), None);
@@ -548,7 +550,7 @@ async fn a_founder_starts_without_joining_members_that_do_not_run_yet() {
     assert_eq!(voters(&founder), [1]);
 }
 
-/// Node 2 has not heard of the removal, and hears from nobody: it has moved, and so has the leader.
+/// Node 2 has not heard of the removal, and hears from no member: it has moved, and so has the leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_was_added_again_does_not_believe_a_peer_that_knows_only_its_lost_directory() {
     let mut cluster = Cluster::start_with_learners(1, 2).await;
@@ -557,7 +559,7 @@ async fn a_member_that_was_added_again_does_not_believe_a_peer_that_knows_only_i
     for node in cluster.nodes.drain(..) {
         node.stop().await;
     }
-    let again = |id: u32| Guest { id, engine: cluster.engines[id as usize - 1].clone() };
+    let again = |id: u32| Joiner { id, engine: cluster.engines[id as usize - 1].clone() };
     let (first, second) = (again(1), again(2));
     cluster.nodes.push(first.start(&[], false).await);
     change(&cluster, MemberChange::Remove(NodeId(3))).await.unwrap();
@@ -565,7 +567,7 @@ async fn a_member_that_was_added_again_does_not_believe_a_peer_that_knows_only_i
     until("it knows what it knew", || knows_all(&lagging)).await;
     let member = |(id, node)| v1::InitialMember { id, address: peer_address(node), learner: false, joining: false };
     let others = [(1, &cluster.nodes[0]), (2, &lagging)].map(member);
-    let node = Guest::new(3).start(&others, true).await;
+    let node = Joiner::new(3).start(&others, true).await;
     until("it votes", || voters(&node).contains(&3)).await;
     let failure = node.consensus.failure().borrow().clone();
     assert!(failure.is_none(), "{failure:?}");
@@ -616,18 +618,18 @@ async fn a_copied_directory_that_is_configured_for_another_cluster_does_not_join
     let (first, second) = (listen().await, listen().await);
     let members = [member(1, &first), member(2, &second)];
     let one = Node::start(1, &members, disk_of(1, &members), first).await;
-    let _copy = Guest { id: 2, engine: disk_of(2, &members) }.start(&initial, false).await;
+    let _copy = Joiner { id: 2, engine: disk_of(2, &members) }.start(&initial, false).await;
     within(logged.wait_for(|log| log.contains("may be a copy, and stays out"))).await.unwrap();
     let recorded = one.consensus.membership().get(NodeId(2)).cloned().unwrap();
     assert_eq!(one.consensus.inner.peers.address_of(2, &recorded), members[1].address);
 }
 
-/// Each was started alone, before one was told of the other.
+/// Each node was started alone, before one was configured with the other's address.
 #[tokio::test]
 async fn nodes_that_first_ran_alone_stay_apart_and_say_how_they_become_one_cluster() {
     let (mut logged, _logging) = read_log();
     let (cluster, initial) = founder().await;
-    let guest = Guest::new(2);
+    let guest = Joiner::new(2);
     let node = guest.start(&[], false).await;
     within(node.consensus.leader_changes().wait_for(Option::is_some)).await.unwrap();
     node.stop().await;
@@ -636,8 +638,8 @@ async fn nodes_that_first_ran_alone_stay_apart_and_say_how_they_become_one_clust
     within(logged.wait_for(|log| log.contains("belongs to another cluster") && log.contains(remedy))).await.unwrap();
     within(node.consensus.leader_changes().wait_for(Option::is_some)).await.unwrap();
     let add = MemberChange::Add { peer_address: peer_address(&node), promotable: true };
-    let refused = change(&cluster, add).await.unwrap_err().to_string();
-    assert!(refused.contains("list a member of this cluster in its cluster.initial_cluster"), "{refused}");
+    let rejected = change(&cluster, add).await.unwrap_err().to_string();
+    assert!(rejected.contains("list a member of this cluster in its cluster.initial_cluster"), "{rejected}");
 }
 
 /// Otherwise, each hello would cause another, and both nodes would warn as fast as the network allows.
@@ -648,7 +650,7 @@ async fn a_moved_member_does_not_introduce_itself_while_it_verifies_another() {
     cluster.write(&Bytes::from_static(b"x")).await;
     cluster.settled(1).await;
     futures_util::future::join_all(cluster.nodes.drain(..).map(Node::stop)).await;
-    let guest = |id: u32| Guest { id, engine: cluster.engines[id as usize - 1].clone() };
+    let guest = |id: u32| Joiner { id, engine: cluster.engines[id as usize - 1].clone() };
     let (one, two) = (guest(1).start(&[], false).await, guest(2).start(&[], false).await);
 
     let ((mut peer, to_one), (_, to_two)) = (reach(&cluster, &one).await, reach(&cluster, &two).await);

@@ -1,5 +1,4 @@
-//! A power cut under `MemFirst`: the logs lack their ends, and the state machine of one node remembers more than they
-//! do.
+//! A power failure under `MemFirst`: the logs lack their ends, and one node's state machine is ahead of all logs.
 
 use d_engine_proto::v1::peer_client::PeerClient;
 use openraft::raft::AppendEntriesRequest;
@@ -10,42 +9,42 @@ use crate::consensus::types::{Entry, LogId, Payload, RaftVote};
 use crate::storage::StorageState;
 
 const MEM_FIRST: Persistence = Persistence::MemFirst { entries: u64::MAX, interval: Duration::from_secs(3600) };
-/// Commands written before the snapshots, before the end that the logs lost, and in all.
+/// The number of commands written before the snapshots, before the part that the logs lose, and in total.
 const COMMANDS: [usize; 3] = [10, 12, 20];
 
-/// A node's disk and its port, which nobody else gets while the node is down.
-struct Site {
+/// A node's disk, and its port, which stays bound while the node is down.
+struct Host {
     disk: Disk,
     port: std::net::TcpListener,
 }
 
-impl Site {
+impl Host {
     fn lose_log_after(&self, end: LogPosition) {
         let lost = [StorageOperation::TruncateAfter(Some(end.index)), StorageOperation::SaveCommitted(end)];
         self.disk.log.write(&lost, Durability::Fsync).unwrap();
     }
 }
 
-/// What three nodes run on.
+/// The machines of three nodes.
 struct Machines {
-    sites: Vec<Site>,
+    hosts: Vec<Host>,
     members: Vec<v1::InitialMember>,
     persistence: Persistence,
 }
 
 impl Machines {
     fn new(persistence: Persistence) -> Self {
-        let site = || Site {
+        let host = || Host {
             disk: Disk::new(Arc::new(MemoryStorageEngine::default())),
             port: std::net::TcpListener::bind("127.0.0.1:0").unwrap(),
         };
-        let sites: Vec<_> = (0..3).map(|_| site()).collect();
-        let member = |(site, id): (&Site, u32)| {
-            let address = site.port.local_addr().unwrap().to_string();
+        let hosts: Vec<_> = (0..3).map(|_| host()).collect();
+        let member = |(host, id): (&Host, u32)| {
+            let address = host.port.local_addr().unwrap().to_string();
             v1::InitialMember { id, address, learner: false, joining: false }
         };
-        let members = sites.iter().zip(1..).map(member).collect();
-        Self { sites, members, persistence }
+        let members = hosts.iter().zip(1..).map(member).collect();
+        Self { hosts, members, persistence }
     }
 
     /// After a power cut of all: none of their logs has more than the first 12 commands, all have a snapshot of 10. The
@@ -66,18 +65,18 @@ impl Machines {
     }
 
     fn lose_log_after(mut self, end: LogPosition) -> Self {
-        for site in &self.sites {
-            site.lose_log_after(end);
+        for host in &self.hosts {
+            host.lose_log_after(end);
         }
-        for site in &mut self.sites[1..] {
-            site.disk.list = Arc::default();
+        for host in &mut self.hosts[1..] {
+            host.disk.list = Arc::default();
         }
         self
     }
 
     async fn start_all(&self) -> Cluster {
         let mut cluster = Cluster { nodes: Vec::new(), engines: Vec::new() };
-        for index in 0..self.sites.len() {
+        for index in 0..self.hosts.len() {
             cluster.nodes.push(self.start(index).await);
         }
         cluster
@@ -88,7 +87,7 @@ impl Machines {
     }
 
     async fn start_as(&self, index: usize, persistence: Persistence) -> Node {
-        let Site { disk, port } = &self.sites[index];
+        let Host { disk, port } = &self.hosts[index];
         let listener = port.try_clone().unwrap();
         listener.set_nonblocking(true).unwrap();
         // The port stays open between two processes, but no connection outlasts a power cut.
@@ -113,7 +112,7 @@ impl Cluster {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_state_is_ahead_of_all_logs_brings_the_others_to_it() {
     let machines = Machines::after_power_cut().await;
-    let remembered = machines.sites[0].disk.list.commands();
+    let remembered = machines.hosts[0].disk.list.commands();
     // Only the first can be elected by these two.
     let mut cluster = Cluster { nodes: vec![machines.start(0).await, machines.start(1).await], engines: Vec::new() };
     cluster.write(&Bytes::from_static(b"after")).await;
@@ -131,7 +130,7 @@ async fn a_leader_whose_state_is_ahead_of_all_logs_brings_the_others_to_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_remembers_more_than_the_leader_stops_instead_of_following_it() {
     let machines = Machines::after_power_cut().await;
-    let remembered = machines.sites[0].disk.list.commands();
+    let remembered = machines.hosts[0].disk.list.commands();
     let cluster = Cluster { nodes: vec![machines.start(1).await, machines.start(2).await], engines: Vec::new() };
     for _ in 0..2 * COMMANDS[2] {
         cluster.write(&Bytes::from_static(b"other")).await;
@@ -147,14 +146,14 @@ async fn a_node_that_remembers_more_than_the_leader_stops_instead_of_following_i
 
     // It must not start again: by then, the leader may send a snapshot that shows no conflict.
     node.stop().await;
-    let Disk { log, list, snapshots } = machines.sites[0].disk.clone();
+    let Disk { log, list, snapshots } = machines.hosts[0].disk.clone();
     let config = consensus_config(1, &machines.members, &RaftNodeConfig::default(), snapshots.path());
     let config = ConsensusConfig { persistence: MEM_FIRST, ..config };
     let restarted = Consensus::start(config, log, list, Arc::default(), None).await;
     assert_eq!(restarted.err().map(|error| error.to_string()), Some(message));
 }
 
-/// The leader has not changed, and knows how far the follower's log had come.
+/// The leader has not changed, and knows the follower's former match index.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_whose_log_lost_what_it_had_acknowledged_catches_up() {
     a_follower_catches_up(MEM_FIRST).await;
@@ -172,8 +171,8 @@ async fn a_follower_catches_up(persistence: Persistence) {
     let leader = cluster.leader().await.consensus.node_id();
     let follower = cluster.nodes.iter().position(|node| node.consensus.node_id() != leader).unwrap();
     cluster.nodes.remove(follower).stop().await;
-    machines.sites[follower].lose_log_after(end);
-    machines.sites[follower].disk.list = Arc::default();
+    machines.hosts[follower].lose_log_after(end);
+    machines.hosts[follower].disk.list = Arc::default();
     cluster.nodes.push(machines.start(follower).await);
     cluster.write(&Bytes::from_static(b"after")).await;
     // The leader applies it too: it has to cope with a log that is shorter than it was.
@@ -242,7 +241,7 @@ async fn a_start_syncs_what_the_previous_process_has_only_written() {
     assert_eq!(log.after_power_cut().state().unwrap().vote, Some(vote));
 }
 
-/// The leaders are made up: they only send messages.
+/// There are no real leaders: the test sends their messages.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_starts_although_its_log_had_other_entries_before_a_leader_replaced_them() {
     let log = Arc::new(Synced::default());

@@ -1,4 +1,4 @@
-//! What a member tells a process that has outlived its membership. The tests play that process.
+//! A member's responses to a process that has been replaced. The tests act as that process.
 
 use d_engine_proto::v1::peer_client::PeerClient;
 use futures_util::stream;
@@ -75,7 +75,7 @@ fn assert_rejected<T: std::fmt::Debug, const N: usize>(results: [Result<T, Statu
     }
 }
 
-/// It has the same incarnation as the leader, which is its copy.
+/// The former leader has the same incarnation as the current leader, which is its clone.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_former_leader_is_never_told_that_its_id_leads_in_a_later_term() {
     let mut follower = Follower::start().await;

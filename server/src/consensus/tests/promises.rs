@@ -1,4 +1,4 @@
-//! What a node promises to leaders and candidates. The tests play those: they send messages by hand.
+//! A node's promises to leaders and candidates. The tests act as those, and send the messages directly.
 
 use std::future::ready;
 use std::iter;
@@ -15,9 +15,9 @@ use super::*;
 use crate::consensus::peers::wire::CANDIDATE_ADDRESS;
 use crate::consensus::types::{Batch, Entry, LogId, Payload, RaftVote, Types};
 
-/// A node that is no member.
+/// A node that is not a member.
 const STRANGER: u32 = 9;
-/// With these, a leader looks at its lease, and sends a heartbeat, less often than a test waits.
+/// With these timings, a leader checks its lease and sends a heartbeat less often than a test waits.
 const LONG: Timings = Timings {
     lease: Duration::from_secs(1200),
     election_min: Duration::from_secs(1200),
@@ -34,7 +34,7 @@ pub(super) async fn reach(cluster: &Cluster, node: &Node) -> (PeerClient<Channel
     (PeerClient::connect(format!("http://{}", node.address)).await.unwrap(), route)
 }
 
-/// How a leader of term 99 begins to send a snapshot.
+/// The first message of a snapshot transfer from a leader of term 99.
 fn begin(route: v1::Route, manifest: &v1::SnapshotManifest) -> v1::SnapshotRequest {
     let manifest = Bytes::from(manifest.encode_to_vec());
     let vote = v1::Vote { term: 99, node_id: STRANGER, committed: true };
@@ -83,8 +83,8 @@ async fn a_node_whose_disk_has_no_room_for_a_snapshot_says_so_once() {
     let manifest = v1::SnapshotManifest { term: 99, index: 1000, files: vec![file], ..Default::default() };
     for _ in 0..3 {
         let answers = within(peer.snapshot(stream::iter([begin(route, &manifest)]))).await.unwrap();
-        let refused = within(answers.into_inner().message()).await.unwrap_err();
-        assert!(refused.message().contains("the disk has no space"), "{refused}");
+        let rejected = within(answers.into_inner().message()).await.unwrap_err();
+        assert!(rejected.message().contains("the disk has no space"), "{rejected}");
     }
     assert_eq!(logged.borrow().matches("its disk cannot store the snapshot").count(), 1);
 }
@@ -104,9 +104,9 @@ async fn a_node_that_its_former_cluster_calls_says_so_once_in_a_while() {
     }
 }
 
-/// The watch over leadership is late, as on a busy machine.
+/// The leadership monitor is late, as on a busy machine.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_deposed_leader_elects_nobody_while_it_still_answers_reads_under_its_lease() {
+async fn a_deposed_leader_grants_no_vote_while_it_still_serves_lease_reads() {
     let cluster = Cluster::start_stable(3).await;
     let leader = cluster.leader().await;
     let (mut peer, route) = reach(&cluster, leader).await;
@@ -116,9 +116,9 @@ async fn a_deposed_leader_elects_nobody_while_it_still_answers_reads_under_its_l
         last_log: Some(v1::LogId { term: term - 1, index: 1_000 }),
         leadership_transfer,
     };
-    let reigning = leader.consensus.reigning();
-    // While this is held, the node cannot publish that its reign is over.
-    let late = reigning.borrow();
+    let is_leading = leader.consensus.leading_changes();
+    // While this borrow is held, the node cannot publish that it no longer leads.
+    let late = is_leading.borrow();
     let next_term = leader.consensus.inner.leadership.term().get() + 1;
     let deposed = within(peer.vote(candidacy(next_term, true))).await.unwrap().into_inner();
     assert!(deposed.granted);
@@ -192,17 +192,17 @@ async fn a_leader_goes_by_the_times_of_its_voters_where_they_are_shorter() {
             if leader.node_id() == NodeId(3) {
                 return leader;
             }
-            // The leader goes on trying by itself.
+            // The leader retries a failed transfer by itself.
             let _ = leader.transfer_leadership(Some(NodeId(3))).await;
         }
     })
     .await;
     let term = leader.progress().term;
     let mut heard = cluster.nodes[0].consensus.leader_changes();
-    let next_reign = heard.wait_for(|leader| leader.is_some_and(|leader| leader.term > term.get()));
-    // By then the others would have elected somebody, had they not heard the leader.
-    let elected = tokio::time::timeout(3 * STABLE.election_max, next_reign).await;
-    assert!(elected.is_err(), "the voters lost patience");
+    let next_leader = heard.wait_for(|leader| leader.is_some_and(|leader| leader.term > term.get()));
+    // By then the others would have elected a new leader, had they not heard from this leader.
+    let elected = tokio::time::timeout(3 * STABLE.election_max, next_leader).await;
+    assert!(elected.is_err(), "the voters held an election");
 
     let mut changes = leader.leader_changes();
     within(changes.wait_for(Option::is_some)).await.unwrap();
@@ -215,13 +215,13 @@ async fn a_leader_goes_by_the_times_of_its_voters_where_they_are_shorter() {
 
 /// A voter was restarted with a shorter lease, answered once, and stopped.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_reigns_goes_by_the_shorter_times_of_a_voter_as_soon_as_it_hears_of_them() {
+async fn a_leader_shortens_its_lease_as_soon_as_a_voter_reports_shorter_timeouts() {
     let mut cluster = Cluster::start_with(&[LONG, LONG], 2).await;
     // The one that forms the cluster.
     let leader = cluster.nodes[0].consensus.clone();
     within(async {
         while !leader.is_leader() {
-            // Until it is ready, it looks at its lease whenever something is applied.
+            // Until the node is ready, it checks its lease whenever an entry is applied.
             let _ = leader.propose(Bytes::from_static(b"x")).await;
             poll_pause().await;
         }
@@ -230,7 +230,7 @@ async fn a_leader_that_reigns_goes_by_the_shorter_times_of_a_voter_as_soon_as_it
     cluster.nodes.remove(1).stop().await;
     let answer = v1::AppendResponse { promise_ms: 750, ..Default::default() };
     until("the lease is over", || {
-        leader.inner.peers.promises.note(2, &answer);
+        leader.inner.peers.promise_durations.note(2, &answer);
         !leader.is_leader()
     })
     .await;
@@ -241,7 +241,7 @@ async fn a_learner_with_shorter_times_than_its_leader_goes_on_knowing_it() {
     let cluster = Cluster::start_with(&[LONG, TIMINGS], 1).await;
     let mut changes = cluster.nodes[1].consensus.leader_changes();
     within(changes.wait_for(Option::is_some)).await.unwrap();
-    // By then it would have given up a leader that it does not hear.
+    // By then the learner would have timed out a silent leader.
     let _ = tokio::time::timeout(4 * TIMINGS.election_max, changes.wait_for(Option::is_none)).await;
     within(changes.wait_for(Option::is_some)).await.unwrap();
 }
@@ -294,8 +294,8 @@ async fn a_voter_that_has_missed_a_move_elects_no_process_at_the_old_address() {
     }
 }
 
-/// The voter's configuration and its last, uncommitted entry have the candidate's actual address. The candidate's log may
-/// lack that entry, or have a later move.
+/// The voter's configuration and its last, uncommitted entry have the candidate's actual address. The candidate's log
+/// may lack that entry, or have a later move.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_elects_no_process_at_an_uncommitted_address_that_a_newer_log_has_replaced() {
     let (first, moved, second, third) = (listen().await, listen().await, listen().await, listen().await);
@@ -319,8 +319,8 @@ async fn a_voter_elects_no_process_at_an_uncommitted_address_that_a_newer_log_ha
     }
 }
 
-/// The voter has missed the learner's promotion. The process at the new address is a copy, unless the newer log has that
-/// address.
+/// The voter has missed the learner's promotion. The process at the new address is a copy, unless the newer log has
+/// that address.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_voter_elects_a_former_learner_only_at_the_address_in_the_newer_log() {
     let mut cluster = Cluster::start_with(&[STABLE; 3], 2).await.formed().await;
@@ -328,7 +328,7 @@ async fn a_voter_elects_a_former_learner_only_at_the_address_in_the_newer_log() 
     let (mut members, listener) = (cluster.members(), listen().await);
     let original = std::mem::replace(&mut members[2], member(3, &listener));
     cluster.nodes.remove(2).stop().await;
-    // A crash, so that nobody leads and records the new address.
+    // A crash, so that no leader records the new address.
     cluster.nodes[leader.leader_id as usize - 1].consensus.inner.raft.shutdown().await.unwrap();
     let copy = Node::start_with(STABLE, 3, &members, cluster.engines[2].clone(), listener).await;
     let voter = &cluster.nodes[2 - leader.leader_id as usize];
@@ -440,9 +440,9 @@ async fn a_rolled_back_voter_elects_only_a_candidate_with_what_it_lost_even_afte
     assert!(within(voter.vote(candidacy(500))).await.unwrap().into_inner().granted);
 }
 
-/// A known limit of the fault model, and the counterexample of `tests/models/rollback.pml` with `DELAYED=1`. A heartbeat
-/// names the last entry whose acknowledgement has reached the leader. While a later acknowledgement is on its way, the
-/// voter cannot learn that it has lost that entry.
+/// A known limit of the fault model, and the counterexample of `tests/models/rollback.pml` with `DELAYED=1`. A
+/// heartbeat names the last entry whose acknowledgement has reached the leader. While a later acknowledgement is on its
+/// way, the voter cannot learn that it has lost that entry.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rollback_goes_unnoticed_while_the_last_acknowledgement_is_delayed() {
     for is_delayed in [false, true] {

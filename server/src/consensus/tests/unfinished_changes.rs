@@ -6,7 +6,7 @@ use super::*;
 use crate::consensus::types::{Entry, LogId, Payload, RaftMembership, entry};
 use crate::storage::{Identity, StorageState};
 
-/// A disk that stores the vote for a candidate, and fails at whatever its leader sends next.
+/// A disk that stores the vote for a candidate, and fails when that candidate sends its first request as the leader.
 struct FailingAfterVote(MemoryStorageEngine);
 
 impl StorageEngine for FailingAfterVote {
@@ -87,7 +87,8 @@ async fn a_repeated_change_is_not_reported_as_made_before_it_is_complete() {
     }
 }
 
-/// Node 1 may be a clone. If it completed the promotion first, it could commit with node 3, and its original with node 2.
+/// Node 1 may be a clone. If it completed the promotion first, it could commit with node 3, and its original with node
+/// 2.
 #[tokio::test]
 async fn a_leader_that_has_moved_records_its_address_before_it_leaves_joint_consensus() {
     let (former, moved, second, third) = (listen().await, listen().await, listen().await, listen().await);
@@ -121,8 +122,8 @@ async fn a_quorum_of_a_joint_configuration_has_a_majority_of_both_sets_of_voters
     assert!(!node.consensus.is_quorum(&[1, 3].map(NodeId)));
 }
 
-/// The configuration is the joint one from {1, 2} to {2}. Only node 1 can be elected, since its log is longer, and node 2
-/// fails right after its vote.
+/// The configuration is the joint one from {1, 2} to {2}. Only node 1 can be elected, since its log is longer, and node
+/// 2 fails right after its vote.
 #[tokio::test]
 async fn a_leader_whose_only_successor_is_silent_pauses_between_attempts_to_step_down() {
     let (mut logged, _logging) = read_log();

@@ -1,5 +1,5 @@
-//! The content of a log entry and its encoding: the bytes that go to the disk, to the peers and, cut into slices
-//! without a copy, to the state machine.
+//! The payload of a log entry and its encoding. The same bytes go to the disk, to the peers and, as zero-copy slices,
+//! to the state machine.
 //!
 //! ```text
 //! payload    = kind:u8 body
@@ -8,7 +8,7 @@
 //! kind 2     membership  body = a protobuf StoredMembership
 //! kind 3...  commands    as kind 1, with some of a higher feature level: see `feature_level`
 //! ```
-//! Numbers are little-endian. The encoding is stored on disk: a change takes a new kind.
+//! Numbers are little-endian. The encoding is stored on disk, so a change needs a new kind.
 
 use std::fmt;
 use std::time::Duration;
@@ -26,10 +26,10 @@ use crate::storage::LogRecord;
 const KIND_BLANK: u8 = 0;
 const KIND_MEMBERSHIP: u8 = 2;
 const COMMANDS_HEADER_BYTES: usize = 1 + 8 + 4;
-/// What a command adds to a batch besides its own bytes.
+/// The bytes that a batch needs for each command, in addition to the command itself.
 pub(crate) const COMMAND_OVERHEAD_BYTES: usize = 4;
 
-/// Why a payload cannot be read. It passed its checksum, so a newer version wrote it, or a bug did.
+/// Why a payload cannot be decoded. Its checksum was valid, so the cause is a newer version or a bug.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub(crate) enum DecodeError {
     #[error("the payload is truncated")]
@@ -53,7 +53,7 @@ impl Batch {
         Self::encode_for(FeatureLevel::Base, store_time, commands)
     }
 
-    /// As [`encode`](Self::encode), as an entry that members below `level` reject.
+    /// As [`encode`](Self::encode), with an entry kind that members below `level` reject.
     pub(crate) fn encode_for<'a>(
         level: FeatureLevel,
         store_time: StoreTime,
@@ -72,12 +72,12 @@ impl Batch {
         Self(buffer.freeze())
     }
 
-    /// Its size in the log.
+    /// The batch's size in the log.
     pub(crate) fn bytes(&self) -> usize {
         self.0.len()
     }
 
-    /// Its commands, up to the first one that is truncated.
+    /// The batch's commands, up to the first truncated command.
     pub(crate) fn commands(&self) -> impl Iterator<Item = &[u8]> {
         let mut rest = self.0.get(COMMANDS_HEADER_BYTES..).unwrap_or_default();
         std::iter::from_fn(move || {
@@ -97,7 +97,7 @@ impl Batch {
         rest.advance(1);
         let store_time = StoreTime(Duration::from_nanos(rest.get_u64_le()));
         let count = rest.get_u32_le() as usize;
-        // Reserves no memory for more commands than can be there, whatever the count says.
+        // The count is untrusted, so the capacity is bounded by the remaining bytes.
         let mut commands = Vec::with_capacity(count.min(rest.remaining() / COMMAND_OVERHEAD_BYTES));
         for _ in 0..count {
             let length = rest.try_get_u32_le().map_err(|_| DecodeError::Truncated)? as usize;
@@ -122,7 +122,7 @@ impl fmt::Display for Batch {
     }
 }
 
-/// The entry as the log stores and the peers exchange it.
+/// Encodes an entry for the log and for the peers.
 pub(crate) fn encode(entry: &Entry) -> LogRecord {
     let payload = match &entry.payload {
         Payload::Blank => Bytes::from_static(&[KIND_BLANK]),
@@ -151,14 +151,15 @@ pub(crate) fn decode(record: LogRecord) -> Result<Entry, DecodeError> {
     Ok(Entry { log_id: from_position(record.position), payload })
 }
 
-/// What the state machine gets of an entry, and the store time after it; `before` is the store time before it.
+/// Returns the store time after an entry, and the entry's content for the state machine. `before` is the store time
+/// before the entry.
 pub(crate) fn content(payload: &Payload, before: StoreTime) -> Result<(StoreTime, EntryContent), DecodeError> {
     Ok(match payload {
         Payload::Blank => (before, EntryContent::Blank),
         Payload::Normal(batch) => {
             let (proposed, commands) = batch.decode()?;
-            // The leader may have proposed the batch before it knew the last store time of its predecessor. Since all
-            // nodes apply the log in the same order, this is the same on all of them.
+            // The leader may have proposed the batch before it knew its predecessor's last store time. All nodes apply
+            // the log in the same order, so they compute the same maximum.
             let store_time = before.max(proposed);
             (store_time, EntryContent::Commands { store_time, commands })
         }
@@ -261,8 +262,8 @@ mod tests {
         assert_eq!(decode(record).unwrap_err(), DecodeError::UnknownKind(9));
     }
 
-    /// Payloads of format 1, as they stand in logs. If this fails, the encoding changed: give it a new kind, and keep
-    /// reading these.
+    /// Payloads of format 1, as they are stored in logs. If this test fails, the encoding has changed: give the new
+    /// encoding a new kind, and keep reading these payloads.
     #[test]
     fn payloads_of_format_1_are_read_and_written() {
         const BLANK: &str = "00";

@@ -37,7 +37,7 @@ impl RaftMembershipEdit<RaftMembership> for JointChange {
     }
 }
 
-/// Makes a change, if the precondition holds, and leaves joint consensus. A demoted voter stays a learner.
+/// Makes a change, if the precondition holds, and then leaves joint consensus. A demoted voter remains as a learner.
 ///
 /// openraft rejects a change until the leader has committed an entry of its own term. `timeout` bounds the wait for
 /// that entry.

@@ -8,24 +8,25 @@ use d_engine_proto::NodeId;
 use super::raft::StoredMembership;
 use crate::config::Profile;
 
-/// What the membership records of a node.
+/// A node's record in the membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
-    /// Where its peers reach it, host:port.
+    /// Where its peers reach the node, as `host:port`.
     pub peer_address: String,
-    /// Where clients reach it, host:port. Empty while that is unknown.
+    /// Where clients reach the node, as `host:port`. Empty while unknown.
     pub client_address: String,
-    /// Free-form address of the application that embeds it; may be empty.
+    /// Free-form address of the application that embeds the node; may be empty.
     pub application_address: String,
-    /// Identifies the data directory it joined with. Another incarnation under the same id is another node and gets no
-    /// say. 0: the member was added before it started, and is a learner that no node stands for yet.
+    /// The random ID of the data directory with which the node joined. Another incarnation under the same node ID is a
+    /// different node, and may not vote. 0: the member was added as a learner, and no node has started as that member
+    /// yet.
     pub incarnation: u64,
-    /// A learner that the leader makes a voter once it has caught up; without meaning for a voter.
+    /// Whether the leader promotes this learner once it has caught up. Has no meaning for a voter.
     pub promotable: bool,
 }
 
 impl Member {
-    /// Whether a node has taken this member's place: see `membership::placement`.
+    /// Whether a node has started as this member: see `membership::placement`.
     pub(crate) fn has_started(&self) -> bool {
         self.incarnation != 0
     }
@@ -42,10 +43,10 @@ impl fmt::Display for Member {
     }
 }
 
-/// The members as of one moment.
+/// The members at one point in time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
-    /// Every member, with whether it votes.
+    /// Every member, and whether it is a voter.
     pub members: BTreeMap<NodeId, (Member, bool)>,
 }
 

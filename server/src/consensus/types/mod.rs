@@ -11,7 +11,7 @@ pub(crate) use entry::{Batch, COMMAND_OVERHEAD_BYTES};
 pub(crate) use joint_consensus::change_membership;
 pub use member::{Member, Membership};
 pub(crate) use raft::{
-    Answers, Callback, Entry, LogId, NOBODY, Payload, RaftMembership, RaftVote, SnapshotMeta, StoredMembership, Types,
+    Answers, Callback, Entry, LogId, NO_NODE, Payload, RaftMembership, RaftVote, SnapshotMeta, StoredMembership, Types,
     WriteResult, from_position, from_vote, to_position, to_vote,
 };
 pub(crate) use runtime::RaftInstant;

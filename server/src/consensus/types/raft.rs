@@ -18,10 +18,10 @@ use crate::storage::{LogPosition, Vote};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Types;
 
-/// No node has this ID, so a vote for it only raises the term.
-pub(crate) const NOBODY: u32 = 0;
+/// No node has this ID, so a vote for this ID only raises the term.
+pub(crate) const NO_NODE: u32 = 0;
 
-/// One leader per term, as in the Raft paper, so that every reign has a term of its own.
+/// One leader per term, as in the Raft paper, so that a term identifies its leader.
 pub(super) type LeaderId = leader_id_std::LeaderId<u64, u32>;
 pub(crate) type LogId = openraft::alias::LogIdOf<Types>;
 pub(crate) type RaftVote = openraft::alias::VoteOf<Types>;
@@ -66,7 +66,8 @@ impl fmt::Debug for Answers {
     }
 }
 
-/// Takes the result of a proposed entry straight from the apply loop; one per entry, not per command.
+/// Receives the result of a proposed entry directly from the apply loop. There is one for each entry, not for each
+/// command.
 pub(crate) struct Callback<T> {
     /// Notified as soon as the entry is committed.
     pub(crate) committed: Vec<tokio::sync::oneshot::Sender<()>>,

@@ -1,7 +1,7 @@
 //! The runtime openraft runs on: tokio's, but with the server's clock.
 //!
-//! openraft measures its leases with the runtime's `Instant`. Tokio's stands still while the machine is suspended,
-//! so a suspended leader would wake up believing in a lease that its followers saw expire.
+//! openraft measures its leases with the runtime's `Instant`. Tokio's clock stops while the machine is suspended, so a
+//! suspended leader would resume with a lease that has expired for its followers.
 
 use std::future::Future;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
@@ -18,12 +18,12 @@ use crate::consensus::failure::Poison;
 #[derive(Debug)]
 pub(crate) struct Runtime(TokioRuntime);
 
-/// A [`Moment`], as openraft wants it.
+/// A [`Moment`] that implements openraft's `Instant`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct RaftInstant(pub(crate) Moment);
 
 impl RaftInstant {
-    /// Tokio's instant that is as far from its now as this one from ours.
+    /// The Tokio instant that is equally far in the future.
     fn to_tokio(self) -> tokio::time::Instant {
         tokio::time::Instant::now() + self.0.since(Moment::now())
     }

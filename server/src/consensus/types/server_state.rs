@@ -1,7 +1,7 @@
-//! Follows a node's vote, role, leader and membership.
+//! Watches a node's vote, role, leader and membership.
 //!
 //! openraft's server metrics also carry the time of the last contact with the leader, so on a follower they change with
-//! every append. One task drops that field, and the tasks that follow the other fields sleep until one of those changes.
+//! every append. One task drops that field, so that the tasks that watch the other fields wake only when those change.
 
 use std::sync::{Arc, OnceLock};
 
@@ -35,7 +35,7 @@ fn without_contact(mut source: Receiver) -> Receiver {
     };
     let (sender, receiver) = Types::watch_channel(read(&source));
     drop(Types::spawn(async move {
-        // A task that woke for the shutdown would still call openraft, which logs that as an error.
+        // A task that woke up for the shutdown would still call openraft, which logs such a call as an error.
         while source.changed().await.is_ok() && source.borrow_watched().state != ServerState::Shutdown {
             sender.send_if_different(read(&source));
         }

@@ -97,7 +97,7 @@ impl Checks {
         let patience = CHECK_PATIENCE.min(deadline.saturating_duration_since(Deadline::now()));
         let hashes = consensus.state_hashes(index, patience).await;
         let is_quorum = |holders: &[NodeId]| consensus.is_quorum(holders);
-        let judgement = Judgement::of(&hashes, consensus.node_id(), &consensus.copies(), is_quorum);
+        let judgement = Judgement::of(&hashes, consensus.node_id(), &consensus.snapshot_recipients(), is_quorum);
         let different = judgement.found(CheckFinding::Different);
         self.metrics.state_checked(judgement.outcome(), different.len());
         let response = v1::CheckResponse { header, index: index.get(), members: judgement.report(&hashes) };
@@ -105,7 +105,7 @@ impl Checks {
             *self.alarm.lock() = None;
             let same = judgement.found(CheckFinding::Same);
             if members.voters().all(|voter| same.contains(&voter)) {
-                consensus.confirm_copies(&same);
+                consensus.confirm_snapshot_recipients(&same);
             }
             return Ok(response);
         }
@@ -237,7 +237,7 @@ pub(in crate::engine) async fn hash_states(kv: Arc<KvStateMachine>, consensus: C
 
 /// Stops this node once its state is found to be wrong.
 pub(in crate::engine) async fn stop_if_wrong(consensus: Consensus, directory: Option<PathBuf>) {
-    let mut accused = consensus.accused();
+    let mut accused = consensus.state_mismatch();
     let Ok(right) = accused.wait_for(Option::is_some).await.map(|right| *right) else { return };
     let (Some(right), Some(own)) = (right, consensus.state_hash()) else { return };
     let failure = StartError::Diverged { index: own.index, ours: own.hash, right: right.hash };

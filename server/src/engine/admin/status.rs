@@ -124,13 +124,13 @@ pub(super) fn members(consensus: &Consensus, header: Option<v1::ResponseHeader>)
     let members = consensus.reported_members();
     let members = members
         .iter()
-        .map(|(id, ReportedMember { member, is_voter, awaits_vote })| v1::Member {
+        .map(|(id, ReportedMember { member, is_voter, awaits_promotion })| v1::Member {
             id: id.get(),
             role: if *is_voter { v1::MemberRole::Voter } else { v1::MemberRole::Learner } as i32,
             peer_address: member.peer_address.clone(),
             client_address: member.client_address.clone(),
             application_address: member.application_address.clone(),
-            promotable: *awaits_vote,
+            promotable: *awaits_promotion,
         })
         .collect();
     v1::MembersResponse { header, members, leader: availability::leader_hint(consensus), unix_time_ms: None }

@@ -45,7 +45,7 @@ impl Engine {
     pub(in crate::engine) fn due_now(&self) -> Option<StoreTime> {
         let due = self.inner.kv.due()?;
         let now = self.inner.consensus.store_time().filter(|now| due <= *now)?;
-        (!self.inner.consensus.is_handing_over()).then_some(now)
+        (!self.inner.consensus.is_transferring_leadership()).then_some(now)
     }
 
     /// Waits until everything that is due at `now` has expired.
@@ -87,7 +87,7 @@ impl Expirer {
     ) -> Self {
         let poked = Arc::new(Notify::new());
         let task = Task {
-            reigning: consensus.reigning(),
+            reigning: consensus.leading_changes(),
             due: kv.due_changes(),
             poked: poked.clone(),
             failure: consensus.failure(),

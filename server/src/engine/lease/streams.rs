@@ -40,7 +40,7 @@ impl Engine {
     {
         let responses = self.clone().keep_alive(KeepAliveApi::Lease, requests.map(|request| request.lease)).boxed();
         stream::try_unfold((self.clone(), responses), |(engine, mut responses)| async {
-            let mut reigning = engine.inner.consensus.reigning();
+            let mut reigning = engine.inner.consensus.leading_changes();
             let response = tokio::select! {
                 biased;
                 response = responses.next() => response.transpose()?,

@@ -104,7 +104,7 @@ impl<M: Machine> Duties<M> {
                 return stamp;
             }
             sleep(TIMER_RESOLUTION).await;
-            let _ = self.consensus.reigning().wait_for(|leads| *leads).await;
+            let _ = self.consensus.leading_changes().wait_for(|leads| *leads).await;
         }
     }
 

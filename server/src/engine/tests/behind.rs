@@ -17,7 +17,7 @@ use crate::engine::Pipeline;
 async fn start(hold: &Hold) -> Cluster {
     let cluster = Cluster::start_beside(None, 2, &config(), Some((2, hold))).await;
     let leader = &cluster.0[0];
-    within(leader.engine.consensus().reigning().wait_for(|reigning| *reigning)).await.unwrap();
+    within(leader.engine.consensus().leading_changes().wait_for(|reigning| *reigning)).await.unwrap();
     leader.put("k").await;
     cluster
 }

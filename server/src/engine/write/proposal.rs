@@ -16,11 +16,11 @@ impl Engine {
     /// Proposes a write, and waits for the encoded reply. A plan that other plans of its log entry left no budget for is
     /// proposed once more, as the first one of an entry: that one has the whole budget.
     pub(super) async fn commit(&self, flow: Flow, write: &Admitted, deadline: Deadline) -> Result<Bytes, EngineError> {
-        let propose = |first_place| {
+        let propose = |must_be_first| {
             self.consensus().propose_with(
                 flow,
                 write.encoded.clone(),
-                EntryNeeds { level: write.level, first_place, term: None },
+                EntryNeeds { level: write.level, must_be_first, term: None },
             )
         };
         #[cfg(fault_points)]

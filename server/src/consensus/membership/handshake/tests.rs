@@ -7,7 +7,7 @@ struct Situation {
     initial_cluster: Vec<v1::InitialMember>,
     local_membership: LocalMembership,
     stage: Stage,
-    /// The first one is evaluated.
+    /// Only the first probe is evaluated.
     probes: Vec<Probe>,
 }
 
@@ -44,8 +44,13 @@ impl Situation {
         };
         let probes = (2..=3).map(|id| Probe { id, address: address(id), response: Ok(hello(id)) }).collect();
         let (members, position) = ((1..=3).map(member).collect(), position(5).map(log_id_from_wire));
-        let local_membership =
-            LocalMembership { members, position, is_member: true, is_in_place: true, may_be_successor: false };
+        let local_membership = LocalMembership {
+            members,
+            position,
+            is_member: true,
+            is_at_recorded_address: true,
+            may_be_successor: false,
+        };
         Self { cluster_id: Some(7), initial_cluster, local_membership, stage: Stage::Starting, probes }
     }
 
@@ -86,9 +91,9 @@ impl Situation {
         self
     }
 
-    /// Node 1 is not where its log says.
+    /// Node 1 is not at its recorded address.
     fn moved(&mut self) -> &mut Self {
-        (self.initial_cluster[0].address, self.local_membership.is_in_place) = (address(8), false);
+        (self.initial_cluster[0].address, self.local_membership.is_at_recorded_address) = (address(8), false);
         self
     }
 
@@ -143,15 +148,19 @@ fn a_member_is_the_process_at_its_known_address() {
 #[test]
 fn an_unexpected_node_stops_only_a_node_that_may_be_misconfigured() {
     check(&[
-        ("another ID, and node 3 responds", |s| s.hello().node_id = 4, "Ok(Stranger"),
-        ("another cluster, and node 3 responds", |s| s.hello().cluster_id = 8, "Ok(Stranger"),
-        ("node 3 is silent", Situation::stranger_and_silence, "Ok(Stranger"),
-        ("an outdated list", |s| s.second_address(9).hello().cluster_id = 8, "Ok(Stranger"),
-        ("configured for another cluster", |s| s.moved().second_address(9).hello().cluster_id = 8, "Ok(Stranger"),
+        ("another ID, and node 3 responds", |s| s.hello().node_id = 4, "Ok(UnexpectedNode"),
+        ("another cluster, and node 3 responds", |s| s.hello().cluster_id = 8, "Ok(UnexpectedNode"),
+        ("node 3 is silent", Situation::stranger_and_silence, "Ok(UnexpectedNode"),
+        ("an outdated list", |s| s.second_address(9).hello().cluster_id = 8, "Ok(UnexpectedNode"),
+        ("configured for another cluster", |s| s.moved().second_address(9).hello().cluster_id = 8, "Ok(UnexpectedNode"),
         ("this node is empty", |s| s.empty(0, 5).hello().node_id = 4, "Err(OtherNode"),
         ("an older protocol", |s| s.hello().protocol_version -= 1, "Err(OtherProtocol"),
-        ("once confirmed", |s| (s.stage, s.hello().protocol_version) = (Stage::Confirmed, 0), "Ok(Stranger"),
-        ("not configured", |s| (s.initial_cluster[1].address, s.hello().node_id) = (address(9), 4), "Ok(Stranger"),
+        ("once confirmed", |s| (s.stage, s.hello().protocol_version) = (Stage::Confirmed, 0), "Ok(UnexpectedNode"),
+        (
+            "not configured",
+            |s| (s.initial_cluster[1].address, s.hello().node_id) = (address(9), 4),
+            "Ok(UnexpectedNode",
+        ),
     ]);
 }
 
@@ -215,18 +224,18 @@ fn another_protocol_version_is_reported_with_both_versions() {
 
 #[test]
 fn only_the_founder_forms_a_cluster_and_only_of_empty_nodes() {
-    for (standing, cluster_id, missing, expected) in [
-        (Standing::Founder, 0, 0, Step::FormCluster),
-        (Standing::Founder, 0, 1, Step::Wait),
-        (Standing::Founder, 7, 0, Step::Wait),
-        (Standing::Outside, 0, 0, Step::Wait),
-        (Standing::Recorded, 7, 0, Step::Confirm),
-        (Standing::Recorded, 7, 1, Step::Retry),
-        (Standing::Unrecorded, 7, 0, Step::Announce),
-        (Standing::Unrecorded, 7, 1, Step::Announce),
+    for (status, cluster_id, missing, expected) in [
+        (MemberStatus::Founder, 0, 0, Step::FormCluster),
+        (MemberStatus::Founder, 0, 1, Step::Wait),
+        (MemberStatus::Founder, 7, 0, Step::Wait),
+        (MemberStatus::NonMember, 0, 0, Step::Wait),
+        (MemberStatus::Recorded, 7, 0, Step::Confirm),
+        (MemberStatus::Recorded, 7, 1, Step::Retry),
+        (MemberStatus::Unrecorded, 7, 0, Step::Announce),
+        (MemberStatus::Unrecorded, 7, 1, Step::Announce),
     ] {
         let hellos = Hellos::from([(2, v1::HelloResponse { cluster_id, ..Default::default() })]);
-        assert_eq!(next_step(standing, &hellos, missing), expected, "{standing:?} {cluster_id} {missing}");
+        assert_eq!(next_step(status, &hellos, missing), expected, "{status:?} {cluster_id} {missing}");
     }
 }
 

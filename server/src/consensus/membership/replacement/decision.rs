@@ -7,7 +7,7 @@ use d_engine_proto::v1;
 use crate::consensus::membership::view::View;
 use crate::limits::{SELF_REPLACEMENT_WINDOW, SELF_REPLACEMENTS_MAX};
 
-/// What the leader has just found out.
+/// The facts that the leader has just gathered.
 pub(super) struct Evidence<'a> {
     /// The member to replace.
     pub(super) id: u32,
@@ -16,16 +16,16 @@ pub(super) struct Evidence<'a> {
     /// Taken after the responses below had arrived.
     pub(super) view: &'a View,
     /// Whether the leader has led for long enough to have heard from every member that runs.
-    pub(super) has_listened: bool,
-    /// The response at the successor's address.
+    pub(super) has_waited_for_responses: bool,
+    /// The hello response from the successor's address.
     pub(super) successor: &'a v1::HelloResponse,
-    /// Whether that address is the member's, by the membership or by the leader's configuration.
+    /// Whether that address is the member's, according to the membership or to the leader's configuration.
     pub(super) is_at_member_address: bool,
-    /// The response at the member's known address.
+    /// The hello response from the member's known address.
     pub(super) incumbent: Option<&'a v1::HelloResponse>,
     /// The responses of the other voters, without the leader.
     pub(super) voters: &'a [v1::HelloResponse],
-    /// The members at the limit, by the leader's own count.
+    /// The members that have reached the replacement limit, by the leader's own count.
     pub(super) replaced_too_often: &'a [u32],
 }
 
@@ -71,7 +71,8 @@ pub(super) enum Rejection {
 pub(super) fn decide(evidence: &Evidence<'_>) -> Result<(), Rejection> {
     let Evidence { id, view, successor, .. } = *evidence;
     let member = view.members.get(&id).filter(|member| member.has_started()).ok_or(Rejection::NotRequested)?;
-    // It has this cluster's ID if an earlier leader recorded it, and was deposed before that entry was committed.
+    // The successor has this cluster's ID if an earlier leader recorded it, and was deposed before that entry was
+    // committed.
     let is_of_this_cluster = [0, evidence.cluster_id].contains(&successor.cluster_id);
     let is_successor = successor.node_id == id && ![0, member.incarnation].contains(&successor.incarnation);
     if !is_successor || !is_of_this_cluster || successor.replaces != member.incarnation {
@@ -81,7 +82,7 @@ pub(super) fn decide(evidence: &Evidence<'_>) -> Result<(), Rejection> {
         reached!("replacement/other-address");
         return Err(Rejection::OtherAddress);
     }
-    if !evidence.has_listened {
+    if !evidence.has_waited_for_responses {
         return Err(Rejection::NewLeader);
     }
     let responds = evidence.incumbent.is_some_and(|hello| hello.incarnation == member.incarnation);
@@ -126,8 +127,9 @@ fn check_quorum(evidence: &Evidence<'_>) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// A promotable learner is a replacement, a move or an addition that is not finished. One that does not respond delays
-/// only voters: two learners that have both lost their data would otherwise wait for each other.
+/// Checks that no other change is in progress. A promotable learner is an unfinished replacement, move or addition. A
+/// learner that does not respond delays only the replacement of voters: two learners that have both lost their data
+/// would otherwise wait for each other.
 fn check_no_other_change(id: u32, view: &View) -> Result<(), Rejection> {
     view.check_complete().map_err(|_| Rejection::ChangeInProgress)?;
     let learners = view.members.iter().filter(|(other, member)| member.promotable && !view.voters.contains(other));

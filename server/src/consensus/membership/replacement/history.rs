@@ -1,7 +1,7 @@
 //! Limits how often a member is replaced.
 //!
-//! Every member counts the replacements that it sees, and the leader asks the voters before it replaces a member. So the
-//! count is lost only if all voters that respond have restarted since.
+//! Every member counts the replacements that it sees, and the leader asks the voters before it replaces a member. So
+//! the count is lost only if all voters that respond have restarted since.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,7 +13,7 @@ use crate::consensus::types::{Member, server_state};
 use crate::limits::{SELF_REPLACEMENT_WINDOW, SELF_REPLACEMENTS_MAX};
 
 impl MembershipTask {
-    /// Follows the committed membership. Ends with openraft.
+    /// Watches the committed membership, and counts the replacements. Runs until openraft stops.
     pub(crate) async fn count_replacements(self) {
         let (local, state) = (&self.bootstrap.local, &self.bootstrap.self_replacement);
         let incarnation = |members: &BTreeMap<u32, Member>, id| members.get(&id).map(|member| member.incarnation);
@@ -40,7 +40,7 @@ impl MembershipTask {
 pub(super) struct History(BTreeMap<u32, VecDeque<Moment>>);
 
 impl History {
-    /// Notes the members whose incarnation has changed. A member that an operator removes starts over.
+    /// Records the members whose incarnation has changed. A member's count is reset when an operator removes it.
     pub(super) fn observe(&mut self, before: &BTreeMap<u32, Member>, after: &BTreeMap<u32, Member>, now: Moment) {
         self.0.retain(|id, _| after.contains_key(id));
         for (id, member) in after {
@@ -79,7 +79,7 @@ mod tests {
     #[test]
     fn a_member_is_replaced_three_times_in_any_hour() {
         let mut history = History::default();
-        // Its first start is no replacement.
+        // The member's first start is not a replacement.
         for incarnation in 0..4 {
             assert!(history.at_limit(minute(10 * incarnation)).is_empty());
             history.observe(&with(incarnation), &with(incarnation + 1), minute(10 * incarnation));

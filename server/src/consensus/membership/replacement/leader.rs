@@ -1,4 +1,5 @@
-//! The leader's side: queues the nodes that may ask for a replacement, gathers the evidence, and changes the membership.
+//! The leader's side: queues the nodes that may ask for a replacement, gathers the evidence, and changes the
+//! membership.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -11,7 +12,7 @@ use openraft::{ChangeMembers, Precondition, ServerState};
 
 use super::decision::{Evidence, Rejection, decide};
 use crate::clock::Moment;
-use crate::consensus::membership::introduction::{Introduction, with_addresses};
+use crate::consensus::membership::announcement::{Announcement, with_addresses};
 use crate::consensus::membership::manager::MembershipTask;
 use crate::consensus::membership::request::ChangeError;
 use crate::consensus::membership::view::View;
@@ -19,25 +20,25 @@ use crate::consensus::types::{Member, RaftVote};
 use crate::limits::MEMBER_CHANGES_WAITING_MAX;
 use crate::metrics::self_replacement::ReplacementStep;
 
-/// The nodes that have said hello under a member's ID with another data directory.
+/// The nodes that have sent a hello with a member's ID and a different data directory.
 #[derive(Default)]
 pub(crate) struct Requests {
-    waiting: VecDeque<Introduction>,
-    /// This node's leadership, and when it was first seen.
+    waiting: VecDeque<Announcement>,
+    /// This leader's vote, and when this queue first saw it.
     leading_since: Option<(RaftVote, Moment)>,
 }
 
 impl Requests {
-    /// If there is no room, the node will say hello again.
-    pub(crate) fn push(&mut self, node: Introduction) {
+    /// Queues a node. If the queue is full, the node will repeat its hello.
+    pub(crate) fn push(&mut self, node: Announcement) {
         let is_new = self.waiting.iter().all(|other| (other.id, &other.addresses) != (node.id, &node.addresses));
         if is_new && self.waiting.len() < MEMBER_CHANGES_WAITING_MAX {
             self.waiting.push_back(node);
         }
     }
 
-    /// To be called regularly while this node leads. Returns the next node, and for how long this node has led.
-    pub(crate) fn pop(&mut self, vote: RaftVote) -> Option<(Introduction, Duration)> {
+    /// Returns the next node, and for how long this node has led. Call it regularly while this node leads.
+    pub(crate) fn pop(&mut self, vote: RaftVote) -> Option<(Announcement, Duration)> {
         let now = Moment::now();
         self.leading_since.take_if(|(known, _)| *known != vote);
         let (_, since) = *self.leading_since.get_or_insert((vote, now));
@@ -47,7 +48,7 @@ impl Requests {
 
 impl MembershipTask {
     /// Whether this node leads, and has to find out whether `node` asks to replace a member.
-    pub(crate) fn may_be_successor(&self, node: &Introduction) -> bool {
+    pub(crate) fn may_be_successor(&self, node: &Announcement) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let member = metrics.membership_config.membership().get_node(&node.id);
@@ -56,16 +57,16 @@ impl MembershipTask {
             && member.is_some_and(|member| member.has_started() && member.incarnation != node.incarnation)
     }
 
-    /// Replaces the member with the ID of `node`, if it may. Returns false if the leader should pause before its next
-    /// change.
+    /// Replaces the member with the ID of `node`, if that is safe. Returns false if the leader should back off before
+    /// its next change.
     pub(in crate::consensus::membership) async fn consider_replacement(
         &self,
         before: &View,
-        node: Introduction,
+        node: Announcement,
         led_for: Duration,
     ) -> bool {
         let (id, state) = (node.id, &self.bootstrap.self_replacement);
-        let (view, successor) = match self.examine(before, &node, led_for).await {
+        let (view, successor) = match self.evaluate_request(before, &node, led_for).await {
             Ok(granted) => granted,
             // None of these needs an operator's attention.
             Err(Rejection::NotRequested | Rejection::NewLeader | Rejection::RecentlyHeard) => return true,
@@ -87,11 +88,12 @@ impl MembershipTask {
         replaced.is_ok()
     }
 
-    /// Gathers fresh evidence, and returns the view and the successor's response by which the request is granted.
-    async fn examine(
+    /// Gathers fresh evidence. If the request is granted, returns the view and the successor's response on which the
+    /// decision rests.
+    async fn evaluate_request(
         &self,
         before: &View,
-        node: &Introduction,
+        node: &Announcement,
         led_for: Duration,
     ) -> Result<(View, v1::HelloResponse), Rejection> {
         let (id, address, leader_id) = (node.id, &node.addresses.peer, self.bootstrap.local.node_id);
@@ -111,7 +113,7 @@ impl MembershipTask {
             leader_id,
             cluster_id: self.bootstrap.local.cluster_id().unwrap_or(0),
             view: &view,
-            has_listened: led_for >= self.transfer.timings.liveness_timeout(),
+            has_waited_for_responses: led_for >= self.transfer.timings.liveness_timeout(),
             successor: &successor,
             is_at_member_address: known_address(id).as_ref() == Some(address)
                 || self.bootstrap.is_configured(id, address),
@@ -119,11 +121,12 @@ impl MembershipTask {
             voters: &voters.into_iter().flatten().collect::<Vec<_>>(),
             replaced_too_often: &self.bootstrap.self_replacement.replaced_too_often(),
         })?;
-        self.check_fitness(address, &successor).map_err(|unfit| Rejection::Unfit(unfit.to_string()))?;
+        self.check_compatibility(address, &successor).map_err(|unfit| Rejection::Unfit(unfit.to_string()))?;
         Ok((view, successor))
     }
 
-    /// Each step requires the membership that the step before it has left, so no other change can come in between.
+    /// Demotes the member and records its successor. Each step requires the membership that the previous step left, so
+    /// no other change can come in between.
     async fn replace(&self, view: &View, address: String, successor: v1::HelloResponse) -> Result<(), ChangeError> {
         let (id, metrics) = (successor.node_id, &self.bootstrap.self_replacement.metrics);
         let mut member = view.members.get(&id).cloned().ok_or(ChangeError::NoMember { id: id.into() })?;

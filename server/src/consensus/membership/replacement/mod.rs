@@ -1,9 +1,9 @@
-//! Self-replacement: a node without data takes the place of the member with its ID.
+//! Self-replacement: a node without data, the *successor*, replaces the member that has its node ID.
 //!
 //! ```text
 //! successor                                   leader
 //! hello ─────────────────────────────────────► "I know your ID by incarnation X"
-//! hello ─────────────────────────────────────► another incarnation under a member's ID: look into it
+//! hello ─────────────────────────────────────► another incarnation under a member's ID: queues a check
 //! "I replace X" ◄───────────────────────────── hello, at the member's address; also to the other voters
 //!                                              decides (`decision`)
 //!                                              demotes X to a promotable learner, by joint consensus
@@ -11,11 +11,11 @@
 //! votes                                        promotes it, like any learner that has caught up
 //! ```
 //!
-//! The request is the successor's *response*, which the leader fetches from the member's address when it decides. So a
-//! late or duplicated hello requests nothing, and only the process at that address can request anything.
+//! The request is the successor's hello *response*, which the leader fetches from the member's address when it decides.
+//! So a late or duplicated hello request has no effect, and only the process at that address can request a replacement.
 //!
 //! The ID never leaves the membership, and the member stays promotable. So any leader can continue after any step, and
-//! sees from the membership alone that a replacement is under way. The incarnation changes only after the demotion is
+//! sees from the membership alone that a replacement is in progress. The incarnation changes only after the demotion is
 //! committed: otherwise the empty successor would vote in place of a member that has acknowledged entries.
 
 mod decision;
@@ -33,7 +33,7 @@ use history::History;
 pub(super) use leader::Requests;
 use successor::Request;
 
-/// This node's part in self-replacements: as a successor, as a leader, and as a witness.
+/// This node's state for self-replacements: as a successor, as a leader, and as a member that counts replacements.
 pub(crate) struct SelfReplacement {
     /// `cluster.self_replacement`
     pub(crate) is_enabled: bool,

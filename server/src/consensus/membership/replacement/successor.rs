@@ -1,4 +1,4 @@
-//! The side of the node without data: finds out which incarnation it has to replace, and logs why it waits.
+//! The successor's side: a node without data finds out which incarnation it has to replace, and logs why it waits.
 
 use d_engine_proto::v1;
 
@@ -7,13 +7,13 @@ use crate::consensus::membership::handshake::Hellos;
 use crate::consensus::peers::wire::log_id_from_wire;
 use crate::metrics::self_replacement::ReplacementStep;
 
-/// What this process asks for.
+/// This process's request to replace a member.
 #[derive(Default)]
 pub(super) struct Request {
     /// The incarnation to replace; 0: none.
     replaces: u64,
     was_ever_made: bool,
-    /// Why it waits, as last logged.
+    /// The last logged reason why the request is waiting.
     obstacle: String,
 }
 
@@ -38,7 +38,7 @@ impl SelfReplacement {
         (request.replaces != 0).then(|| format!("this node has no data, and self-replacement is waiting: {reason}"))
     }
 
-    /// Updates the request after a round of hellos. A node that is no `candidate` requests nothing.
+    /// Updates the request after a round of hellos. Without `is_candidate`, the node requests nothing.
     pub(crate) fn update_request(&self, own_incarnation: u64, is_candidate: bool, hellos: &Hellos) {
         let of_cluster = hellos.values().filter(|hello| hello.cluster_id != 0);
         let newest = of_cluster.max_by_key(|hello| (hello.membership.map(log_id_from_wire), leads(hello)));

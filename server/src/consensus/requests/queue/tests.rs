@@ -18,7 +18,7 @@ const LEASES: u16 = 0;
 struct Fixture {
     queue: Queue,
     clients: BTreeMap<u16, (Gathering, u64)>,
-    in_flight: VecDeque<Receipt>,
+    in_flight: VecDeque<Reservation>,
 }
 
 impl Fixture {
@@ -45,17 +45,17 @@ impl Fixture {
     /// Makes entries while the queue allows it, and returns their commands.
     fn propose(&mut self) -> Vec<Ticket> {
         let mut tickets = Vec::new();
-        while let Some((proposals, receipt)) = self.queue.next_entry(Instant::now()) {
+        while let Some((proposals, reservation)) = self.queue.next_entry(Instant::now()) {
             tickets.extend(proposals.iter().flat_map(|proposal| &proposal.commands).map(|command| command.ticket));
-            self.in_flight.push_back(receipt);
+            self.in_flight.push_back(reservation);
         }
         tickets
     }
 
     /// Finishes the oldest entry, and returns the commands that are proposed then.
     fn step(&mut self) -> Vec<Ticket> {
-        if let Some(receipt) = self.in_flight.pop_front() {
-            self.queue.finish(&receipt, None);
+        if let Some(reservation) = self.in_flight.pop_front() {
+            self.queue.finish(&reservation, None);
         }
         self.propose()
     }
@@ -116,10 +116,10 @@ fn an_endless_stream_of_small_writes_does_not_starve_a_large_one() {
     let mut fixture = Fixture::new();
     fixture.push(1, 1, LARGE, 0);
     let is_served = (2..10_000).any(|client| {
-        // Each is a new connection, and is there before the next entry is made.
+        // Each write comes from a new connection, and is queued before the next entry is made.
         fixture.push(client, 1, 1000, 0);
-        let (proposals, receipt) = fixture.queue.next_entry(Instant::now()).unwrap();
-        fixture.queue.finish(&receipt, None);
+        let (proposals, reservation) = fixture.queue.next_entry(Instant::now()).unwrap();
+        fixture.queue.finish(&reservation, None);
         proposals[0].commands[0].ticket.id == 1
     });
     assert!(is_served);

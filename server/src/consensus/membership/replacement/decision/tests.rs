@@ -5,7 +5,7 @@ use crate::consensus::types::{Member, RaftVote};
 
 struct Situation {
     view: View,
-    has_listened: bool,
+    has_waited_for_responses: bool,
     successor: v1::HelloResponse,
     is_at_member_address: bool,
     incumbent: Option<v1::HelloResponse>,
@@ -39,7 +39,7 @@ impl Situation {
         };
         let mut situation = Self {
             view,
-            has_listened: true,
+            has_waited_for_responses: true,
             successor: v1::HelloResponse { node_id: 3, incarnation: 99, replaces: 33, ..Default::default() },
             is_at_member_address: true,
             incumbent: None,
@@ -80,7 +80,7 @@ fn check(rows: &[Row]) {
             leader_id: 1,
             cluster_id: 7,
             view: &situation.view,
-            has_listened: situation.has_listened,
+            has_waited_for_responses: situation.has_waited_for_responses,
             successor: &situation.successor,
             is_at_member_address: situation.is_at_member_address,
             incumbent: situation.incumbent.as_ref(),
@@ -112,7 +112,7 @@ fn a_member_that_may_still_run_is_not_replaced() {
     check(&[
         ("it responds to heartbeats", |s| _ = s.view.live.insert(3, 0), Err(Rejection::RecentlyHeard)),
         ("it responds to a hello", |s| s.incumbent = Some(hello(3)), Err(Rejection::StillResponds)),
-        ("it had no time to respond", |s| s.has_listened = false, Err(Rejection::NewLeader)),
+        ("it had no time to respond", |s| s.has_waited_for_responses = false, Err(Rejection::NewLeader)),
     ]);
 }
 

@@ -1,4 +1,4 @@
-//! Asks a cluster for its members, before this node has an id or can open its data.
+//! Discovers the members of a running cluster, before this node has an ID or can open its data.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,18 +16,18 @@ use crate::tls::Tls;
 /// How long a member may take to respond, unless its link turns out to be slow.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Connections to the nodes that are asked.
-pub(crate) struct Inquiry(Links);
+/// A client that sends hello requests to a cluster's nodes, without being a member.
+pub(crate) struct DiscoveryClient(Links);
 
-impl Inquiry {
+impl DiscoveryClient {
     pub(crate) fn new(address_book: AddressBook, tls: Option<Arc<Tls>>) -> Self {
         Self(Links::new(Arc::new(address_book), tls, TIMEOUT))
     }
 
-    /// The newest committed membership among the nodes at `addresses` that follow a leader. An error says, for each
-    /// address, why there is none.
+    /// The newest committed membership among the nodes at `addresses` that know a leader. An error says, for each
+    /// address, why it gave no membership.
     pub(crate) async fn members(&self, addresses: &[String]) -> Result<Vec<v1::InitialMember>, String> {
-        let answers = join_all(addresses.iter().map(|address| self.ask(address))).await;
+        let answers = join_all(addresses.iter().map(|address| self.hello_with_members(address))).await;
         let newest = answers.iter().flatten().max_by_key(|hello| hello.membership.map(log_id_from_wire));
         newest.map(|hello| hello.members.clone()).ok_or_else(|| {
             let failed = addresses.iter().zip(&answers).filter_map(|(at, answer)| Some((at, answer.as_ref().err()?)));
@@ -35,15 +35,19 @@ impl Inquiry {
         })
     }
 
-    /// The responses of all members that follow a leader, starting from those at `addresses`. Fails as
+    /// The hello responses of all members that know a leader, discovered through the nodes at `addresses`. Fails as
     /// [`members`](Self::members) does.
-    pub(crate) async fn survey(&self, addresses: &[String]) -> Result<Vec<v1::HelloResponse>, String> {
+    pub(crate) async fn query_all_members(&self, addresses: &[String]) -> Result<Vec<v1::HelloResponse>, String> {
         let members = self.members(addresses).await?;
-        Ok(join_all(members.iter().map(|member| self.ask(&member.address))).await.into_iter().flatten().collect())
+        Ok(join_all(members.iter().map(|member| self.hello_with_members(&member.address)))
+            .await
+            .into_iter()
+            .flatten()
+            .collect())
     }
 
-    /// The addresses of the running voters of this cluster, if they are a quorum and have a member at `own_address`. They
-    /// need not have a leader yet: that member may have led until a moment ago.
+    /// The addresses of the running voters of this cluster, if they are a quorum and their membership has a member at
+    /// `own_address`. They need not have a leader yet: that member may have led until a moment ago.
     pub(crate) async fn running_quorum(
         &self,
         cluster_id: u64,
@@ -64,7 +68,7 @@ impl Inquiry {
         quorum.is_reached_by(voters.len()).then(|| voters.into_iter().map(|voter| voter.address).collect())
     }
 
-    async fn ask(&self, address: &str) -> Result<v1::HelloResponse, String> {
+    async fn hello_with_members(&self, address: &str) -> Result<v1::HelloResponse, String> {
         match self.hello(address).await? {
             hello if hello.leader_id == 0 => Err("it knows no leader".to_owned()),
             hello if hello.members.is_empty() => Err("it does not report the members".to_owned()),

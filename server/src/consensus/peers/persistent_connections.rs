@@ -1,11 +1,11 @@
-//! Keeps connections to all other members open, and checks where they lead.
+//! Keeps connections to all other members open, and checks that each connection still reaches the right process.
 //!
-//! Followers have nothing to say to each other until the leader fails. If they connected only then, an election would
-//! depend on DNS, and forwarding on a leader that still accepts connections. So every member regularly says hello on
-//! each connection that it may need at short notice.
+//! Followers send each other no Raft messages until the leader fails. If they connected only then, an election would
+//! depend on DNS, and forwarding would depend on a leader that still accepts connections. So every member periodically
+//! sends a hello request on each connection that it may need at short notice.
 //!
-//! DNS caches disagree for a while after a name has moved. So a member leaves an address that DNS no longer lists only
-//! once its peer responds at the listed one.
+//! DNS caches disagree for a while after a host name has moved. So a member leaves an IP address that DNS no longer
+//! lists only once its peer responds at the listed address.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,17 +20,18 @@ use super::network::Peers;
 use crate::clock::Moment;
 use crate::consensus::types::{Member, Membership};
 
-/// The pause between two rounds of hellos, in multiples of `Links::stall`.
-const ROUND_STALLS: u32 = 2;
-/// That pause while this node or another one waits for its connections: see `connectivity`.
+/// The pause between two rounds of hellos, in multiples of `Links::base_timeout`.
+const ROUND_PAUSE_FACTOR: u32 = 2;
+/// The pause between two rounds while this node or another node waits for its connections: see `connectivity`.
 const SHORT_PAUSE: Duration = Duration::from_millis(200);
 
-const STANDING: [ConnectionClass; 3] = [ConnectionClass::Control, ConnectionClass::Data, ConnectionClass::Forwarding];
+const PERSISTENT_CLASSES: [ConnectionClass; 3] =
+    [ConnectionClass::Control, ConnectionClass::Data, ConnectionClass::Forwarding];
 
 /// Runs until `membership` is closed.
 pub(crate) async fn keep_connected(peers: Peers, membership: watch::Receiver<Membership>) {
     let round_ended = Notify::new();
-    // Apart from the rounds, which must not wait for a hung disk.
+    // Runs separately from the rounds, which must not wait for a hung disk.
     let keep_saving = async {
         loop {
             round_ended.notified().await;
@@ -55,7 +56,7 @@ async fn save(peers: &Peers, membership: &Membership) {
 }
 
 async fn run_rounds(peers: &Peers, mut membership: watch::Receiver<Membership>, round_ended: &Notify) {
-    let (mut unresolved, mut has_found_itself) = (BTreeSet::new(), false);
+    let (mut unresolved, mut has_resolved_itself) = (BTreeSet::new(), false);
     loop {
         let current = membership.borrow_and_update().clone();
         let members: Vec<(u32, String, &Member)> = current
@@ -71,9 +72,9 @@ async fn run_rounds(peers: &Peers, mut membership: watch::Receiver<Membership>, 
             for (id, address, _) in &others {
                 log_dns_failure(peers, *id, address, &mut unresolved);
             }
-            // A node listens on its own name by default, so a restart needs that address too.
-            if let Some((id, address, member)) = own.first().filter(|_| !has_found_itself && !others.is_empty()) {
-                has_found_itself =
+            // A node listens on its own host name by default, so a restart needs that IP address too.
+            if let Some((id, address, member)) = own.first().filter(|_| !has_resolved_itself && !others.is_empty()) {
+                has_resolved_itself =
                     check(peers, *id, address, member.incarnation, ConnectionClass::Data).await.is_some();
                 peers.links.close(address, ConnectionClass::Data);
             }
@@ -83,7 +84,7 @@ async fn run_rounds(peers: &Peers, mut membership: watch::Receiver<Membership>, 
             round_ended.notify_one();
             tokio::time::sleep(SHORT_PAUSE).await;
             if peers.connectivity.problem(&current).is_none() {
-                let rest = (ROUND_STALLS * peers.links.stall).saturating_sub(SHORT_PAUSE);
+                let rest = (ROUND_PAUSE_FACTOR * peers.links.base_timeout).saturating_sub(SHORT_PAUSE);
                 let _ = tokio::time::timeout(rest, peers.connectivity.new_caller.notified()).await;
             }
         };
@@ -97,11 +98,12 @@ async fn run_rounds(peers: &Peers, mut membership: watch::Receiver<Membership>, 
 }
 
 async fn check_all(peers: &Peers, id: u32, address: &str, incarnation: u64) {
-    let hellos = join_all(STANDING.map(|class| check(peers, id, address, incarnation, class))).await;
+    let hellos = join_all(PERSISTENT_CLASSES.map(|class| check(peers, id, address, incarnation, class))).await;
     peers.connectivity.note(id, hellos.into_iter().reduce(Option::and).flatten());
 }
 
-/// Opens a connection if it is closed, and replaces one that is of no use. Returns the member's response on it.
+/// Opens a connection if it is closed, and replaces it if it is unusable. Returns the member's response on the
+/// connection.
 async fn check(
     peers: &Peers,
     id: u32,
@@ -125,8 +127,9 @@ async fn check(
     if let Some(moved) = find_at_new_address(peers, id, address, &link).await {
         link.unpin();
         peers.links.close(address, class);
-        peers.forget_other_process(id, None);
-        // The member is the process at its address: see `identity`. If that is the same one, its streams may continue.
+        peers.invalidate_other_process(id, None);
+        // The member is the process at its address: see `identity`. If the process is the same, its streams may
+        // continue.
         if response.is_ok_and(|old| old.process != moved.process) {
             link.abort();
         }
@@ -135,22 +138,23 @@ async fn check(
     match response {
         Ok(hello) if (hello.node_id, hello.incarnation) == (id, incarnation) => {
             peers.clear_failure(id);
-            peers.forget_other_process(id, Some(hello.process));
+            peers.invalidate_other_process(id, Some(hello.process));
             peers.levels.note(&hello);
             peers.last_hellos.lock().insert(id, (hello.clone(), Moment::now()));
             // Only one connection counts, or a name with several addresses would change the file in every round.
-            if let Some(reached) = link.reached().filter(|_| class == ConnectionClass::Data) {
+            if let Some(endpoints) = link.endpoints().filter(|_| class == ConnectionClass::Data) {
                 link.pin();
-                peers.links.address_book.record(address, reached);
+                peers.links.address_book.record(address, endpoints);
             }
             return Some(hello);
         }
-        // The name may have moved since.
+        // A different node responds: the host name may have moved since the connection was opened.
         Ok(_) => {
             link.unpin();
             peers.links.close(address, class);
         }
-        // Its pings may take long, so they are slow to find a dead connection. If it is only busy, its stream continues.
+        // Pings on such a connection have a long timeout, so they are slow to detect that it is dead. If it is only
+        // busy, its stream continues.
         Err(_) if class != ConnectionClass::Control => peers.links.close(address, class),
         Err(_) => {}
     }
@@ -158,21 +162,22 @@ async fn check(
     None
 }
 
-/// The response of node `id` at the address that DNS lists, if `link` leads to another one.
+/// The response of node `id` at the IP address that DNS lists, if `link` is connected to a different address.
 async fn find_at_new_address(peers: &Peers, id: u32, address: &str, link: &Link) -> Option<v1::HelloResponse> {
-    let old = link.reached().filter(|reached| link.dialer.is_outdated(reached.remote))?;
+    let old = link.endpoints().filter(|endpoints| link.dialer.is_outdated(endpoints.remote))?;
     let listed = peers.links.unpinned(address).ok()?;
     let hello = listed.hello(peers.hello_request(id), listed.timeout).await.ok()?;
-    // The lookup for that connection may have come from another cache.
-    (listed.reached()?.remote != old.remote && !peers.is_stranger(id, &hello)).then_some(hello)
+    // The lookup for the new connection may have hit another DNS cache.
+    (listed.endpoints()?.remote != old.remote && !peers.is_unexpected_node(id, &hello)).then_some(hello)
 }
 
-/// Logs once for each outage that a member is reached without DNS. `unresolved` has the members that were logged.
+/// Logs, once for each DNS outage, that a member is reached at its cached address. `unresolved` has the members that
+/// were logged.
 fn log_dns_failure(peers: &Peers, id: u32, address: &str, unresolved: &mut BTreeSet<u32>) {
     let Ok(link) = peers.links.get(address, ConnectionClass::Control) else { return };
-    match link.dialer.dns_problem().zip(link.reached()).filter(|_| link.is_unconfirmed()) {
-        Some((reason, reached)) if unresolved.insert(id) => {
-            let last = reached.remote;
+    match link.dialer.dns_problem().zip(link.endpoints()).filter(|_| link.is_unconfirmed()) {
+        Some((reason, endpoints)) if unresolved.insert(id) => {
+            let last = endpoints.remote;
             tracing::warn!(reason, "cannot resolve member {id} at {address}: using its last known address, {last}");
         }
         Some(_) => {}

@@ -1,6 +1,6 @@
-//! A voter whose disk was rolled back helps to elect only a leader that has what the voter has lost.
+//! Keeps a voter whose disk was rolled back from electing a leader that lacks the entries that the voter has lost.
 //!
-//! Its log lacks entries that it has acknowledged, so its vote could elect a leader without them:
+//! The voter's log lacks entries that it has acknowledged, so its vote could elect a leader without them:
 //! ```text
 //! leader A                      voter B                              voter C, behind
 //! entry X ────────────────────► acknowledges it: X is committed
@@ -8,11 +8,11 @@
 //! fails                         votes for C  ◄────────────────────── vote for me
 //!                                                                    leads without X
 //! ```
-//! Only a leader remembers what a member has acknowledged. Each of its heartbeats names such an entry, so a member that
-//! does not have the entry learns of its loss from the first one, and records it on disk. If that leader is gone, or is
-//! itself the member that was rolled back, no member knows: `log::conflict` may then detect the loss.
+//! Only a leader remembers what a member has acknowledged. Each heartbeat names such an entry, so a member that lacks
+//! the entry detects its loss at the first heartbeat, and records the loss on disk. If that leader is gone, or is
+//! itself the member that was rolled back, no member knows of the loss. `log::conflict` may then detect it.
 //!
-//! With `MemFirst`, a power cut may take the end of every log, and an acknowledgement promises no more than that.
+//! With `MemFirst`, a power failure may lose the end of every log, and an acknowledgement does not guarantee otherwise.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -29,18 +29,18 @@ use crate::storage::position_file::PositionFile;
 use crate::storage::{FileAccess, LogPosition, StorageError};
 use crate::work::spawn_blocking;
 
-/// Whether this node's log lacks entries that the node has acknowledged.
+/// Tracks whether this node's log lacks entries that the node has acknowledged.
 #[derive(Debug)]
-pub(crate) struct SetBack {
+pub(crate) struct RollbackTracker {
     persistence: Persistence,
-    /// The last of these entries, as far as the leader has said.
+    /// The last lost entry, as far as the leader has reported.
     lost: watch::Sender<Option<LogId>>,
     file: Mutex<PositionFile<1>>,
     access: FileAccess,
 }
 
-impl SetBack {
-    /// Resumes from what an earlier run has recorded, unless the log, which ends at `log_end`, has it by now.
+impl RollbackTracker {
+    /// Loads the loss that an earlier run has recorded, unless the log, which ends at `log_end`, has caught up since.
     pub(crate) async fn load(
         persistence: Persistence,
         data_directory: &Path,
@@ -64,22 +64,22 @@ impl SetBack {
         }))
     }
 
-    /// To be called when the log lacks an entry that a leader's heartbeat has named. Returns once that is on disk. After
-    /// an error, it holds until the node stops, and the next call tries again.
-    pub(crate) async fn lacks(self: &Arc<Self>, acknowledged: LogId) -> Result<(), String> {
+    /// Records that the log lacks an entry that a leader's heartbeat has named, and returns once the record is on disk.
+    /// After an error, the record stays in memory until the node stops, and the next call tries again.
+    pub(crate) async fn record_loss(self: &Arc<Self>, acknowledged: LogId) -> Result<(), String> {
         if self.persistence != Persistence::DiskFirst {
             return Ok(());
         }
-        let is_news = self.lost.send_if_modified(|lost| {
-            let is_news = lost.is_none();
+        let is_new = self.lost.send_if_modified(|lost| {
+            let is_new = lost.is_none();
             *lost = (*lost).max(Some(acknowledged));
-            is_news
+            is_new
         });
         let this = Arc::clone(self);
         let saved = spawn_blocking(move || {
             let saved = this.save();
-            // Only now: an operator who reads this may restart the node.
-            if is_news {
+            // Logged only after the save: an operator who reads the warning may restart the node.
+            if is_new {
                 reached!("rollback/detected");
                 warn_of_loss(&acknowledged);
             }
@@ -88,10 +88,10 @@ impl SetBack {
         saved.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
     }
 
-    /// To be called when the log has this entry of the leader on disk.
-    pub(crate) fn has(self: &Arc<Self>, acknowledged: Option<LogId>) {
-        let is_over = self.lost.borrow().is_some_and(|lost| acknowledged >= Some(lost));
-        if is_over {
+    /// Records that the log has this entry of the leader on disk.
+    pub(crate) fn record_durable(self: &Arc<Self>, acknowledged: Option<LogId>) {
+        let has_caught_up = self.lost.borrow().is_some_and(|lost| acknowledged >= Some(lost));
+        if has_caught_up {
             reached!("rollback/caught-up");
             self.lost.send_replace(None);
             tracing::info!("this node has caught up and can vote again");
@@ -106,12 +106,12 @@ impl SetBack {
         last_log >= *self.lost.borrow()
     }
 
-    pub(crate) fn is_over(&self) -> bool {
+    pub(crate) fn has_caught_up(&self) -> bool {
         self.lost.borrow().is_none()
     }
 
-    /// Follows whether it is over.
-    pub(crate) fn follow(&self) -> watch::Receiver<Option<LogId>> {
+    /// Watches the last lost entry, which is `None` once the log has caught up.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<Option<LogId>> {
         self.lost.subscribe()
     }
 
@@ -142,8 +142,8 @@ mod tests {
         LogId::new_term_index(1, index)
     }
 
-    async fn start(directory: &Path, persistence: Persistence, log_end: u64) -> Arc<SetBack> {
-        SetBack::load(persistence, directory, 1, Some(to_position(&entry(log_end))), &FileAccess::default())
+    async fn start(directory: &Path, persistence: Persistence, log_end: u64) -> Arc<RollbackTracker> {
+        RollbackTracker::load(persistence, directory, 1, Some(to_position(&entry(log_end))), &FileAccess::default())
             .await
             .unwrap()
     }
@@ -151,33 +151,33 @@ mod tests {
     #[tokio::test]
     async fn a_node_votes_again_once_it_has_everything_that_it_has_acknowledged() {
         let directory = tempfile::tempdir().unwrap();
-        let set_back = start(directory.path(), Persistence::DiskFirst, 1).await;
-        set_back.has(None);
-        assert!(set_back.is_over());
-        set_back.lacks(entry(5)).await.unwrap();
-        set_back.lacks(entry(7)).await.unwrap();
+        let rollback = start(directory.path(), Persistence::DiskFirst, 1).await;
+        rollback.record_durable(None);
+        assert!(rollback.has_caught_up());
+        rollback.record_loss(entry(5)).await.unwrap();
+        rollback.record_loss(entry(7)).await.unwrap();
         for caught_up_to in [None, Some(entry(5)), Some(entry(6))] {
-            set_back.has(caught_up_to);
-            assert!(!set_back.is_over(), "{caught_up_to:?}");
+            rollback.record_durable(caught_up_to);
+            assert!(!rollback.has_caught_up(), "{caught_up_to:?}");
         }
-        set_back.has(Some(entry(7)));
-        assert!(set_back.is_over());
+        rollback.record_durable(Some(entry(7)));
+        assert!(rollback.has_caught_up());
     }
 
     #[tokio::test]
     async fn a_restart_remembers_the_loss_until_the_log_reaches_it() {
         let directory = tempfile::tempdir().unwrap();
-        start(directory.path(), Persistence::DiskFirst, 1).await.lacks(entry(7)).await.unwrap();
-        assert!(!start(directory.path(), Persistence::DiskFirst, 6).await.is_over());
-        assert!(start(directory.path(), Persistence::DiskFirst, 7).await.is_over());
+        start(directory.path(), Persistence::DiskFirst, 1).await.record_loss(entry(7)).await.unwrap();
+        assert!(!start(directory.path(), Persistence::DiskFirst, 6).await.has_caught_up());
+        assert!(start(directory.path(), Persistence::DiskFirst, 7).await.has_caught_up());
         assert_eq!(directory.path().read_dir().unwrap().count(), 0);
     }
 
     #[tokio::test]
     async fn after_a_power_cut_with_mem_first_a_node_may_vote_at_once() {
         let directory = tempfile::tempdir().unwrap();
-        let set_back = start(directory.path(), Persistence::MemFirst { entries: 1, interval: Duration::ZERO }, 1).await;
-        set_back.lacks(entry(5)).await.unwrap();
-        assert!(set_back.is_over());
+        let rollback = start(directory.path(), Persistence::MemFirst { entries: 1, interval: Duration::ZERO }, 1).await;
+        rollback.record_loss(entry(5)).await.unwrap();
+        assert!(rollback.has_caught_up());
     }
 }
